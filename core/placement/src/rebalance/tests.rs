@@ -56,8 +56,9 @@ fn a_member_follows_then_votes_and_only_then_another_goes() {
         (group(&[1, 2], &[4], &[1, 2, 4]), Step::Promote(NodeId(4))),
         (group(&[1, 2, 4], &[], &[1, 2]), Step::Wait(NodeId(4))),
         (group(&[1, 2, 4], &[], &[1, 2, 4]), Step::Remove(NodeId(2))),
-        // Whoever cannot be read goes without waiting.
-        (group(&[1, 2, 4], &[], &[1]), Step::Remove(NodeId(2))),
+        // Whoever cannot be read goes as soon as the rest can decide without it.
+        (group(&[1, 2, 4], &[], &[1, 4]), Step::Remove(NodeId(2))),
+        (group(&[1, 2, 4], &[], &[1]), Step::Wait(NodeId(4))),
         (group(&[1, 4], &[], &[]), Step::Done),
         (group(&[1, 4], &[3], &[1, 4]), Step::Remove(NodeId(3))),
     ] {

@@ -26,10 +26,13 @@ fn device(path: &str) -> OwnedFd {
     rustix::fs::open(path, OFlags::RDWR, Mode::empty()).expect("the device is there")
 }
 
-/// A file of one page that cannot grow.
-fn sealed_page() -> OwnedFd {
+/// The largest piece in which a kernel copies a write: it takes or refuses each whole.
+const PIECE: usize = 2 << 20;
+
+/// A file of two pieces that cannot grow.
+fn sealed_file() -> OwnedFd {
     let fd = rustix::fs::memfd_create("page", MemfdFlags::ALLOW_SEALING).expect("memory files are there");
-    rustix::fs::ftruncate(&fd, 4096).expect("memory is there");
+    rustix::fs::ftruncate(&fd, 2 * PIECE as u64).expect("memory is there");
     rustix::fs::fcntl_add_seals(&fd, SealFlags::GROW).expect("sealing was allowed");
     fd
 }
@@ -127,12 +130,12 @@ fn a_full_device_fails_its_jobs_and_no_others() {
 #[test]
 fn a_joined_write_that_breaks_off_fails_from_there_on() {
     let mut bench = Bench::new();
-    bench.hold(A, sealed_page());
-    let page = |at: u64| vec![write(A, at, &[1; 2048]), Step::Sync(A)];
-    let outcomes = bench.run(vec![page(0), page(2048), page(4096), page(6144)]);
+    bench.hold(A, sealed_file());
+    let piece = |n: u64| vec![write(A, n * PIECE as u64, &vec![1; PIECE]), Step::Sync(A)];
+    let outcomes = bench.run((0..4).map(piece).collect());
     let failed = [Err((ErrorKind::Other, 0)), Err((ErrorKind::Poisoned, 0))];
     assert_eq!(outcomes, [[DONE, DONE], failed].concat());
-    assert_eq!(bench.content(A), vec![1; 4096], "reading stays possible");
+    assert!(bench.content(A).starts_with(&[1; 4096]), "reading stays possible");
     assert_eq!(bench.run(vec![vec![Step::Sync(A)]]), [Err((ErrorKind::Poisoned, 0))]);
 }
 
