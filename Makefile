@@ -5,7 +5,7 @@
 #   make verify                 the same, and documentation, and many more seeds
 #   make fix                    format and apply what clippy is sure of
 #   make sim                    some seeds of every world of the simulator, ten minutes on two cores; FROM=n
-#   make sim WORLD=broker       many seeds of one: store, raft-log, raft, consensus, membership, forming, broker, upkeep, cluster, records or groups; SEEDS=n, FROM=n
+#   make sim WORLD=broker       many seeds of one: store, raft-log, raft, consensus, membership, forming, broker, upkeep, cluster, records, groups or loss; SEEDS=n, FROM=n
 #   make sim SEED=7             one seed, with everything that happens in it
 #   make sim BUG=SkipSync       an old bug put back: must end with a failure
 #   make bugs                   how many seeds each old bug takes to be found
@@ -15,6 +15,8 @@
 #   make fuzz                   long property runs over everything that decodes: CASES=n
 #   make bench                  the storage engine against the machine: ARGS=...
 #   make compare                beside redis, nats and rabbitmq: installs them, writes docs/benchmarks.md; ROUNDS=n, SECONDS_EACH=n
+#   make speed                  every load of docs/speed.md beside the limit of this machine; ROUNDS=n, SECONDS_EACH=n
+#   make costs                  what an idle topic, range, segment, group, connection and stream costs; SCALE=10 for a tenth
 #   make scale                  many ranges, topics and connections: what each costs; SCALE=10 for a tenth
 #   make restart                three processes: how long one takes to serve after a kill; SEGMENTS=n
 #   make copies                 three processes: what is acknowledged a second with three copies, and what it costs; SECONDS_EACH=n
@@ -33,22 +35,20 @@ WORLD ?=
 SEEDS ?= 12000
 FROM ?= 0
 CASES ?= 100000
-SCALE ?= 1
 ARGS ?=
-SEGMENTS ?= 10000
-GROUPS_SECONDS ?= 600
-GROUPS_SCALE ?= 1
 
 # One test runner where it is installed, the other where it is not; both run the same tests. The flag keeps a
 # checked-in lock file honest.
 ifeq ($(shell $(CARGO) nextest --version >/dev/null 2>&1 && echo yes),yes)
 TESTS := $(CARGO) nextest run --locked --no-fail-fast
+PROFILE := --cargo-profile
 else
 TESTS := $(CARGO) test --locked --no-fail-fast --quiet
+PROFILE := --profile
 endif
 SIM := $(CARGO) run --release --locked --quiet -p malachi-sim --
 
-.PHONY: help run test verify fix sim bugs e2e drill-chaos drill-storage fuzz bench compare scale restart groups copies slow-follower metadata scale-sim format lint unit seeds docs
+.PHONY: help run test verify fix sim bugs e2e drill-chaos drill-storage fuzz bench compare speed costs scale restart groups copies slow-follower metadata scale-sim format lint unit seeds docs
 
 help:
 	@sed -n '3,/^$$/s/^# *//p' Makefile
@@ -80,6 +80,7 @@ verify: test docs
 	$(SIM) --world cluster --seeds $(SEEDS)
 	$(SIM) --world records --seeds $(SEEDS) --seconds 1800
 	$(SIM) --world groups --seeds $(SEEDS) --seconds 1800
+	$(SIM) --world loss --seeds $(SEEDS) --seconds 1800
 
 fix:
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
@@ -92,7 +93,7 @@ ifeq ($(WORLD)$(SEED)$(BUG),)
 	@$(CARGO) build --release --locked --quiet -p malachi-sim
 	@told=$$(mktemp); trap 'rm -f $$told' EXIT; \
 	    some() { $(TARGET)/release/malachi-sim --from $(FROM) --world $$1 --seeds $$2 --seconds $$3 | tee -a $$told; }; \
-	    (some store 1200 80; some raft-log 400 30; some broker 400 130; some upkeep 150 60; some records 10000 280) & \
+	    (some store 1200 80; some raft-log 400 30; some broker 400 130; some upkeep 150 60; some records 10000 180; some loss 10000 100) & \
 	    (some forming 20000 20; some raft 300 60; some consensus 150 60; some membership 300 60; some cluster 150 150; some groups 10000 250) & \
 	    wait -n; wait -n; \
 	    awk -v seconds=$$SECONDS '{ if (match($$0, /: [0-9]+ seeds/)) seeds += substr($$0, RSTART + 2, RLENGTH - 8); \
@@ -114,7 +115,7 @@ bugs:
 	    awk -v tag="$$3" '/^pub enum Bug/ { on = 1 } /^}/ { on = 0 } !on { next } \
 	        /^ *\/\/\/ / { sub(/^ *\/\/\/ /, ""); text = text (text ? " " : "") $$0 } \
 	        /^ *[A-Z][A-Za-z]*,$$/ { gsub(/[ ,]/, ""); \
-	            of = match(text, /^(Between nodes|Between copies|Repetitions|In groups|Upkeep): /) ? substr(text, 1, RLENGTH - 2) : ""; \
+	            of = match(text, /^(Between nodes|Between copies|Repetitions|In groups|With losses|Upkeep): /) ? substr(text, 1, RLENGTH - 2) : ""; \
 	            if (text !~ /by its story alone|Not found by seeds yet/ && of == tag) print $$0 "\t" text; text = "" }' $$2 \
 	    | while IFS=$$'\t' read -r bug text; do \
 	        told=$$($(SIM) --world $$1 --seeds 30000 --bug $$bug) && { echo "$$bug was not found"; exit 1; }; \
@@ -135,18 +136,19 @@ bugs:
 	in_world cluster core/broker/src/planted.rs 'Between nodes'; \
 	in_world records core/broker/src/planted.rs 'Between copies'; \
 	in_world records core/broker/src/planted.rs Repetitions; \
-	in_world groups core/broker/src/planted.rs 'In groups'
+	in_world groups core/broker/src/planted.rs 'In groups'; \
+	in_world loss core/broker/src/planted.rs 'With losses'
 
 # Hosts are network namespaces; where they are not permitted, their tests are left out.
 e2e:
 	@if ip netns add malachi-probe 2>/dev/null; then ip netns del malachi-probe; export E2E_HOSTS=1; \
 	    else echo 'Network namespaces are not permitted here: what happens between hosts is not tried.'; fi; \
-	$(TESTS) -p malachi-cli --test "*"
+	$(TESTS) -p malachi-cli --test program
 
 # Need to be permitted network namespaces, and a file system of their own. The last line of a failure is what did not
 # hold; RECORD=1 puts the outcome into docs/drills.md.
 DRILL = E2E_HOSTS=1 DRILL_SEED=$(SEED) DRILL_SECONDS=$(DRILL_SECONDS) RECORD=$(RECORD) \
-    $(CARGO) test --locked --quiet -p malachi-cli --test drills -- --nocapture nothing_acknowledged
+    $(CARGO) test --locked --quiet -p malachi-cli --test program -- --nocapture drills::nothing_acknowledged
 
 drill-chaos:
 	DRILL=chaos $(DRILL)
@@ -167,33 +169,10 @@ compare:
 	$(TARGET)/release/malachi-compare --malachi $(TARGET)/release/malachi --dir $(TARGET) --output docs/benchmarks.md \
 	    $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH)) $(ARGS)
 
-# The connections of both sides are open files.
-scale:
-	$(CARGO) build --release --locked -p malachi-cli
-	ulimit -n 16384; SCALE=$(SCALE) $(CARGO) run --release --locked -p malachi-client --example scale -- $(TARGET)/release/malachi
-
-restart:
-	$(CARGO) build --release --locked -p malachi-cli
-	ulimit -n 16384; SEGMENTS=$(SEGMENTS) $(CARGO) run --release --locked -p malachi-client --example restart -- $(TARGET)/release/malachi
-
-groups:
-	$(CARGO) build --release --locked -p malachi-cli
-	ulimit -n 16384; GROUPS_SECONDS=$(GROUPS_SECONDS) GROUPS_SCALE=$(GROUPS_SCALE) $(CARGO) run --release --locked -p malachi-client --example groups -- $(TARGET)/release/malachi
-
-# Fails when anything that was acknowledged is not read back.
-COPIES = $(CARGO) run --release --locked -p malachi-client --example copies -- $(TARGET)/release/malachi
-copies:
-	$(CARGO) build --release --locked -p malachi-cli
-	$(COPIES)
-
-slow-follower:
-	$(CARGO) build --release --locked -p malachi-cli
-	$(COPIES) slow
-
-# Read back from every node, before and after all were killed.
-metadata:
-	$(CARGO) build --release --locked -p malachi-cli
-	$(CARGO) run --release --locked -p malachi-client --example metadata -- $(TARGET)/release/malachi
+# Each fails when anything that was acknowledged is not read back. The connections of both sides are open files.
+speed costs scale restart groups copies slow-follower metadata:
+	$(CARGO) build --release --locked -p malachi-cli -p malachi-probe
+	ulimit -n 16384; $(TARGET)/release/malachi-probe $(TARGET)/release/malachi $@
 
 scale-sim:
 	$(SIM) --world scale
@@ -211,19 +190,10 @@ lint:
 	$(CARGO) clippy --locked -p malachi-cli --no-default-features -- -D warnings
 
 unit:
-	$(TESTS) --workspace
+	$(TESTS) --workspace --exclude malachi-sim
 
-# With the simulator that the tests were built with: these few do not repay a release build. They are others than
-# those the tests have tried.
-seeds: unit
-	$(TARGET)/debug/malachi-sim --world store --from 100000 --seeds 2000
-	$(TARGET)/debug/malachi-sim --world raft-log --from 100000 --seeds 1000
-	$(TARGET)/debug/malachi-sim --world raft --from 100000 --seeds 500
-	$(TARGET)/debug/malachi-sim --world broker --from 100000 --seeds 500
-	$(TARGET)/debug/malachi-sim --world upkeep --from 100000 --seeds 50
-	$(TARGET)/debug/malachi-sim --world consensus --from 100000 --seeds 200
-	$(TARGET)/debug/malachi-sim --world cluster --from 100000 --seeds 60
-	$(TARGET)/debug/malachi-sim --world records --from 100000 --seeds 6 --seconds 90
+seeds:
+	$(TESTS) $(PROFILE) sim -p malachi-sim
 
 docs:
 	RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' $(CARGO) doc --locked --workspace --no-deps --document-private-items

@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use malachi_sim::{broker, cluster, consensus, forming, membership, raft, raft_log, scale, store, upkeep};
 
+/// Simulated disks come and go by the megabyte, which the allocator of the C library asks the kernel for each time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs the deterministic simulator.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -80,6 +84,8 @@ enum Kind {
     Records,
     /// The same with consumers that read as groups.
     Groups,
+    /// Records that expire, or are destroyed in every copy.
+    Loss,
     /// One of the named situations of whole clusters: `--story`.
     Story,
 }
@@ -102,6 +108,7 @@ fn main() -> ExitCode {
         Kind::Cluster => run_cluster(&arguments),
         Kind::Records => run_records(&arguments, "records", cluster::records::run),
         Kind::Groups => run_records(&arguments, "groups", cluster::records::run_groups),
+        Kind::Loss => run_records(&arguments, "loss", cluster::records::run_loss),
         Kind::Story => find_story(&arguments).and_then(|story| run_records(&arguments, "story", story)),
     };
     match outcome {
@@ -512,7 +519,7 @@ fn run_records(
         told.map_err(|failure| minimised(arguments, options, world, failure, run))
     });
     let told = format!(
-        "{} nodes, {} lifetimes, {} power cuts, {} partitions, {} records acknowledged, {} unknown, {} refused, {} requests repeated, {} forgotten, {} due, {} read, {} reads failed, {} given to groups ({} again), {} commits, {} members left, {} consumers refused, {} looks at disks, {} copies damaged, {} splits and merges by load, {} nodes removed, {} lost, healed within {:.1} s",
+        "{} nodes, {} lifetimes, {} power cuts, {} partitions, {} records acknowledged, {} unknown, {} refused, {} requests repeated, {} forgotten, {} due, {} read, {} reads failed, {} given to groups ({} again), {} pushes, {} forfeited, {} commits, {} members left, {} consumers refused, {} looks at disks, {} copies damaged, {} splits and merges by load, {} nodes removed, {} lost, healed within {:.1} s",
         total.nodes,
         total.lives,
         total.cuts,
@@ -527,6 +534,8 @@ fn run_records(
         total.reads_failed,
         total.given,
         total.given_again,
+        total.pushes,
+        total.forfeited,
         total.commits,
         total.left,
         total.consumers_failed,

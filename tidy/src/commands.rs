@@ -5,7 +5,7 @@ use crate::tree::{files, read};
 /// Targets a Makefile has.
 fn targets(makefile: &str) -> Vec<&str> {
     let rules = makefile.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_lowercase()));
-    rules.filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim()).collect()
+    rules.filter_map(|line| line.split_once(':')).flat_map(|(names, _)| names.split_whitespace()).collect()
 }
 
 /// Targets a text tells people to make, in backticks or at the start of a line of an indented or fenced block.

@@ -43,6 +43,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "bench" => core().chain(["server", "client"]).collect(),
         // Tells of the machine as the other does.
         "compare" => vec!["types", "client", "bench"],
+        "probe" => vec!["types", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],
         _ => return None,
     };

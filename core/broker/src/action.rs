@@ -9,7 +9,7 @@ use bytes::Bytes;
 use storage::disk::Job;
 use storage::raft_log;
 use storage::store;
-use types::{Instant, NodeId, Offset, ProducerId, RangeId, SegmentId, WallTime};
+use types::{Compression, Instant, NodeId, Offset, ProducerId, RangeId, SegmentId, WallTime};
 use wire::Reason;
 
 use crate::auth::{Permissions, Role, Session};
@@ -225,12 +225,23 @@ pub struct Fetched {
 /// Records that lie together in one stored batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Whole records in wire encoding.
+    /// Whole records in wire encoding, or those packed.
     pub records: Bytes,
+    /// How they are packed; only a whole batch is.
+    pub compression: Compression,
     /// How many.
     pub count: u32,
     /// When they were appended.
     pub append_time: WallTime,
+}
+
+impl Run {
+    /// The records in wire encoding, for a reader that does not unpack. `None` when they do not, although their checksum
+    /// was right.
+    #[must_use]
+    pub fn plain(&self) -> Option<Bytes> {
+        crate::records::plain(self.compression, &self.records).ok()
+    }
 }
 
 /// One topic, for people.

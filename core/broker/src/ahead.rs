@@ -1,7 +1,8 @@
 //! What was read of ranges before their reader came to them.
 //!
 //! A reader of many ranges with little in each would wait for the disk once for each of them. So while it waits for
-//! one, some of the next are read too. Owns those reads and what they gave, until a reader wants it. Decides nothing
+//! one, some of the next are read too; so is what a reader that catches up will want next.
+//! Owns those reads and what they gave, until a reader wants it. Decides nothing
 //! about what a reader may see: whoever takes batches from here judges them like those of its own read.
 //!
 //! - Bounded: so many reads on their way and not yet wanted, of so many bytes each; the oldest go first.
@@ -12,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use storage::format::batch::Batch;
 use types::{Offset, SegmentId, limits};
 
+/// Ticks after which what nobody has taken is dropped.
+const TICKS_MAX: u64 = 8;
+
 /// Where a read begins.
 pub(crate) type Key = (SegmentId, Offset);
 
@@ -19,7 +23,9 @@ pub(crate) type Key = (SegmentId, Offset);
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
     on_their_way: BTreeSet<Key>,
-    read: BTreeMap<Key, Vec<Batch>>,
+    /// With the tick at which it came.
+    read: BTreeMap<Key, (u64, Vec<Batch>)>,
+    ticks: u64,
     /// Of `read`, oldest first; may name what was taken since.
     order: VecDeque<Key>,
 }
@@ -28,6 +34,18 @@ impl Ahead {
     /// Whether another read may be asked for.
     pub(crate) fn has_room(&self) -> bool {
         self.on_their_way.len() < limits::READS_AHEAD_MAX
+    }
+
+    /// Whether a large read may be asked for: not when it would push out what others are about to take.
+    pub(crate) fn is_roomy(&self) -> bool {
+        self.on_their_way.len() + self.read.len() < limits::READS_AHEAD_MAX / 2
+    }
+
+    /// A fraction of a second has passed.
+    pub(crate) fn tick(&mut self) {
+        self.ticks += 1;
+        self.read.retain(|_, (came, _)| *came + TICKS_MAX > self.ticks);
+        self.order.retain(|key| self.read.contains_key(key));
     }
 
     /// Whether it is on its way or here.
@@ -46,7 +64,7 @@ impl Ahead {
 
     /// Keeps what nobody wants yet.
     pub(crate) fn keep(&mut self, key: Key, batches: Vec<Batch>) {
-        if self.read.insert(key, batches).is_none() {
+        if self.read.insert(key, (self.ticks, batches)).is_none() {
             self.order.push_back(key);
         }
         while self.order.len() > limits::READS_AHEAD_MAX {
@@ -56,7 +74,7 @@ impl Ahead {
     }
 
     pub(crate) fn take(&mut self, key: Key) -> Option<Vec<Batch>> {
-        let batches = self.read.remove(&key)?;
+        let (_, batches) = self.read.remove(&key)?;
         // Where it is looked for first: readers take in the order in which they asked.
         if let Some(at) = self.order.iter().position(|kept| *kept == key) {
             self.order.remove(at);

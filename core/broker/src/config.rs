@@ -60,6 +60,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Whether the segment that follows one is registered before that one is full.
     pub prepares_segments: bool,
+    /// Whether sealed copies move to nodes that hold much less than the others.
+    pub balances: bool,
     /// Age at which an active segment is sealed; `None` never.
     pub segment_age: Option<Duration>,
     /// Largest body of a response, bytes.
@@ -198,6 +200,7 @@ impl Config {
             mend_bytes_per_second: MEND_BYTES_PER_SECOND,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prepares_segments: false,
+            balances: true,
             segment_age: None,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             waiters_max: limits::WAITERS_MAX,

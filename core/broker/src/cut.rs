@@ -1,12 +1,14 @@
 //! Whole batches in, whole records out: where a batch is cut when a reader wants a part of it.
 //!
-//! Pure. A batch that fits whole is passed on by its header alone; only a cut walks records.
+//! Pure. A batch that fits whole is passed on by its header alone; only a cut unpacks and walks records.
 
 use bytes::Bytes;
 use storage::format::batch::Batch;
 use types::keyspace::KeyHash;
 use types::record::Walk;
-use types::{KeySpan, Keyspace, Offset, WallTime};
+use types::{Compression, KeySpan, Keyspace, Offset, WallTime};
+
+use crate::records::{plain, plain_bytes};
 
 /// The records of a batch do not agree with its header: its checksum vouched for bytes we did not write so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,8 +18,9 @@ pub(crate) struct Mangled;
 /// The rest of a batch, from one offset on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Records in wire encoding.
+    /// Records in wire encoding; those of a whole batch as they are stored.
     pub(crate) records: Bytes,
+    pub(crate) compression: Compression,
     /// How many.
     pub(crate) count: u32,
     /// Offset of the first.
@@ -73,6 +76,7 @@ impl Piece {
         let header = &batch.header;
         let whole = Self {
             records: batch.payload.clone(),
+            compression: header.flags.compression(),
             count: header.record_count,
             first: header.base_offset,
             append_time: header.append_time,
@@ -81,18 +85,33 @@ impl Piece {
         if skip == 0 { Ok(whole) } else { Ok(whole.split(skip, usize::MAX, true)?.1) }
     }
 
+    /// What its records come to unpacked: a response must have room for that, whoever reads it.
+    pub(crate) fn bytes(&self) -> usize {
+        plain_bytes(self.compression, &self.records)
+    }
+
+    fn unpack(&mut self) -> Result<(), Mangled> {
+        self.records = plain(std::mem::take(&mut self.compression), &self.records)?;
+        Ok(())
+    }
+
     /// Takes what fits from the front: (taken, rest). Either may be empty.
     pub(crate) fn take(self, room: Room) -> Result<(Self, Self), Mangled> {
-        if self.count <= room.count && self.records.len() <= room.bytes {
+        if self.count <= room.count && self.bytes() <= room.bytes {
             let rest = self.end();
             return Ok((self, rest));
+        }
+        if !self.compression.is_none() && !room.at_least_one {
+            // It is the first of the next response, and may go as it is then.
+            return Ok((Self { first: self.first, ..self.end() }, self));
         }
         self.split(room.count, room.bytes, room.at_least_one)
     }
 
     /// Takes the wanted records from the front, until one does not fit.
-    pub(crate) fn select(self, room: Room, filter: &Filter) -> Result<Selected, Mangled> {
-        let Self { records, count, first, append_time } = &self;
+    pub(crate) fn select(mut self, room: Room, filter: &Filter) -> Result<Selected, Mangled> {
+        self.unpack()?;
+        let Self { records, count, first, .. } = &self;
         let mut runs: Vec<(std::ops::Range<usize>, u32, Offset)> = Vec::new();
         let (mut kept, mut bytes, mut seen) = (0, 0, 0);
         let mut end = 0;
@@ -122,22 +141,17 @@ impl Piece {
         if (left == 0) != (end == records.len()) {
             return Err(Mangled);
         }
-        let run = |(run, count, first)| Self {
-            records: records.slice(run),
-            count,
-            first,
-            append_time: *append_time,
-        };
+        let run = |(run, count, first)| Self { records: records.slice(run), count, first, ..self };
         let runs = runs.into_iter().map(run).collect();
         let first = first.plus(u64::from(seen));
-        let rest = Self { records: records.slice(end..), count: left, first, append_time: *append_time };
+        let rest = Self { records: records.slice(end..), count: left, first, ..self };
         Ok(Selected { runs, rest })
     }
 
     /// Nothing, behind the last record.
     fn end(&self) -> Self {
         let first = self.first.plus(u64::from(self.count));
-        Self { records: Bytes::new(), count: 0, first, append_time: self.append_time }
+        Self { records: Bytes::new(), compression: Compression::None, count: 0, first, ..*self }
     }
 
     fn split(
@@ -146,6 +160,7 @@ impl Piece {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Self, Self), Mangled> {
+        self.unpack()?;
         let (mut count, mut end) = (0, 0);
         for span in Walk::new(&self.records) {
             let span = span.map_err(|_| Mangled)?;
@@ -162,10 +177,9 @@ impl Piece {
         if (left == 0) != self.records.is_empty() {
             return Err(Mangled);
         }
-        let append_time = self.append_time;
-        let taken = Self { records, count, first: self.first, append_time };
+        let taken = Self { records, count, ..self };
         let first = self.first.plus(u64::from(count));
-        Ok((taken, Self { records: self.records, count: left, first, append_time }))
+        Ok((taken, Self { count: left, first, ..self }))
     }
 }
 
@@ -184,11 +198,30 @@ mod tests {
             let value = Bytes::from(vec![b'v'; n as usize + 1]);
             Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut out);
         }
-        Piece { records: out.freeze(), count, first: Offset(10), append_time: WallTime(7) }
+        Piece {
+            records: out.freeze(),
+            compression: Compression::None,
+            count,
+            first: Offset(10),
+            append_time: WallTime(7),
+        }
     }
 
     fn room(count: u32, bytes: usize, at_least_one: bool) -> Room {
         Room { count, bytes, at_least_one }
+    }
+
+    #[test]
+    fn a_packed_batch_passes_packed_and_is_unpacked_only_to_be_cut() {
+        let whole = piece(30);
+        let records = compression::pack(Compression::Lz4, &whole.records).unwrap();
+        let packed = Piece { records, compression: Compression::Lz4, ..whole.clone() };
+        assert_eq!(packed.clone().take(room(30, whole.bytes(), true)).unwrap().0, packed);
+        for short in [room(29, usize::MAX, true), room(30, whole.bytes() - 1, true)] {
+            assert_eq!(packed.clone().take(short), whole.clone().take(short));
+        }
+        let (taken, rest) = packed.clone().take(room(29, usize::MAX, false)).unwrap();
+        assert_eq!((taken.count, rest), (0, packed));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::disk::Completion;
-use types::{Incarnation, NodeId, Stamp, WallTime};
+use types::{Compression, Incarnation, NodeId, Stamp, WallTime};
 
 use crate::auth::{Permissions, Session};
 
@@ -152,6 +152,22 @@ pub enum Request {
     Subscribe(Subscribe),
     /// Commits and returns credit on the connection's stream.
     StreamAck(StreamAck),
+    /// Opens one of many push streams of a connection; its pushes are smaller.
+    OpenStream(Subscribe),
+    /// Commits and returns credit on one of those.
+    AckStream {
+        /// Number of the request that opened it.
+        stream: u64,
+        /// The positions; null commits nothing.
+        cursor: Option<Bytes>,
+        /// Credit returned, records.
+        count: u32,
+    },
+    /// Ends one of those.
+    CloseStream {
+        /// Number of the request that opened it.
+        stream: u64,
+    },
     /// Describes, changes and removes topics and their ranges.
     Admin(Admin),
     /// Users and their rights; for administrators only.
@@ -169,13 +185,15 @@ impl Request {
     pub fn may_overlap(&self) -> bool {
         match self {
             // A question about produce requests changes nothing and waits for nothing.
-            Self::Produce(_) | Self::Routes { .. } | Self::StreamAck(_) => true,
+            Self::Produce(_) | Self::Routes { .. } | Self::StreamAck(_) | Self::AckStream { .. } => true,
             Self::CreateTopic { .. }
             | Self::NewProducer { .. }
             | Self::Fetch(_)
             | Self::Commit(_)
             | Self::LeaveGroup(_)
             | Self::Subscribe(_)
+            | Self::OpenStream(_)
+            | Self::CloseStream { .. }
             | Self::Admin(_)
             | Self::Users(_)
             | Self::Cluster(_)
@@ -189,8 +207,10 @@ impl Request {
 pub struct Produce {
     /// Topic name as sent.
     pub topic: Option<Bytes>,
-    /// Records in wire encoding, back to back: exactly `count` of them and nothing else.
+    /// Records in wire encoding, back to back: exactly `count` of them and nothing else. Or those packed.
     pub records: Bytes,
+    /// How they are packed.
+    pub compression: Compression,
     /// Number of records; may be 0.
     pub count: u32,
     /// CRC-32 (IEEE) over `records`, with no seed.
@@ -226,6 +246,8 @@ pub enum Form {
     Records,
     /// As runs of records with the append time and the checksum of each.
     Batches,
+    /// The same, packed as they are stored.
+    Packed,
 }
 
 /// Positions to store.

@@ -6,18 +6,34 @@
 //!   reached before the others. Of an active segment the primary comes first that is known to hold all.
 //! - A read fails when it has failed on every copy, never earlier.
 //! - What is damaged in every copy of an ended segment, all of which have answered, is given up: readers go on behind it.
+//! - So is what some copies lack and the others are gone with, once the tables are known to list no further one. While no
+//!   copy at all is there, readers wait for whoever took them away.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use storage::store::{self, Damage};
 use types::{NodeId, Offset, SegmentId, limits};
 
 use crate::action::Notice;
 use crate::copies::{CopyAnswer, unreadable};
+use crate::loss::is_rot;
+use crate::meta::Purpose;
 use crate::node::{Node, Owner};
 
 /// What became of reads that are on their way.
 pub(crate) type Tried = BTreeMap<(SegmentId, Offset), Failures>;
+
+/// Segments remembered with copies that are gone.
+const ABSENCES_MAX: usize = 256;
+
+/// Sets of copies of which some were gone and the rest no help, by tables that may have been old.
+#[derive(Debug, Default)]
+pub(crate) struct Absences {
+    /// The tables are being brought up to date for this one.
+    asked: Option<(SegmentId, Vec<NodeId>)>,
+    /// They were, after that was seen; the latest last.
+    sure: VecDeque<(SegmentId, Vec<NodeId>)>,
+}
 
 /// Copies that have failed a read.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +43,8 @@ pub(crate) struct Failures {
     missed: bool,
     /// One of them may give another answer once something was done about it.
     may_recover: bool,
+    /// So many are not there.
+    absent: usize,
     /// The first offset at which one of those that are damaged there goes on.
     resumes: Option<Offset>,
 }
@@ -57,10 +75,11 @@ impl Failures {
             }
             // It is short.
             Unread::Store(E::EndOfData { .. }) => {}
-            // A copy that is not there may be elsewhere by now, which these tables do not say yet.
+            // It was never sealed, and ends at its damage.
+            Unread::Store(E::Damaged(damage)) if is_rot(*damage) => {}
+            Unread::Store(E::NoSuchSegment) => self.absent += 1,
             Unread::Store(
                 E::Damaged(_)
-                | E::NoSuchSegment
                 | E::Exists
                 | E::Sealed { .. }
                 | E::Fenced { .. }
@@ -115,15 +134,39 @@ impl Node {
         listed.is_some_and(|listed| listed.replicas.iter().any(|node| !self.core.liveness.is_up(*node)))
     }
 
-    /// Whether nobody will ever be given what every copy that was asked has damaged: the segment has ended, and nobody
-    /// else holds one.
-    fn is_rotten(&self, segment: SegmentId, tried: &Failures) -> bool {
-        let listed = self.core.meta.of(segment.range.topic).segment(segment);
-        !tried.missed
-            && !tried.may_recover
-            && listed.is_some_and(|listed| {
-                !listed.is_active() && listed.replicas.iter().all(|node| tried.nodes.contains(node))
-            })
+    /// Where readers go on, if nobody will ever be given what every copy has failed to give: the segment has ended, and
+    /// nobody else holds one.
+    fn given_up_to(&mut self, segment: SegmentId, from: Offset, tried: &Failures) -> Option<Offset> {
+        let listed = self.core.meta.of(segment.range.topic).segment(segment)?;
+        let end = listed.end().filter(|end| from < *end)?;
+        let all_told = !tried.missed && listed.replicas.iter().all(|node| tried.nodes.contains(node));
+        if !all_told || tried.may_recover || tried.absent == tried.nodes.len() {
+            return None;
+        }
+        let (set, absences) = ((segment, listed.replicas.clone()), &mut self.reads.absences);
+        if (tried.absent == 0 && tried.resumes.is_some()) || absences.sure.contains(&set) {
+            return Some(tried.resumes.unwrap_or(end));
+        }
+        // A copy may lie elsewhere by now. This reader fails, and is moved when it finds the same again.
+        if absences.asked.is_none() {
+            let home = self.core.meta.home(segment.range.topic)?;
+            absences.asked = Some(set);
+            self.core.confirm(Purpose::Holders, BTreeSet::from([home]));
+        }
+        None
+    }
+
+    /// The tables are up to date, or that could not be found out.
+    pub(crate) fn holders_confirmed(&mut self, confirmed: bool) {
+        let is_listed = |(segment, set): &(SegmentId, Vec<NodeId>)| {
+            let listed = self.core.meta.of(segment.range.topic).segment(*segment);
+            confirmed && listed.is_some_and(|listed| listed.replicas == *set)
+        };
+        let absences = &mut self.reads.absences;
+        absences.sure.extend(absences.asked.take().filter(is_listed));
+        if absences.sure.len() > ABSENCES_MAX {
+            absences.sure.pop_front();
+        }
     }
 
     /// Asks for records of a segment, wherever they are.
@@ -164,11 +207,10 @@ impl Node {
         let next = self.next_holder(segment, from, &tried.nodes).filter(|_| self.reads.is_wanted(key));
         let Some(next) = next else {
             let is_missed = tried.missed || self.misses_holders(segment);
-            let unread = match tried.resumes {
-                _ if is_short && is_missed => Unread::Unavailable,
-                Some(resumes) if self.is_rotten(segment, &tried) => Unread::Rotten { resumes },
-                Some(_) if is_missed => Unread::Unavailable,
-                Some(_) | None => unread,
+            let unread = match self.given_up_to(segment, from, &tried) {
+                Some(resumes) => Unread::Rotten { resumes },
+                None if is_missed && (is_short || tried.resumes.is_some()) => Unread::Unavailable,
+                None => unread,
             };
             return self.read(segment, from, Err(unread));
         };

@@ -5,7 +5,7 @@
 //! request came, it is looked at again and believed to be wrong.
 //!
 //! - A cursor is refused, and a topic taken for one that does not exist, only by tables that are up to date.
-//! - A group's fetch begins where the group committed last, wherever it did.
+//! - A group's fetch or stream begins where the group committed last, wherever it did.
 //! - Every request has one answer: when the tables cannot be asked for, that nothing can be said at the moment.
 
 use std::collections::BTreeSet;
@@ -24,6 +24,8 @@ use crate::node::Node;
 pub(crate) struct Late {
     /// Came before the tables were asked for.
     asked: Vec<(RequestId, Wanted)>,
+    /// Whose tables those are.
+    groups: BTreeSet<VnodeId>,
     /// Came since: the tables are asked for again.
     next: Vec<(RequestId, Wanted)>,
 }
@@ -36,6 +38,8 @@ pub(crate) enum Wanted {
     /// A fetch that begins where its group has committed. Where that cannot be learnt it begins where the group was,
     /// as far as is known here: it may be given records again, and misses none.
     Positions(Fetch, Instant),
+    /// A stream on this topic, which begins like such a fetch.
+    Stream(wire::Str),
     /// Positions.
     Commit(Session, Commit),
     /// Something about storage policies.
@@ -45,13 +49,21 @@ pub(crate) enum Wanted {
 impl Wanted {
     /// The groups whose tables it needs.
     fn groups(&self, home_of: impl Fn(&TopicName) -> VnodeId) -> Vec<VnodeId> {
+        if let Self::Policies(_, request) = self {
+            return request.groups(home_of);
+        }
+        self.topic().map(|name| home_of(&name)).into_iter().collect()
+    }
+
+    /// What it reads, or commits on.
+    fn topic(&self) -> Option<TopicName> {
         let name = match self {
             Self::Fetch(request, _) | Self::Positions(request, _) => &request.topic,
+            Self::Stream(topic) => topic,
             Self::Commit(_, request) => &request.topic,
-            Self::Policies(_, request) => return request.groups(home_of),
+            Self::Policies(..) => &None,
         };
-        let name = TopicName::new(name.as_deref().unwrap_or_default()).ok();
-        name.map(|name| home_of(&name)).into_iter().collect()
+        TopicName::new(name.as_deref()?).ok()
     }
 }
 
@@ -74,6 +86,9 @@ impl Node {
     /// Looks at a request again once the tables are up to date.
     pub(crate) fn look_later(&mut self, id: RequestId, wanted: Wanted) {
         if self.late.asked.len() + self.late.next.len() >= limits::WAITERS_MAX {
+            if let Wanted::Stream(_) = wanted {
+                return self.end_stream(id, Reason::Overloaded);
+            }
             return self.core.reply(id, Reply::Failed(Reason::Overloaded));
         }
         self.late.next.push((id, wanted));
@@ -92,16 +107,23 @@ impl Node {
         let meta = &self.core.meta;
         let groups = self.late.asked.iter().flat_map(|(_, wanted)| wanted.groups(|name| meta.home_of(name)));
         let groups: BTreeSet<VnodeId> = groups.collect();
+        self.late.groups.clone_from(&groups);
         self.core.confirm(Purpose::Cursors, groups);
     }
 
     /// The tables are up to date, or that could not be found out.
     pub(crate) fn tables_confirmed(&mut self, confirmed: bool) {
         for (id, wanted) in std::mem::take(&mut self.late.asked) {
+            // The topic may have moved on by a ring that is not known here: then the wrong tables were asked for.
+            let is_its = |name: TopicName| {
+                self.late.groups.iter().any(|group| self.core.meta.answers_for(*group, &name))
+            };
+            let confirmed = confirmed && wanted.topic().is_none_or(is_its);
             match wanted {
                 Wanted::Positions(request, deadline) if confirmed || self.knows(&request) => {
                     self.begin(id, request, deadline, true);
                 }
+                Wanted::Stream(_) => self.stream_begin(id),
                 _ if !confirmed => self.core.reply(id, Reply::Failed(Reason::Unavailable)),
                 Wanted::Fetch(request, deadline) | Wanted::Positions(request, deadline) => {
                     self.begin(id, request, deadline, true)

@@ -43,6 +43,8 @@ impl Node {
             Ok(Report { records, bytes, damage: Some(damage) }) if is_rot(damage) => {
                 self.end_with_loss(id, records, bytes);
             }
+            // It was made, and a hand has removed it.
+            Err(store::Error::NoSuchSegment) => self.end_with_loss(id, 0, 0),
             Ok(report) => self.stop_for_good(id, &format!("out of service, {:?}", report.damage)),
             Err(error) => self.stop_for_good(id, &error.to_string()),
         }
@@ -50,7 +52,7 @@ impl Node {
 
     /// The segment ends with what is intact of it, and the range goes on behind what its copy may have held.
     fn end_with_loss(&mut self, id: RangeId, records: u64, bytes: u64) {
-        let may_have_held = self.may_have_held(bytes);
+        let may_have_held = self.may_have_held();
         let Some((ending, _)) = self.ending(id) else { return };
         let (base, end) = (ending.base, ending.base.plus(records));
         // Who opened it knows what it has acknowledged; after a restart only the bytes it can have held say how many
@@ -65,12 +67,11 @@ impl Node {
         self.record(id, Extent { base, end, bytes, epoch, last_append: None, rebuilding, state });
     }
 
-    /// How many records a copy can have held behind so many bytes of it.
-    pub(crate) fn may_have_held(&self, bytes: u64) -> u64 {
-        let roll_at = self.core.config.segment_bytes.max(limits::SEGMENT_BYTES_DEFAULT);
+    /// How many records a copy can have held.
+    pub(crate) fn may_have_held(&self) -> u64 {
         // Whatever it took last may be as large as a request.
-        let held_max = roll_at.saturating_add(self.core.config.frame_bytes_max as u64);
-        held_max.saturating_sub(bytes) / limits::RECORD_BYTES_MIN as u64
+        let last = self.core.config.frame_bytes_max / limits::RECORD_BYTES_MIN;
+        records_max(self.core.config.segment_bytes) + last as u64
     }
 
     /// That a segment ended with a loss is in the tables.
@@ -98,8 +99,13 @@ impl Node {
     }
 }
 
+/// Records at which a segment of that size is full: as many as it holds of the smallest, unpacked.
+pub(crate) fn records_max(segment_bytes: u64) -> u64 {
+    segment_bytes.max(limits::SEGMENT_BYTES_DEFAULT) / limits::RECORD_BYTES_MIN as u64
+}
+
 /// Whether records are not what was written, whatever is done about the device.
-fn is_rot(damage: Damage) -> bool {
+pub(crate) fn is_rot(damage: Damage) -> bool {
     match damage.class {
         DamageClass::Header | DamageClass::Payload | DamageClass::Order | DamageClass::Short => true,
         // A later build reads it; what describes a copy can be written anew by hand.

@@ -17,14 +17,12 @@ use bytes::Bytes;
 use storage::disk::Completion;
 use storage::store::{self, Store};
 use types::{Instant, NodeId, RangeId, SegmentId, TopicId, WallTime};
-use wire::Reason;
 
 use crate::action::{Action, Actions, Notice, Reply, Stop};
-use crate::auth::Session;
 use crate::config::Config;
 use crate::control::Control;
 use crate::copies::{Copies, CopyAnswer};
-use crate::event::{Admin, ConnectionId, Event, PeerEvent, Request, RequestId, Volume};
+use crate::event::{ConnectionId, Event, PeerEvent, RequestId, Volume};
 use crate::explain::Explains;
 use crate::fetch::Parked;
 use crate::followers::Looks;
@@ -272,58 +270,6 @@ impl Node {
         }
     }
 
-    fn request(&mut self, id: RequestId, session: &Session, request: Request) {
-        if self.phase != Phase::Serving {
-            return self.core.reply(id, Reply::Failed(Reason::Unavailable));
-        }
-        match request {
-            Request::CreateTopic { topic, keyspace_bits } => {
-                self.create_topic(id, session, topic.as_ref(), keyspace_bits);
-            }
-            Request::Produce(request) => self.produce(id, session, request),
-            Request::NewProducer { topic } => self.new_producer(id, session, topic.as_ref()),
-            Request::Routes { topic } => self.routes(id, session, topic.as_ref()),
-            Request::Fetch(request) => self.fetch(id, session, request),
-            Request::Commit(request) => self.commit(id, session, &request),
-            Request::LeaveGroup(who) => self.leave_group(id, session, &who),
-            Request::Subscribe(request) => self.subscribe(id, session, request),
-            Request::StreamAck(request) => self.stream_ack(id, &request),
-            Request::Admin(request) => self.admin(id, session, &request),
-            Request::Users(request) => self.users(id, session, request),
-            Request::Cluster(request) => self.of_cluster(id, session, &request),
-            Request::Policies(request) => self.policies(id, session, request),
-        }
-    }
-
-    fn admin(&mut self, id: RequestId, session: &Session, request: &Admin) {
-        match request {
-            Admin::ListTopics { prefix, after, max } => {
-                self.list_topics(id, session, prefix.as_ref(), after.as_ref(), *max);
-            }
-            Admin::DescribeTopic { topic, from_range, max } => {
-                self.describe_topic(id, session, topic.as_ref(), *from_range, *max);
-            }
-            Admin::SealTopic { topic } => self.seal_topic(id, session, topic.as_ref()),
-            Admin::DeleteTopic { topic } => self.delete_topic(id, session, topic.as_ref()),
-            Admin::SplitRange { topic, range } => self.split_range(id, session, topic.as_ref(), *range),
-            Admin::MergeRanges { topic, a, b } => self.merge_ranges(id, session, topic.as_ref(), [*a, *b]),
-            Admin::SeekTime { topic, at_ms } => self.seek_time(id, session, topic.as_ref(), *at_ms),
-            Admin::ListGroups { topic, after, max } => {
-                self.list_groups(id, session, topic.as_ref(), after.as_ref(), *max);
-            }
-            Admin::MoveGroup(request) => self.move_group(id, session, request),
-            Admin::DeleteGroup { topic, group, force } => {
-                self.delete_group(id, session, (topic.as_ref(), group.as_ref()), *force);
-            }
-            Admin::GroupLag { topic, group, from_range, max } => {
-                self.group_lag(id, session, (topic.as_ref(), group.as_ref()), (*from_range, *max));
-            }
-            Admin::DescribeGroup { topic, group } => {
-                self.describe_group(id, session, topic.as_ref(), group.as_ref());
-            }
-        }
-    }
-
     fn gone(&mut self, connection: ConnectionId) {
         for (_, parked) in self.waiters.take_connection(connection) {
             self.unparked(&parked);
@@ -332,7 +278,7 @@ impl Node {
         self.late.forget(connection);
         self.attending.forget(connection);
         self.explains.forget(connection);
-        self.drop_stream_of(connection);
+        self.drop_streams_of(connection);
     }
 
     /// Hands on what the machines below have said, until they are silent.
@@ -454,6 +400,7 @@ impl Node {
             }
             Decided::Confirmed { purpose: Purpose::Orphans, confirmed } => self.orphans_confirmed(confirmed),
             Decided::Confirmed { purpose: Purpose::Cursors, confirmed } => self.tables_confirmed(confirmed),
+            Decided::Confirmed { purpose: Purpose::Holders, confirmed } => self.holders_confirmed(confirmed),
             Decided::SegmentEnded { segment, result } => self.end_recorded(segment, result),
             Decided::ReplicasSet { segment, result } => self.replicas_set(segment, result),
             Decided::Committed { id, result } => self.committed(id, result),
@@ -573,6 +520,7 @@ impl Node {
         let now = self.core.now;
         if self.core.store_tick_at <= now {
             self.core.tick_store();
+            self.reads.ahead.tick();
         }
         self.expire_waiters();
         self.keep_outlets();

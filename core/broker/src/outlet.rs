@@ -20,8 +20,9 @@ use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, limits};
 use crate::action::Action;
 use crate::event::AskId;
 use crate::node::Node;
-use crate::place::{Part, Records};
+use crate::place::Part;
 use crate::produce::{self, Asker};
+use crate::records::Records;
 use crate::route::Primary;
 use crate::segments::Waiting;
 
@@ -120,7 +121,7 @@ enum Next {
 
 impl Queued {
     fn bytes(&self) -> usize {
-        self.request.records.records.len()
+        self.request.records.bytes()
     }
 }
 
@@ -218,7 +219,7 @@ impl Outlets {
         let outlet = self.ranges.get_mut(&id)?;
         let queued = outlet.queue.pop_front()?;
         let bytes = queued.bytes();
-        let Records { records, count, crc, stamp } = queued.request.records.clone();
+        let Records { records, compression, count, crc, stamp } = queued.request.records.clone();
         outlet.target = Some(to);
         outlet.sent_bytes += bytes;
         outlet.sent.push_back(Sent { ask, refused: false, queued });
@@ -231,7 +232,7 @@ impl Outlets {
         self.asks.entry(ask).or_insert(Asked { range: id, parts: 0 }).parts += 1;
         let new = || Gathered { to, ask, parts: Vec::new(), bytes: 0 };
         let gathered = self.gathered.entry(id).or_insert_with(new);
-        gathered.parts.push(part::Part { count, crc, records, stamp });
+        gathered.parts.push(part::Part { count, crc, records, compression, stamp });
         gathered.bytes += bytes;
         Some(())
     }
@@ -426,7 +427,7 @@ impl Node {
         let mut ranges = BTreeSet::new();
         for Queued { number, until, request } in self.outlets.remove(id) {
             let Waiting { asker, records } = request;
-            let (bytes, count) = (records.records.len(), records.count);
+            let (bytes, count) = (records.bytes(), records.count);
             match self.place_again(id, records) {
                 Ok(parts) => {
                     self.load.part(asker, count, parts.len());
@@ -586,7 +587,13 @@ mod tests {
 
     fn part(number: u64) -> Queued {
         let asker = Asker::Client(RequestId { connection: ConnectionId(1), number });
-        let records = Records { records: Bytes::from_static(b"records"), count: 1, crc: 0, stamp: None };
+        let records = Records {
+            records: Bytes::from_static(b"records"),
+            compression: types::Compression::None,
+            count: 1,
+            crc: 0,
+            stamp: None,
+        };
         Queued { number, until: Instant(number), request: Waiting { asker, records } }
     }
 

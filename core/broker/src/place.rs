@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use metadata::vnode::Vnode;
 use types::record::Walk;
 use types::{KeySpan, Position, RangeId, Stamp, TopicId};
 
 use crate::node::Node;
 use crate::planted::Bug;
+use crate::records::Records;
 use crate::route::Unrouted;
 
 /// The records of one request that go to one range.
@@ -23,18 +24,6 @@ use crate::route::Unrouted;
 pub(crate) struct Part {
     pub(crate) range: RangeId,
     pub(crate) records: Records,
-}
-
-/// Records of one request, or a part of them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Records {
-    /// In wire encoding, back to back.
-    pub(crate) records: Bytes,
-    pub(crate) count: u32,
-    /// CRC-32 over `records`, with no seed.
-    pub(crate) crc: u32,
-    /// Which request of which producer, if that repeats itself.
-    pub(crate) stamp: Option<Stamp>,
 }
 
 impl Node {
@@ -116,8 +105,8 @@ impl<'a> Grouping<'a> {
     }
 
     fn group(&mut self, whole: Records) -> Result<Vec<Part>, Unrouted> {
-        let Records { records, count, stamp, .. } = &whole;
-        let mut places = Vec::with_capacity(*count as usize);
+        let records = &whole.plain().map_err(|_| Unrouted::NoActiveRange)?;
+        let mut places = Vec::with_capacity(whole.count as usize);
         let mut last = 0;
         for span in Walk::new(records) {
             // The edge has walked them; whatever does not walk has no key to be placed by.
@@ -138,10 +127,9 @@ impl<'a> Grouping<'a> {
         for (slot, bytes) in places {
             bodies[slot].extend_from_slice(&records[bytes]);
         }
-        let part = |(slot, body): (&Slot, BytesMut)| {
-            let crc = crc32fast::hash(&body);
-            let records = Records { records: body.freeze(), count: slot.count, crc, stamp: *stamp };
-            Part { range: slot.range, records }
+        let part = |(slot, body): (&Slot, BytesMut)| Part {
+            range: slot.range,
+            records: whole.part(body.freeze(), slot.count),
         };
         Ok(self.slots.iter().zip(bodies).map(part).collect())
     }

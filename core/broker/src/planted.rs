@@ -122,6 +122,10 @@ pub enum Bug {
     /// Between copies: a copy of a segment that ended is made again for the primary that was not told. Found by its
     /// story alone.
     CreateEnded,
+    /// With losses: a reader leaves the side of a merge whose records have expired, and nobody counts them.
+    PassUncounted,
+    /// Repetitions: what is sealed is acknowledged, although half of an even number of copies may be all that have it.
+    EchoSealed,
     /// Between copies: copies that nobody lists are looked for by the tables as they are here, however old they are.
     /// Found by its story alone.
     SweepCached,
@@ -162,7 +166,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 68] = [
+    pub const ALL: [Self; 70] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -214,6 +218,8 @@ impl Bug {
         Self::DeleteBeforeCommit,
         Self::CountLatched,
         Self::CreateEnded,
+        Self::EchoSealed,
+        Self::PassUncounted,
         Self::SweepCached,
         Self::GoneUnderway,
         Self::RemoveUncopied,

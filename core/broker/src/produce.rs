@@ -24,7 +24,8 @@ use crate::auth::{Operation, Session};
 use crate::event::{CallId, Produce, RequestId};
 use crate::meta;
 use crate::node::Node;
-use crate::place::{Part, Records};
+use crate::place::Part;
+use crate::records::Records;
 use crate::route::{Primary, Unrouted};
 use crate::segments::Waiting;
 
@@ -288,13 +289,14 @@ impl Node {
             return Err(Error::Denied);
         }
         let topic = self.topic(&name).ok_or(Error::NoSuchTopic)?;
-        let Produce { records, count, crc, stamp, .. } = request;
+        let Produce { records, compression, count, crc, stamp, .. } = request;
         if count == 0 {
             self.core.reply(id, Reply::Stored(0));
             return Ok(());
         }
-        let bytes = records.len();
-        let parts = self.place_records(topic, Records { records, count, crc, stamp })?;
+        let records = Records { records, compression, count, crc, stamp };
+        let bytes = records.bytes();
+        let parts = self.place_records(topic, records)?;
         self.load.admit(bytes)?;
         let asker = Asker::Client(id);
         self.load.part(asker, count, parts.len());
@@ -320,7 +322,7 @@ impl Node {
     /// Places a request again that waits for a range which takes no more records.
     pub(crate) fn append_again(&mut self, placed: RangeId, request: Waiting) {
         let Waiting { asker, records } = request;
-        let (bytes, count) = (records.records.len(), records.count);
+        let (bytes, count) = (records.bytes(), records.count);
         if let Asker::Peer { .. } = asker {
             // Whoever has placed it places it again, in the order in which its client sent.
             return self.produced(asker, bytes, Err(Error::Unroutable));
@@ -382,7 +384,7 @@ impl Node {
     }
 
     fn accept_part(&mut self, asker: Asker, range: RangeId, part: SentPart) -> Result<(), Refusal> {
-        let SentPart { count, crc, records, stamp } = part;
+        let SentPart { count, crc, records, compression, stamp } = part;
         if !self.serves() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -402,9 +404,10 @@ impl Node {
         if crc32fast::hash(&records) != crc {
             return Err(Refusal::Unavailable);
         }
-        self.load.admit(records.len()).map_err(|_| Refusal::Overloaded)?;
+        let records = Records { records, compression, count, crc, stamp };
+        self.load.admit(records.bytes()).map_err(|_| Refusal::Overloaded)?;
         self.know_range(range);
-        self.append_to(range, Waiting { asker, records: Records { records, count, crc, stamp } });
+        self.append_to(range, Waiting { asker, records });
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use metadata::vnode::RangeState;
-use storage::format::batch::Batch;
+use storage::format::batch::{Batch, HEADER_BYTES};
 use storage::store;
 use types::cursor::{Cursor, CursorMember, FIXED_TOKEN_BYTES_MAX, TILE_TOKEN_BYTES_MAX, Tile};
 use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, SegmentId, TopicId, limits};
@@ -28,7 +28,7 @@ use crate::cut::{Filter, Piece, Room, Selected};
 use crate::event::{ConnectionId, Fetch, RequestId};
 use crate::fetch;
 use crate::groups;
-use crate::holders::{Tried, Unread};
+use crate::holders::{Absences, Tried, Unread};
 use crate::node::Node;
 use crate::planted::Bug;
 use crate::rests::Rests;
@@ -38,7 +38,7 @@ use crate::tiles;
 /// Bytes of a response that are neither records nor cursor: envelope, counts, with room to spare.
 const OVERHEAD_BYTES: usize = 128;
 /// Bytes of a response's form that come with each run of records.
-const RUN_BYTES: usize = 20;
+const RUN_BYTES: usize = 21;
 /// Tiles looked at for each range that is to be read ahead: most tiles of a wide topic have nothing to read.
 const LOOKS_PER_READ: usize = 8;
 
@@ -294,7 +294,7 @@ impl Reading {
                 rest
             }
             Some(filter) => {
-                let before = piece.records.len();
+                let before = piece.bytes();
                 let Selected { runs, rest } = piece.select(self.room(), filter)?;
                 self.filtered += (before - rest.records.len()) as u64;
                 runs.into_iter().for_each(|run| self.keep(run));
@@ -311,10 +311,10 @@ impl Reading {
 
     fn keep(&mut self, taken: Piece) {
         if taken.count > 0 {
-            let Piece { records, count, append_time, .. } = taken;
+            self.bytes += taken.bytes() + RUN_BYTES;
+            let Piece { records, compression, count, append_time, .. } = taken;
             self.count += count;
-            self.bytes += records.len() + RUN_BYTES;
-            self.runs.push(Run { records, count, append_time });
+            self.runs.push(Run { records, compression, count, append_time });
         }
     }
 }
@@ -343,9 +343,10 @@ pub(crate) struct Reads {
     running: BTreeMap<RequestId, Reading>,
     /// Who waits for which read.
     asked: BTreeMap<(SegmentId, Offset), Vec<RequestId>>,
-    ahead: Ahead,
+    pub(crate) ahead: Ahead,
     rests: Rests,
     pub(crate) tried: Tried,
+    pub(crate) absences: Absences,
 }
 
 impl Reads {
@@ -476,12 +477,14 @@ impl Node {
         }
     }
 
-    /// Whether a range will never hold a record at or after `next`.
+    /// Whether a range will never hold a record at or after `next`. Not before the reader was moved over those that
+    /// are gone: that is counted.
     fn is_drained(&self, range: RangeId, next: Offset) -> bool {
         let vnode = self.core.meta.of(range.topic);
         vnode.range(range).is_some_and(|listed| listed.state == RangeState::Replaced)
             && vnode.active_segment(range).is_none()
             && self.place(range, next) == Place::End
+            && (self.end_of_gone(range, next).is_none() || self.core.config.has_bug(Bug::PassUncounted))
     }
 
     /// Which records of the tile's range are the reader's; `None` when all are.
@@ -524,7 +527,7 @@ impl Node {
                 match self.place(range, offset) {
                     Place::Segment { segment, from, .. } => {
                         left -= 1;
-                        self.ask_ahead(segment, from);
+                        self.ask_ahead(segment, from, limits::READ_AHEAD_BYTES);
                     }
                     Place::Unknown => {
                         left -= 1;
@@ -551,12 +554,12 @@ impl Node {
         ids.filter(wanted).map(|id| (id, Offset::ZERO)).collect()
     }
 
-    fn ask_ahead(&mut self, segment: SegmentId, from: Offset) {
+    fn ask_ahead(&mut self, segment: SegmentId, from: Offset, bytes_max: usize) {
         let key = (segment, from);
         if !self.reads.asked.contains_key(&key) && !self.reads.ahead.holds(key) {
             self.reads.asked.insert(key, Vec::new());
             self.reads.ahead.asked(key);
-            self.ask_store(segment, from, limits::READ_AHEAD_BYTES);
+            self.ask_store(segment, from, bytes_max);
         }
     }
 
@@ -614,9 +617,27 @@ impl Node {
         }
     }
 
+    /// A reader in an ended segment is catching up, and will want what follows these batches: twice as much of it is read
+    /// while they are sent. `false` when the segment has not ended.
+    fn read_behind(&mut self, segment: SegmentId, batches: &[Batch]) -> bool {
+        let end = self.core.meta.of(segment.range.topic).segment(segment).and_then(|listed| listed.end());
+        let Some((end, last)) = end.zip(batches.last()) else { return false };
+        if last.header.end_offset() < end && self.reads.ahead.is_roomy() {
+            let bytes: usize = batches.iter().map(|batch| HEADER_BYTES + batch.payload.len()).sum();
+            self.ask_ahead(segment, last.header.end_offset(), (2 * bytes).min(limits::READ_BEHIND_BYTES_MAX));
+        }
+        true
+    }
+
     fn take_batches(&mut self, reading: &mut Reading, segment: SegmentId, from: Offset, batches: &[Batch]) {
-        for batch in batches {
-            let Some((range, tile)) = reading.current() else { return };
+        let is_behind = self.read_behind(segment, batches);
+        for (at, batch) in batches.iter().enumerate() {
+            let Some((range, tile)) = reading.current() else {
+                if is_behind {
+                    self.keep_ahead(segment, batch.header.base_offset, batches[at..].to_vec());
+                }
+                return;
+            };
             // Another segment's place, or nothing committed there: what the disk holds further is not for readers.
             if !matches!(self.place(range, tile.next), Place::Segment { segment: at, .. } if at == segment) {
                 return;

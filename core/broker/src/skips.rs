@@ -116,7 +116,9 @@ impl Node {
     pub(crate) fn end_of_gone(&self, range: RangeId, next: Offset) -> Option<Offset> {
         let vnode = self.core.meta.of(range.topic);
         let end = vnode.range(range)?.sealed_end;
-        (end > next && vnode.segment_at(range, next).is_none()).then_some(end)
+        // The segment that is open behind them may be empty for long.
+        (end > next && vnode.segment_at(range, next).is_none_or(|(_, listed)| listed.start >= end))
+            .then_some(end)
     }
 
     /// A reader that stands at `tile` goes on at `to`: what lies between is not stored any more.

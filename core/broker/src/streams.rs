@@ -18,9 +18,10 @@ use wire::Reason;
 use crate::action::{Action, Reply};
 use crate::auth::{Operation, Session};
 use crate::commit::{self, Proposed};
-use crate::event::{ConnectionId, Membership, RequestId, StreamAck, Subscribe};
+use crate::event::{ConnectionId, RequestId, StreamAck, Subscribe};
 use crate::fetch::{self, Parked};
 use crate::groups::{self, Attendance};
+use crate::late::Wanted;
 use crate::node::Node;
 use crate::planted::Bug;
 use crate::reading::{Most, Purpose, Reading};
@@ -38,6 +39,8 @@ struct Stream {
     member: Option<MemberName>,
     window: u32,
     max: u32,
+    /// Largest body of a push.
+    frame_bytes: usize,
     /// Records pushed and not credited.
     in_flight: u32,
     /// There once the topic exists.
@@ -106,7 +109,7 @@ struct Ack {
 /// Every open stream.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    /// By the request that opened it: ordered by connection, which has one at most.
+    /// By the request that opened it: ordered by connection.
     streams: BTreeMap<RequestId, Stream>,
     acks: BTreeMap<RequestId, Ack>,
 }
@@ -135,23 +138,33 @@ impl Streams {
         })
     }
 
-    fn of(&self, connection: ConnectionId) -> Option<RequestId> {
+    fn of(&self, connection: ConnectionId) -> impl Iterator<Item = RequestId> {
         let first = RequestId { connection, number: 0 };
         let last = RequestId { connection, number: u64::MAX };
-        self.streams.range(first..=last).next().map(|(id, _)| *id)
+        self.streams.range(first..=last).map(|(id, _)| *id)
     }
 }
 
 impl Node {
     /// Opens a stream; what it finds is pushed at once.
-    pub(crate) fn subscribe(&mut self, id: RequestId, session: &Session, request: Subscribe) {
-        let Subscribe { who, window, max } = request;
-        match self.open_stream(session, &who, window, max) {
+    pub(crate) fn subscribe(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        request: Subscribe,
+        bytes_max: usize,
+    ) {
+        match self.open_stream(session, request, bytes_max) {
             Err(reason) => self.core.reply(id, Reply::Failed(reason)),
             Ok(stream) => {
                 self.core.reply(id, Reply::Subscribed);
+                // A member's share says how far the tables have to be.
+                let looks = (stream.member.is_none() && self.may_lag()).then(|| stream.topic.clone());
                 self.streams.streams.insert(id, stream);
-                self.stream_begin(id);
+                match looks {
+                    Some(topic) => self.look_later(id, Wanted::Stream(Some(topic))),
+                    None => self.stream_begin(id),
+                }
             }
         }
     }
@@ -159,9 +172,8 @@ impl Node {
     fn open_stream(
         &mut self,
         session: &Session,
-        who: &Membership,
-        window: u32,
-        max: u32,
+        Subscribe { who, window, max }: Subscribe,
+        bytes_max: usize,
     ) -> Result<Stream, Reason> {
         let name = who.topic.clone().unwrap_or_default();
         if !self.may(session, Operation::Consume, &name) {
@@ -186,9 +198,10 @@ impl Node {
             member,
             window: effective(window, limits::STREAM_WINDOW_DEFAULT, limits::STREAM_WINDOW_MAX),
             max: effective(max, limits::FETCH_RECORDS_DEFAULT, limits::FETCH_RECORDS_MAX),
+            frame_bytes: bytes_max.min(self.core.config.frame_bytes_max),
             in_flight: 0,
             at: None,
-            doing: Doing::Starved,
+            doing: Doing::Reading,
             since: self.core.now,
             pushed_at: None,
             again: false,
@@ -234,7 +247,6 @@ impl Node {
 
     /// Collects as far as the credit reaches. Only when the stream is at nothing else.
     fn stream_read_on(&mut self, id: RequestId) {
-        let frame_bytes = self.core.config.frame_bytes_max;
         let ignored = self.core.config.has_bug(Bug::IgnoreCredit);
         let now = self.core.now;
         let Some(stream) = self.streams.streams.get_mut(&id) else { return };
@@ -254,7 +266,7 @@ impl Node {
         stream.goes_on(Doing::Reading, now);
         stream.again = false;
         self.reading_turn = self.reading_turn.wrapping_add(1);
-        let most = Most { count, frame_bytes };
+        let most = Most { count, frame_bytes: stream.frame_bytes };
         let reading = Reading::new(of, tiles, self.reading_turn, most, purpose).for_group(group);
         self.read_on(id, reading);
     }
@@ -313,30 +325,50 @@ impl Node {
         }
     }
 
-    /// Stores the positions of an acknowledgement, then returns its credit.
+    /// An acknowledgement for the only stream of its connection, which it has to name by whom it reads as.
     pub(crate) fn stream_ack(&mut self, id: RequestId, request: &StreamAck) {
-        let Some(open) = self.streams.of(id.connection) else {
+        let Some(open) = self.streams.of(id.connection).next() else {
             return self.core.reply(id, Reply::Failed(Reason::UnknownApiKey));
         };
-        match self.take_ack(id, open, request) {
+        let (stream, StreamAck { who, cursor, count }) = (&self.streams.streams[&open], request);
+        let same = possible(who.topic.as_deref().unwrap_or_default()) == &stream.topic[..]
+            && who.group.as_deref() == Some(stream.group.as_bytes())
+            && who.member.as_deref() == stream.member.as_ref().map(MemberName::as_bytes);
+        if !same {
+            return self.core.reply(id, Reply::Failed(Reason::UnexpectedFrame));
+        }
+        self.ack_stream(id, open.number, cursor.as_ref(), *count);
+    }
+
+    /// Stores the positions of an acknowledgement, then returns its credit.
+    pub(crate) fn ack_stream(&mut self, id: RequestId, number: u64, cursor: Option<&Bytes>, count: u32) {
+        let stream = RequestId { number, ..id };
+        match self.take_ack(id, stream, cursor) {
             Err(reason) => self.core.reply(id, Reply::Failed(reason)),
             Ok(Proposed::Yes) => {
-                self.streams.acks.insert(id, Ack { stream: open, count: request.count });
+                self.streams.acks.insert(id, Ack { stream, count });
             }
-            Ok(Proposed::Nothing) => self.credit(id, open, request.count),
+            Ok(Proposed::Nothing) => self.credit(id, stream, count),
         }
     }
 
-    fn take_ack(&mut self, id: RequestId, open: RequestId, request: &StreamAck) -> Result<Proposed, Reason> {
-        let stream = self.streams.streams.get(&open).ok_or(Reason::UnknownApiKey)?;
-        let StreamAck { who, cursor, .. } = request;
-        let member = stream.member.as_ref().map(MemberName::as_bytes);
-        let same = possible(who.topic.as_deref().unwrap_or_default()) == &stream.topic[..]
-            && who.group.as_deref() == Some(stream.group.as_bytes())
-            && who.member.as_deref() == member;
-        if !same {
-            return Err(Reason::UnexpectedFrame);
+    /// Ends a stream for its client, which hears of the end before it is answered.
+    pub(crate) fn close_stream(&mut self, id: RequestId, number: u64) {
+        let stream = RequestId { number, ..id };
+        if !self.streams.streams.contains_key(&stream) {
+            return self.core.reply(id, Reply::Failed(Reason::NoSuchStream));
         }
+        self.end_stream(stream, Reason::StreamClosed);
+        self.core.reply(id, Reply::Done);
+    }
+
+    fn take_ack(
+        &mut self,
+        id: RequestId,
+        open: RequestId,
+        cursor: Option<&Bytes>,
+    ) -> Result<Proposed, Reason> {
+        let stream = self.streams.streams.get(&open).ok_or(Reason::NoSuchStream)?;
         if !self.may(&stream.session, Operation::Consume, &stream.topic) {
             let session_ended = Reason::PermissionDenied;
             self.end_stream(open, session_ended);
@@ -348,7 +380,7 @@ impl Node {
             // It may have been taken for gone; then its share is a new one.
             self.attend(&key, &member).map_err(|groups::Full| Reason::Overloaded)?;
         }
-        self.propose_positions(id, key, cursor.as_ref()).map_err(commit::Error::reason)
+        self.propose_positions(id, key, cursor).map_err(commit::Error::reason)
     }
 
     /// Metadata decided on positions; whether they came with an acknowledgement.
@@ -418,14 +450,17 @@ impl Node {
     }
 
     pub(crate) fn end_stream(&mut self, id: RequestId, reason: Reason) {
-        self.drop_stream(id);
-        self.core.out.push(Action::StreamEnded { stream: id, reason });
+        // It may have been closed while it waited for its share.
+        if self.streams.streams.contains_key(&id) {
+            self.drop_stream(id);
+            self.core.out.push(Action::StreamEnded { stream: id, reason });
+        }
     }
 
-    /// A connection closed: its stream ends, and its member leaves if nothing else reads as it.
-    pub(crate) fn drop_stream_of(&mut self, connection: ConnectionId) {
+    /// A connection closed: its streams end, and their members leave if nothing else reads as them.
+    pub(crate) fn drop_streams_of(&mut self, connection: ConnectionId) {
         let kept = self.core.config.has_bug(Bug::KeepStreams);
-        if let Some(id) = self.streams.of(connection).filter(|_| !kept) {
+        for id in self.streams.of(connection).filter(|_| !kept).collect::<Vec<_>>() {
             self.drop_stream(id);
         }
     }
@@ -433,7 +468,6 @@ impl Node {
     fn drop_stream(&mut self, id: RequestId) {
         drop(self.waiters.take(id));
         let Some(stream) = self.streams.streams.remove(&id) else { return };
-        self.streams.acks.retain(|_, ack| ack.stream != id);
         let Stream { at: Some(at), member: Some(member), group, .. } = stream else { return };
         let key = groups::Key { topic: at.topic, group };
         self.member_waited(&key, &member);

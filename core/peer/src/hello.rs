@@ -17,7 +17,8 @@ use crate::proof::Authentication;
 /// What a connection between nodes begins with.
 const MAGIC: &[u8; 8] = b"malachi\x01";
 /// Versions of the protocol this build speaks, both ends included.
-pub(crate) const VERSIONS: (u16, u16) = (1, 1);
+/// Version 1 is not spoken: its nodes would hand packed batches to readers as if they were records.
+pub(crate) const VERSIONS: (u16, u16) = (2, 2);
 /// Bytes of a nonce.
 pub(crate) const NONCE_BYTES: usize = 32;
 
@@ -207,7 +208,7 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let expected = [
             "6d616c6163686901",
-            "00010001",
+            "00020002",
             "01",
             &"ab".repeat(32),
             "0100000000000000000000000000000005",
@@ -227,10 +228,10 @@ mod tests {
     #[test]
     fn another_version_is_told_before_anything_else_is_read() {
         let mut bytes = BytesMut::from(&hello().encode()[..12]);
-        bytes[9] = 2;
+        bytes[9] = 3;
         bytes[11] = 4;
         bytes.extend_from_slice(b"whatever that version says");
-        assert_eq!(Hello::decode(bytes.freeze()), Err(Unusable::Versions(2, 4)));
+        assert_eq!(Hello::decode(bytes.freeze()), Err(Unusable::Versions(3, 4)));
         assert_eq!(common_version((1, 3), (2, 5)), Some(3));
         assert_eq!(common_version((4, 5), (2, 3)), None);
     }

@@ -247,7 +247,13 @@ fn message() -> impl Strategy<Value = Message> {
                 let (first, born) = (u32::from(many), WallTime(b.max(1)));
                 let stamp = Stamp { producer, epoch, first, settled: first / 2, born };
                 let stamp = (b % 3 > 0 && stamp.fits(count)).then_some(stamp);
-                let part = Part { count, crc: b as u32, records: long, stamp };
+                let part = Part {
+                    compression: types::Compression::None,
+                    count,
+                    crc: b as u32,
+                    records: long,
+                    stamp,
+                };
                 Message::Append(Append { range: segment(a, b).range, parts: vec![part; 1 + b as usize % 3] })
             }
             Kind::AppendReply => {

@@ -231,13 +231,14 @@ fn of_parts() -> Vec<(Message, String)> {
     let reply = |outcome| Message::AppendReply(AppendReply(vec![outcome]));
     let not_stored = |refusal| reply(Outcome::NotStored(refusal));
     let unknown = |doubt| reply(Outcome::Unknown(doubt));
-    let part = |stamp| Part { count: 2, crc: 3, records: b("rec"), stamp };
+    let part =
+        |stamp| Part { compression: types::Compression::None, count: 2, crc: 3, records: b("rec"), stamp };
     vec![
         (
             Message::Append(Append { range: RANGE, parts: vec![part(None), part(Some(STAMP))] }),
             format!(
-                "{RANGE_HEX}0000000200000002000000030000000372656300{}{}{STAMP_REST}",
-                "00000002000000030000000372656301",
+                "{RANGE_HEX}000000020000000002000000030000000372656300{}{}{STAMP_REST}",
+                "0000000002000000030000000372656301",
                 n(9)
             ),
         ),

@@ -4,6 +4,7 @@
 //! every node, whatever the order in which they were learned. Does not know the replicated tables, who leads,
 //! or how a decision is carried out; nothing here has an effect.
 
+pub mod balance;
 pub mod domains;
 pub mod holder;
 pub mod place;

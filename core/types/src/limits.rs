@@ -34,6 +34,10 @@ pub const MEMBERS_PER_GROUP_MAX: usize = 1000;
 pub const GROUPS_COORDINATED_MAX: usize = 100_000;
 /// Push streams open at one time, per node.
 pub const STREAMS_MAX: usize = 100_000;
+/// Push streams that share one connection.
+pub const STREAMS_PER_CONNECTION_MAX: usize = 256;
+/// Bytes of one push of such a stream, unless a single record has more: each may have one waiting for the socket.
+pub const SHARED_PUSH_BYTES_MAX: usize = 1024 * 1024;
 /// A member that is silent for longer is taken out of its group, milliseconds.
 pub const MEMBER_SESSION_MS: u64 = 30_000;
 /// How often silent members are looked for, milliseconds.
@@ -291,6 +295,8 @@ pub const SCAN_WINDOW_BYTES: usize = 1024 * 1024;
 pub const READ_WINDOW_BYTES: usize = 256 * 1024;
 /// The same for a range that a reader has not come to yet.
 pub const READ_AHEAD_BYTES: usize = 16 * 1024;
+/// Most bytes read at one time for a reader that is catching up, before it asks for them.
+pub const READ_BEHIND_BYTES_MAX: usize = 1024 * 1024;
 /// Ranges of one reader that are read at one time, once it has found little in those before.
 pub const READS_AHEAD_PER_READER_MAX: usize = 32;
 /// Ranges read ahead of their readers at one time, over all readers of a node.

@@ -110,11 +110,19 @@ pub enum ApiKey {
     Routes = 67,
     /// What a group has not read yet.
     GroupLag = 68,
+    /// Reads batches as they are stored, packed or not.
+    FetchPacked = 69,
+    /// Opens one of many push streams of a connection.
+    OpenStream = 70,
+    /// Commits and returns credit on such a stream.
+    AckStream = 71,
+    /// Ends such a stream.
+    CloseStream = 72,
 }
 
 impl ApiKey {
     /// Every operation, by number.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 57] = [
         Self::Auth,
         Self::CreateTopic,
         Self::Produce,
@@ -168,6 +176,10 @@ impl ApiKey {
         Self::EnableFlag,
         Self::Routes,
         Self::GroupLag,
+        Self::FetchPacked,
+        Self::OpenStream,
+        Self::AckStream,
+        Self::CloseStream,
     ];
 
     /// The number on the wire.
@@ -240,6 +252,10 @@ impl ApiKey {
             Self::EnableFlag => "enable_flag",
             Self::Routes => "routes",
             Self::GroupLag => "group_lag",
+            Self::FetchPacked => "fetch_packed",
+            Self::OpenStream => "open_stream",
+            Self::AckStream => "ack_stream",
+            Self::CloseStream => "close_stream",
         }
     }
 
@@ -262,7 +278,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let frozen: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let known = (0..=16).chain(31..=38).chain(40..=62).chain(64..=68);
+        let known = (0..=16).chain(31..=38).chain(40..=62).chain(64..=72);
         assert_eq!(frozen, known.collect::<Vec<_>>());
     }
 }

@@ -30,3 +30,7 @@ pub const PLACEMENT: u64 = 1 << 12;
 pub const ROUTES: u64 = 1 << 13;
 /// What groups lack of each range, for how long, and when they lose it: `group_lag`.
 pub const GROUP_LAG: u64 = 1 << 14;
+/// Batches may be packed with LZ4 or Zstandard: the flags of `produce_batch` and `produce_once`, and `fetch_packed`.
+pub const COMPRESSION: u64 = 1 << 15;
+/// A connection carries many push streams beside its requests: `open_stream`, `ack_stream` and `close_stream`.
+pub const STREAMS: u64 = 1 << 16;

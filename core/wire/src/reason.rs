@@ -102,6 +102,8 @@ reasons! {
     NoSuchPolicy = "no_such_policy",
     /// The topic has no range of that number.
     NoSuchRange = "no_such_range",
+    /// The connection has no open stream of that number.
+    NoSuchStream = "no_such_stream",
     /// There is no topic of that name.
     NoSuchTopic = "no_such_topic",
     /// Something is on the node still, or it was not asked to hand it on.
@@ -140,12 +142,16 @@ reasons! {
     ServerShutdown = "server_shutdown",
     /// A disk failed or holds damaged bytes.
     Storage = "storage",
+    /// The stream ended because its client asked for that.
+    StreamClosed = "stream_closed",
     /// An internal deadline passed.
     Timeout = "timeout",
     /// The topic has as many groups as it may.
     TooManyGroups = "too_many_groups",
     /// The topic has as many ranges as it may.
     TooManyRanges = "too_many_ranges",
+    /// The connection has as many streams as it may.
+    TooManyStreams = "too_many_streams",
     /// There are as many topics as there may be.
     TooManyTopics = "too_many_topics",
     /// The topic's metadata does not fit one entry: it stays on the vnode it is on.
@@ -246,6 +252,7 @@ impl Reason {
             | Self::RateLimitExceeded
             | Self::RateLimited
             | Self::TooManyRanges
+            | Self::TooManyStreams
             | Self::TooManyTopics
             | Self::TopicTooLarge
             | Self::UpgradePending => Retry::AfterChange,
@@ -271,6 +278,8 @@ impl Reason {
             | Self::MtlsAuthUnavailable
             | Self::NoPeerCertificate
             | Self::NoSuchRange
+            | Self::NoSuchStream
+            | Self::StreamClosed
             | Self::NotBuddies
             | Self::OidcAuthDisabled
             | Self::OidcMisconfigured
@@ -339,6 +348,8 @@ impl Reason {
             | Self::NoSuchNode
             | Self::NoSuchPolicy
             | Self::NoSuchRange
+            | Self::NoSuchStream
+            | Self::StreamClosed
             | Self::NoSuchTopic
             | Self::NodeNotDrained
             | Self::NotBuddies
@@ -355,6 +366,7 @@ impl Reason {
             | Self::RateLimited
             | Self::TooManyGroups
             | Self::TooManyRanges
+            | Self::TooManyStreams
             | Self::TooManyTopics
             | Self::TopicTooLarge
             | Self::UnexpectedFrame
@@ -413,6 +425,8 @@ impl Reason {
             | Self::NoSuchNode
             | Self::NoSuchPolicy
             | Self::NoSuchRange
+            | Self::NoSuchStream
+            | Self::StreamClosed
             | Self::NoSuchTopic
             | Self::NodeNotDrained
             | Self::NotBuddies
@@ -431,6 +445,7 @@ impl Reason {
             | Self::Timeout
             | Self::TooManyGroups
             | Self::TooManyRanges
+            | Self::TooManyStreams
             | Self::TooManyTopics
             | Self::TopicTooLarge
             | Self::Unavailable

@@ -123,6 +123,14 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
+        ApiKey::FetchPacked => {
+            Request::FetchPacked(Fetch { topic: a, cursor: b, max: n, ..Fetch::default() })
+        }
+        ApiKey::OpenStream => {
+            Request::OpenStream(Subscribe { topic: a, group: b, member: c, window: n, max: m })
+        }
+        ApiKey::AckStream => Request::AckStream { stream: n, cursor: a, count: m },
+        ApiKey::CloseStream => Request::CloseStream { stream: n },
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },
         ApiKey::ListUsersPage => Request::ListUsersPage { after: a, max: n },
@@ -175,7 +183,7 @@ prop_compose! {
     fn batch()(records in prop::collection::vec(record(), 1..4), append_time in any::<u64>(), crc in any::<u32>())
         -> Batch {
         let Produce { records, count, .. } = Produce::of(b"", &records);
-        Batch { append_time, count, crc, records }
+        Batch { compression: types::Compression::None, append_time, count, crc, records }
     }
 }
 
@@ -233,10 +241,16 @@ fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
         .prop_map(|(topics, more)| TopicSummaries { topics, more });
     let topic = (summary(), prop::collection::vec(range(), 0..3), any::<bool>())
         .prop_map(|(summary, ranges, more)| TopicInfo { summary, ranges, more });
+    let way = prop::sample::select(&types::Compression::ALL[..]);
+    let packed = (batch(), way, bytes(40)).prop_map(|(batch, compression, next_cursor)| BatchPage {
+        batches: vec![Batch { compression, ..batch }],
+        next_cursor,
+    });
     let page = (prop::collection::vec(batch(), 0..4), bytes(40))
         .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
+        packed.prop_map(Payload::Packed).prop_map(ok(ApiKey::FetchPacked)),
         groups::lag().prop_map(Payload::GroupLag).prop_map(ok(ApiKey::GroupLag)),
         hello.prop_map(Payload::Hello).prop_map(ok(ApiKey::Hello)),
         users.clone().prop_map(Payload::UsersV2).prop_map(ok(ApiKey::ListUsersV2)),
@@ -614,7 +628,13 @@ fn a_batch_holds_what_it_counts_and_at_least_one_record() {
     let record = Record { key: None, value: Bytes::from_static(b"v"), timestamp: 0, headers: vec![] };
     let Produce { records, .. } = Produce::of(b"", &[record.clone(), record]);
     let decode = |count, records: &Bytes| {
-        let batch = Batch { append_time: 1, count, crc: 0, records: records.clone() };
+        let batch = Batch {
+            compression: types::Compression::None,
+            append_time: 1,
+            count,
+            crc: 0,
+            records: records.clone(),
+        };
         let page = BatchPage { batches: vec![batch], next_cursor: Bytes::from_static(b"c") };
         let body = encode_response(&Response::Ok(Payload::Batches(page)), 1).freeze().slice(4..);
         Reply::split(body).unwrap().decode(ApiKey::FetchBatches)
@@ -630,7 +650,13 @@ fn a_batch_holds_what_it_counts_and_at_least_one_record() {
 fn a_changed_byte_of_a_batch_shows() {
     let record = Record { key: None, value: Bytes::from_static(b"value"), timestamp: 0, headers: vec![] };
     let batch = ProduceBatch::of(Produce::of(b"", &[record]));
-    let good = Batch { append_time: 1, count: 1, crc: batch.crc, records: batch.records };
+    let good = Batch {
+        compression: types::Compression::None,
+        append_time: 1,
+        count: 1,
+        crc: batch.crc,
+        records: batch.records,
+    };
     assert!(good.is_intact());
     let mut bytes = good.records.to_vec();
     bytes[6] ^= 1;

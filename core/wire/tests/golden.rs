@@ -261,7 +261,7 @@ fn later_responses_on_records_groups_and_users() {
     let batch = |append_time, record: &Record| {
         let ProduceBatch { crc, records, count, .. } =
             ProduceBatch::of(Produce::of(b"", std::slice::from_ref(record)));
-        Batch { append_time, count, crc, records }
+        Batch { compression: types::Compression::None, append_time, count, crc, records }
     };
     let batches = vec![batch(1_700_000_000_100, &user_42()), batch(1_700_000_000_200, &keyless())];
     assert!(batches.iter().all(Batch::is_intact));

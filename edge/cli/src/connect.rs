@@ -4,7 +4,7 @@ use std::io::BufRead;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use client::{Client, Error, Options, Reason, Tls, TlsFiles};
+use client::{Client, Compression, Error, Options, Reason, Tls, TlsFiles};
 
 use crate::print;
 
@@ -24,6 +24,12 @@ pub(crate) const CONSUMER: Login = Login { user: "consumer", password: "consumer
 pub(crate) const ADMIN: Login = Login { user: "admin", password: "admin123" };
 /// For commands that do both.
 pub(crate) const APP: Login = Login { user: "app", password: "app123" };
+
+/// The value of a `--compression`.
+pub(crate) fn compression(name: &str) -> Result<Compression, String> {
+    let known = Compression::ALL.into_iter().find(|compression| compression.name() == name);
+    known.ok_or_else(|| format!("one of: {}", Compression::ALL.map(Compression::name).join(", ")))
+}
 
 /// Which broker, and as whom.
 #[derive(Clone, Debug, clap::Args)]

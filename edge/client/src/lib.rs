@@ -24,6 +24,7 @@ mod error;
 #[cfg(feature = "tcp")]
 mod identity;
 pub mod link;
+pub mod packing;
 #[cfg(feature = "tcp")]
 mod routes;
 #[cfg(feature = "tcp")]
@@ -38,6 +39,7 @@ pub use tcp::{
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsFiles, TlsUnusable};
+pub use types::Compression;
 pub use types::record::{Header, Record};
 pub use types::{NodeId, VnodeId};
 pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceOnce, Subject};

@@ -194,6 +194,9 @@ impl Change {
             | Request::Commit(_)
             | Request::LeaveGroup(_)
             | Request::Subscribe(_)
+            | Request::OpenStream(_)
+            | Request::AckStream { .. }
+            | Request::CloseStream { .. }
             | Request::StreamAck(_) => None,
         }
     }

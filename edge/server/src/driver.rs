@@ -157,9 +157,14 @@ impl Queues {
     }
 
     /// Opens one disk whose completions come here.
-    pub(crate) fn open_disk(&self, volume: Volume, root: &Path) -> std::io::Result<RealDisk> {
+    pub(crate) fn open_disk(
+        &self,
+        volume: Volume,
+        root: &Path,
+        options: &crate::disk::Options,
+    ) -> std::io::Result<RealDisk> {
         let completions = self.completions.0.clone();
-        RealDisk::open(root, &crate::disk::Options::default(), move |completion| {
+        RealDisk::open(root, options, move |completion| {
             // The core is gone only when the process is about to end.
             drop(completions.blocking_send((volume, completion)));
         })
@@ -258,8 +263,14 @@ impl Driver {
         self.begin_burst();
         self.step_all([Event::Start]);
         self.end_burst();
+        // Kept over all turns: to set a timer anew each time costs a lock.
+        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         while !matches!(*self.state.borrow(), State::Stopped(_)) {
-            let wake = self.around.clock.at(self.wake_at.unwrap_or(types::Instant(u64::MAX / 2)));
+            if let Some(wake) = self.wake_at.map(|at| self.around.clock.at(at))
+                && wake != timer.deadline()
+            {
+                timer.as_mut().reset(wake);
+            }
             let mut woken = false;
             tokio::select! {
                 biased;
@@ -273,7 +284,7 @@ impl Driver {
                         return;
                     }
                 }
-                () = tokio::time::sleep_until(wake), if self.wake_at.is_some() => woken = true,
+                () = &mut timer, if self.wake_at.is_some() => woken = true,
             }
             let started = std::time::Instant::now();
             self.begin_burst();
@@ -285,18 +296,18 @@ impl Driver {
             }
             let unsent = self.around.others.take_unsent();
             if !said.is_empty() || !unsent.is_empty() {
-                // Clients have their turn while nodes talk.
-                while arrived.len() < BATCH_MAX
-                    && let Ok(input) = inputs.try_recv()
-                {
-                    arrived.push(input);
-                }
                 let mut events = Vec::new();
                 for from in said.drain(..) {
                     self.around.others.events(from, &mut events);
                 }
                 events.extend(unsent);
                 self.step_all(events);
+            }
+            // Clients have their turn whatever began the burst, and are in the flush that it ends with.
+            while arrived.len() < BATCH_MAX
+                && let Ok(input) = inputs.try_recv()
+            {
+                arrived.push(input);
             }
             self.waiting = (inputs.len(), completions.len());
             arrived.drain(..).for_each(|input| self.input(input));

@@ -54,9 +54,9 @@ pub(crate) struct Line {
     answers: mpsc::WeakSender<Answer>,
 }
 
-/// Answers to no request that may wait beside those to requests: one push, the end of the stream, a renewed
+/// Answers to no request that may wait beside those to requests: a push and the end of each stream, a renewed
 /// session, a revocation.
-const UNASKED_MAX: usize = 5;
+const UNASKED_MAX: usize = 2 * types::limits::STREAMS_PER_CONNECTION_MAX + 3;
 
 impl Line {
     /// Makes a caller known to the core; `None` when the core is gone.

@@ -130,6 +130,9 @@ impl World {
         loop {
             let Some(conn) = self.conns.get_mut(&id) else { return Ok(()) };
             match conn.link.receive() {
+                Ok(Some(Received::Streamed(..))) => {
+                    unreachable!("these clients give a stream a connection of its own")
+                }
                 Ok(None) => return Ok(()),
                 Ok(Some(Received::Answer(call, response))) => {
                     conn.undelivered -= 1;

@@ -13,10 +13,24 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
         R::CreateTopic { topic, keyspace_bits } => Request::CreateTopic { topic, keyspace_bits },
         R::Produce(wire::request::Produce { topic, records, count }) => {
             let crc = checksum(&records);
-            Request::Produce(broker::Produce { topic, records, count, crc, stamp: None })
+            Request::Produce(broker::Produce {
+                compression: types::Compression::None,
+                topic,
+                records,
+                count,
+                crc,
+                stamp: None,
+            })
         }
         R::ProduceBatch(wire::request::ProduceBatch { topic, crc, records, count, .. }) => {
-            Request::Produce(broker::Produce { topic, records, count, crc, stamp: None })
+            Request::Produce(broker::Produce {
+                compression: types::Compression::None,
+                topic,
+                records,
+                count,
+                crc,
+                stamp: None,
+            })
         }
         R::Fetch(fetch) => of_fetch(fetch, Form::Records),
         R::FetchBatches(fetch) => of_fetch(fetch, Form::Batches),
@@ -123,6 +137,7 @@ pub(super) fn page(fetched: Fetched) -> Page {
 
 fn batch_page(fetched: Fetched) -> BatchPage {
     let batch = |run: broker::Run| Batch {
+        compression: types::Compression::None,
         append_time: run.append_time.0,
         count: run.count,
         crc: checksum(&run.records),

@@ -334,7 +334,10 @@ impl World {
         match (op, reply) {
             (Op::Create(topic), Reply::Created) => {
                 let home = self.home(id, topic);
-                let is_there = home.is_some() || self.model.topic(topic).is_doomed;
+                // It may have moved on in the same step, to a vnode that this node has not heard of.
+                let is_there = home.is_some()
+                    || self.moves.lists(topic) && self.moves.has_changed()
+                    || self.model.topic(topic).is_doomed;
                 ensure(is_there, "READS", || format!("node {id} made {topic} and does not have it"))?;
                 self.acknowledge(home);
             }
@@ -428,5 +431,12 @@ fn one_record(topic: &str) -> Produce {
     Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
     let records = records.freeze();
     let crc = crc32fast::hash(&records);
-    Produce { topic: Some(bytes(topic)), records, count: 1, crc, stamp: None }
+    Produce {
+        compression: types::Compression::None,
+        topic: Some(bytes(topic)),
+        records,
+        count: 1,
+        crc,
+        stamp: None,
+    }
 }

@@ -124,6 +124,10 @@ pub struct Summary {
     pub given: u64,
     /// See above.
     pub given_again: u64,
+    /// Pushes to streams.
+    pub pushes: u64,
+    /// Records that expired, or were destroyed in every copy.
+    pub forfeited: u64,
     /// Commits acknowledged to consumers.
     pub commits: u64,
     /// Times a member left its group.
@@ -176,6 +180,8 @@ impl Summary {
         self.reads_failed += other.reads_failed;
         self.given += other.given;
         self.given_again += other.given_again;
+        self.pushes += other.pushes;
+        self.forfeited += other.forfeited;
         self.commits += other.commits;
         self.left += other.left;
         self.consumers_failed += other.consumers_failed;
@@ -205,6 +211,7 @@ fn tell(
     let name = match (world.records.is_on(), world.is_story) {
         (true, true) => "records-story",
         (true, false) if world.records.has_groups() => "groups",
+        (true, false) if world.records.loss.is_on() => "loss",
         (true, false) => "records",
         (false, _) => "cluster",
     };

@@ -115,7 +115,10 @@ impl Model {
         let address = Address::new(ADDRESS.as_bytes()).expect("it is one");
         for (name, user) in &self.users {
             let is_there = cluster.user(name).is_some();
-            let may = is_there && user.created.may_have_been() && user.deleted.sure == 0;
+            // Deleting nobody succeeds, and a creation that was never answered may come behind that.
+            let may = is_there
+                && user.created.may_have_been()
+                && (user.deleted.sure == 0 || user.created.sure == 0);
             let may_not = !is_there && (user.created.sure == 0 || user.deleted.may_have_been());
             ensure(may || may_not, "DURABILITY", || format!("{name} is there: {is_there}; {user:?}"))?;
             let failures = cluster.lockout(name, &address).map_or(0, |lockout| u64::from(lockout.count));

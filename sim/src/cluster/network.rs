@@ -88,7 +88,12 @@ impl World {
 
     /// Whether two processes hear each other, over the connection they have or one that can be made.
     pub(super) fn is_reachable(&self, a: NodeId, b: NodeId) -> bool {
-        self.can_talk(a) && self.can_talk(b) && !self.is_cut(a, b) && !self.is_cut(b, a)
+        self.is_heard(a, b) && self.is_heard(b, a)
+    }
+
+    /// The same of one direction.
+    pub(super) fn is_heard(&self, from: NodeId, by: NodeId) -> bool {
+        self.can_talk(from) && self.can_talk(by) && !self.is_cut(from, by)
     }
 
     fn can_talk(&self, id: NodeId) -> bool {

@@ -130,6 +130,8 @@ impl World {
         config.lockout =
             LockoutRules { attempts_max, duration_ms: 1, progressive: false, forget_ms: 1_000_000_000_000 };
         config.store.preallocate_bytes = (0, 0);
+        config.store.journal_bytes = 100_000;
+        config.store.spare_bytes = 3000;
         config.store.seed = seed as u64;
         config.raft_log.seed = (seed >> 64) as u64;
         config.raft_log.file_bytes = setup.log_file_bytes;
@@ -348,6 +350,7 @@ impl World {
                 return inv_39::unlisted(segment, self.is_listed_with(segment, id));
             }
             Action::Notice(notice) => {
+                self.records.loss.heard(&notice);
                 self.summary.resized += u64::from(is_resize(&notice));
                 self.say(|| format!("node {id} {notice:?}"));
             }
@@ -360,9 +363,8 @@ impl World {
             Action::Suspended => {
                 return Err(Violation::new("ANSWER", "a node stops serving, and nothing was upgraded"));
             }
-            Action::Push { .. } | Action::StreamEnded { .. } => {
-                return Err(Violation::new("ANSWER", "nobody asked for a stream"));
-            }
+            Action::Push { stream, fetched } => return self.pushed(stream, &fetched),
+            Action::StreamEnded { stream, .. } => return self.stream_ended(stream),
             Action::Seeded { .. } | Action::Renewed { .. } | Action::Revoked { .. } => {}
         }
         Ok(())

@@ -44,6 +44,16 @@ pub(super) struct Moves {
 }
 
 impl Moves {
+    /// Whether a vnode was seen last with a topic of that name.
+    pub(super) fn lists(&self, name: &str) -> bool {
+        self.vnodes.values().any(|seen| seen.topics.values().any(|topic| topic == name))
+    }
+
+    /// Whether the ring has ever begun to change.
+    pub(super) fn has_changed(&self) -> bool {
+        self.changes > 0 || self.was_pending
+    }
+
     fn is_elsewhere(&self, topic: TopicId, left: VnodeId) -> bool {
         self.vnodes.iter().any(|(vnode, seen)| *vnode != left && seen.topics.contains_key(&topic))
     }
@@ -166,7 +176,12 @@ impl World {
             };
             let listed = self.moves.vnodes.keys().find(|vnode| {
                 tables(**vnode).is_some_and(|tables| {
-                    tables.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
+                    // A topic that moved may be deleted where it is, and still be listed where it was.
+                    let is_there = |topic: &metadata::vnode::Topic| {
+                        !self.model.topics.get(topic.name.as_str()).is_some_and(|told| told.is_doomed)
+                    };
+                    tables.topic(segment.range.topic).is_some_and(is_there)
+                        && tables.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
                 })
             });
             ensure(listed.is_none(), "INV-46", || {

@@ -1,7 +1,7 @@
 //! Members of groups, as whoever leads them has them, and who of them could be reached when (C-7).
 //!
-//! A voter counts as reached from the leader while its process runs and has the group, and nothing is cut between the
-//! two; and for a moment longer, because no leader can know earlier.
+//! A voter counts as reached from the leader while its process runs and has the group, and the leader hears it;
+//! and for a moment longer, because no leader can know earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +73,13 @@ impl World {
             }
         }
         let changed = seen.voters != voters || seen.learners != learners;
+        if changed {
+            self.say(|| {
+                format!(
+                    "node {id} has the members of {group}: {voters:?}, learners {learners:?}, of {wanted}"
+                )
+            });
+        }
         let mut began = seen.began;
         if changed && began.is_none() {
             began = Some(self.voters.of(group, &seen.voters, now));
@@ -80,7 +87,8 @@ impl World {
         let after = self.voters.of(group, &voters, now);
         // Whom this leader cannot reach any more it may take for gone: another may have known more a moment ago.
         let left = seen.voters.difference(&voters).copied();
-        let left: BTreeSet<NodeId> = left.filter(|node| self.reaches(id, *node, group)).collect();
+        let left: BTreeSet<NodeId> =
+            left.filter(|node| self.reaches(id, *node, group) && self.is_reachable(id, *node)).collect();
         // One that was taken off the list by force lost everything a moment ago.
         let tables = self.nodes[&id].process.as_ref().map(|process| process.node.cluster_tables());
         let left = left.iter().find(|node| tables.is_some_and(|tables| tables.node(**node).is_some()));
@@ -116,6 +124,6 @@ impl World {
             return false;
         };
         let takes_part = process.node.replica(group).is_some_and(|replica| replica.role() != Role::Stopped);
-        takes_part && (node == leader || self.is_reachable(leader, node))
+        takes_part && (node == leader || self.is_heard(node, leader))
     }
 }

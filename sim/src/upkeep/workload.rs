@@ -76,8 +76,14 @@ impl World {
         }
         let records = records.freeze();
         let crc = crc32fast::hash(&records);
-        let id =
-            self.send(Request::Produce(Produce { topic: name(topic), records, count, crc, stamp: None }))?;
+        let id = self.send(Request::Produce(Produce {
+            compression: types::Compression::None,
+            topic: name(topic),
+            records,
+            count,
+            crc,
+            stamp: None,
+        }))?;
         self.readers.waiting.insert(id);
         let answered: Vec<RequestId> = self.readers.waiting.iter().copied().collect();
         for id in answered {

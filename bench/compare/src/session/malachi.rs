@@ -189,7 +189,12 @@ impl Session for Malachi {
             match self.link.receive()? {
                 None => return Ok(()),
                 Some(Received::Answer(ticket, response)) => self.answer(ticket, response, sink)?,
-                Some(Received::Push(_) | Received::Ended(..) | Received::AckRefused(..)) => {
+                Some(
+                    Received::Push(_)
+                    | Received::Ended(..)
+                    | Received::AckRefused(..)
+                    | Received::Streamed(..),
+                ) => {
                     return Err(Error::Protocol("a push, and no stream was asked for"));
                 }
             }

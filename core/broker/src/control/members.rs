@@ -62,6 +62,10 @@ impl Node {
             |node: &&NodeId| !wanted.contains(node) && self.core.liveness.health(**node) == Health::Alive;
         let still_there: Vec<NodeId> = parts.voters.iter().filter(goes).copied().collect();
         parts.readable.extend(still_there);
+        // One that is to stay is not counted on without a connection, however lately it was heard.
+        parts
+            .readable
+            .retain(|node| *node == own || !wanted.contains(node) || self.core.liveness.is_up(*node));
         let next = self.plant_shrinking(&parts, wanted).unwrap_or_else(|| rebalance::next(&parts, wanted));
         let change = match next {
             Next::Add(node) => Change::AddLearner(node),
@@ -157,7 +161,8 @@ pub(super) fn healed(
 }
 
 fn is_near(group: &Group, peer: &raft::PeerView) -> bool {
-    peer.is_active && !is_behind(group, peer)
+    // One that is heard and has taken no entry from this leader may not hear it.
+    peer.is_active && peer.matched.0 > 0 && !is_behind(group, peer)
 }
 
 /// Whether a member lacks so much that it holds nothing anybody could read. Asked of the leader.

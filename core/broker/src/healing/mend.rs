@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use metadata::vnode::{SegmentState, SetSegmentReplicas};
+use placement::balance::Move;
 use placement::rank::Item;
 use placement::repair as placing;
 use replication::repair::{Answer, Ask, Failure, Judgement, Recorded, Repair};
@@ -56,6 +57,8 @@ pub(super) struct Job {
     anew: BTreeSet<NodeId>,
     /// Nodes that were to take a copy, whatever came of it.
     tried: BTreeSet<NodeId>,
+    /// The copy that is to go to an emptier node, if all are well.
+    moves: Option<Move>,
     /// The set on its way to the tables.
     placing: Option<Vec<NodeId>>,
 }
@@ -85,13 +88,12 @@ impl Job {
         self.found.values().filter(|found| **found == Found::Whole).count()
     }
 
-    /// Those that can give records, the whole ones first.
+    /// Those that can give records, the whole ones first. A damaged one comes last: every frame is checked on its way, and
+    /// the read that failed may succeed now.
     fn sources(&self, target: NodeId) -> Vec<NodeId> {
-        let may = |node: &NodeId| {
-            *node != target && (self.is(*node, Found::Mendable) || self.is(*node, Found::Failed))
-        };
-        let whole = self.found.keys().copied().filter(|node| self.is(*node, Found::Whole) && *node != target);
-        whole.chain(self.found.keys().copied().filter(may)).collect()
+        let others = || self.found.keys().copied().filter(move |node| *node != target);
+        let best_first = [Found::Whole, Found::Mendable, Found::Failed, Found::Damaged];
+        best_first.into_iter().flat_map(|found| others().filter(move |node| self.is(*node, found))).collect()
     }
 }
 
@@ -137,6 +139,7 @@ impl Node {
             anew: BTreeSet::new(),
             tried: BTreeSet::new(),
             placing: None,
+            moves: self.healing.moves.remove(&segment),
         };
         self.healing.mends.insert(segment, job);
         for node in replicas.into_iter().chain(others) {
@@ -318,7 +321,10 @@ impl Node {
         let is_well = job.replicas.iter().all(|node| keep.contains(node) && job.is(*node, Found::Whole));
         let domains = domains.filter(|_| is_well);
         let apart = domains.and_then(|domains| placing::spread_out(item, &healed, &alive, &domains));
-        let wanted = apart.unwrap_or(healed);
+        let may = |it: &Move| {
+            is_well && healed.contains(&it.from) && !healed.contains(&it.to) && alive.contains(&it.to)
+        };
+        let wanted = apart.or_else(|| job.moves.filter(may).map(|it| it.applied(&healed))).unwrap_or(healed);
         let come: Vec<NodeId> = wanted.iter().copied().filter(|node| !keep.contains(node)).collect();
         let missing: Vec<NodeId> = come.iter().copied().filter(|node| !job.is(*node, Found::Whole)).collect();
         if !missing.is_empty() && job.whole() > 0 {

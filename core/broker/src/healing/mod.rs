@@ -11,11 +11,13 @@
 //! - Anybody may end a segment: a primary that finds that it cannot end its own does.
 //! - One segment that fails is in nobody's way.
 
+mod balance;
 mod fill;
 mod mend;
 mod notice;
 mod pass;
 mod quiet;
+mod quorum;
 mod seal;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -57,6 +59,8 @@ pub(crate) struct Healing {
     to_mend: VecDeque<SegmentId>,
     /// Segments whose copies, of nodes that could be reached, were found whole. Of vnodes that are led here.
     settled: BTreeSet<SegmentId>,
+    /// Copies that are to go to emptier nodes, by the last pass.
+    moves: BTreeMap<SegmentId, placement::balance::Move>,
     fills: BTreeMap<u64, fill::Fill>,
     /// What each question that was not answered yet is for.
     steps: BTreeMap<u64, What>,
@@ -74,6 +78,7 @@ pub(crate) struct Healing {
     looked: Option<SegmentId>,
     /// What was told of what does not get on.
     quiet: quiet::Quiet,
+    quorums: quorum::Quorums,
     /// Reads for repairs wait until then.
     pace_at: Instant,
 }
@@ -87,6 +92,8 @@ enum What {
     Probe { segment: SegmentId, job: u64, node: NodeId },
     /// Whether one that stays reads as recorded, before another goes.
     Check { segment: SegmentId, job: u64, node: NodeId },
+    /// Whether one holds everything, before something of it is acknowledged.
+    Holds { segment: SegmentId, node: NodeId },
     /// A step of making one whole.
     Mend { segment: SegmentId, job: u64 },
     /// Records of the source.
@@ -135,6 +142,7 @@ impl Node {
             }
             What::Probe { segment, job, node } => self.probe_answered((segment, job), node, answer),
             What::Check { segment, job, node } => self.check_answered((segment, job), node, &answer),
+            What::Holds { segment, node } => self.holds_answered(segment, node, &answer),
             What::Mend { segment, job } => self.mend_answered((segment, job), answer),
             What::Read { fill } => self.fill_read(fill, answer),
             What::Append { fill, end } => self.fill_appended(fill, end, answer),
@@ -192,7 +200,8 @@ impl Node {
         due.into_iter().flatten().min()
     }
 
+    /// One that was removed counts while it is connected: it may have begun a segment before it heard of that.
     fn has_others(&self) -> bool {
-        self.core.meta.cluster().nodes().nth(1).is_some()
+        self.core.meta.cluster().nodes().nth(1).is_some() || self.core.liveness.unlisted().next().is_some()
     }
 }

@@ -81,6 +81,7 @@ impl Node {
         };
         self.healing.settled.retain(led);
         self.look_again();
+        self.balance();
         let living = self.living();
         let rf = self.core.config.segment_replicas.max(1).min(living.able.len());
         let needs = |(id, segment): &(SegmentId, &Segment)| {

@@ -213,7 +213,7 @@ impl Node {
         let (is_lossy, last_append) = (verdict.is_lossy, job.last_append);
         job.recording = Some(verdict);
         // Others may go on behind it: whatever was acknowledged and is gone must not be given out again.
-        let lost = if is_lossy { self.may_have_held(byte_size) } else { 0 };
+        let lost = if is_lossy { self.may_have_held() } else { 0 };
         // The clock that its records were stamped by may be ahead of this one; what follows them is to be later.
         let sealed_at = self.core.wall.max(last_append);
         self.core.end_segment(SealSegment { segment, length, byte_size, lost, sealed_at, goes_over: false });

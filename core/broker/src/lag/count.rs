@@ -31,8 +31,11 @@ pub(super) struct Found {
 pub(super) fn unread_in(batch: &Batch, from: Offset, end: Offset, parts: &[Part], placing: Placing) -> Found {
     let first = batch.header.base_offset;
     let upto = first.plus(u64::from(batch.header.record_count)).min(end);
+    let Ok(plain) = crate::records::plain(batch.header.flags.compression(), &batch.payload) else {
+        return Found { records: upto.0.saturating_sub(from.max(first).0), upto };
+    };
     let mut records = 0;
-    for (offset, span) in (first.0..upto.0).zip(Walk::new(&batch.payload)) {
+    for (offset, span) in (first.0..upto.0).zip(Walk::new(&plain)) {
         let offset = Offset(offset);
         if offset < from {
             continue;

@@ -34,6 +34,8 @@ pub(crate) enum Purpose {
     Orphans,
     /// Requests know more than the tables here.
     Cursors,
+    /// Records seem to be in none of the copies that the tables list.
+    Holders,
 }
 
 /// How far one group is.
@@ -126,9 +128,7 @@ impl Meta {
                 self.host.read(group, id);
                 Stage::AskedHere(id)
             } else {
-                // Whoever does not lead says who does.
-                let any = || self.candidates(group).first().copied();
-                let Some(to) = self.leader(group).filter(|leader| self.is_up(*leader)).or_else(any) else {
+                let Some(to) = self.whom_to_ask(group) else {
                     continue;
                 };
                 let ask = self.ask_id();

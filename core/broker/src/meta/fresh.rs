@@ -93,9 +93,7 @@ impl Meta {
             if known || self.fresh.done.contains(&group) || self.leads(group) {
                 continue;
             }
-            // Whoever does not lead says who does.
-            let any = || self.candidates(group).first().copied();
-            let Some(to) = self.leader(group).filter(|leader| self.is_up(*leader)).or_else(any) else {
+            let Some(to) = self.whom_to_ask(group) else {
                 continue;
             };
             let ask = self.ask_id();

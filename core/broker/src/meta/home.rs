@@ -98,6 +98,12 @@ impl Meta {
         if self.covers(then, place) { then } else { now }
     }
 
+    /// Whether a vnode's tables are those that say what there is under a name, and those that are looked into here.
+    pub(crate) fn answers_for(&self, vnode: VnodeId, name: &TopicName) -> bool {
+        let is_read = self.topic_by_name(name).is_none_or(|(topic, _)| self.home(topic) == Some(vnode));
+        self.covers(vnode, place_of(name)) && is_read
+    }
+
     /// Whether a vnode was told that a place on the ring is its own.
     pub(super) fn covers(&self, vnode: VnodeId, place: u32) -> bool {
         self.arc_of(vnode).is_some_and(|arc| arc.covers(place))

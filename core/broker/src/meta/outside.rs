@@ -359,6 +359,16 @@ impl Meta {
         known.or_else(|| self.remote.hint(group).filter(|_| self.host.group(group).is_none()))
     }
 
+    /// Who is asked how far a group is: its leader, or one node after another until one knows who that is.
+    pub(super) fn whom_to_ask(&self, group: VnodeId) -> Option<NodeId> {
+        let said =
+            self.leader(group).into_iter().chain(self.remote.hint(group)).find(|node| self.is_up(*node));
+        said.or_else(|| {
+            let candidates = self.candidates(group);
+            candidates.get(self.remote.misses(group).checked_rem(candidates.len())?).copied()
+        })
+    }
+
     /// Nodes that may have a group, those that are said to first.
     pub(crate) fn candidates(&self, group: VnodeId) -> Vec<NodeId> {
         let hint = self.remote.hint(group).into_iter();

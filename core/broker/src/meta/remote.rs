@@ -61,6 +61,8 @@ pub(super) struct Remote {
     asks: BTreeMap<AskId, Key>,
     /// Who leads, as others said last.
     hints: BTreeMap<VnodeId, NodeId>,
+    /// How often whoever was asked did not know who leads.
+    misses: BTreeMap<VnodeId, usize>,
 }
 
 impl Remote {
@@ -97,10 +99,17 @@ impl Remote {
         self.hints.get(&group).copied()
     }
 
+    pub(super) fn misses(&self, group: VnodeId) -> usize {
+        self.misses.get(&group).copied().unwrap_or_default()
+    }
+
     pub(super) fn set_hint(&mut self, group: VnodeId, leader: Option<NodeId>) {
         match leader {
             Some(leader) => drop(self.hints.insert(group, leader)),
-            None => drop(self.hints.remove(&group)),
+            None => {
+                self.hints.remove(&group);
+                *self.misses.entry(group).or_default() += 1;
+            }
         }
     }
 

@@ -11,9 +11,12 @@
 mod table;
 mod unread;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metadata::vnode::RangeState;
+use metadata::vnode::{
+    RangeState, {Segment, SegmentState},
+};
 use types::record::Walk;
 use types::{KeySpan, Offset, RangeId, SegmentId, SegmentSeq, Stamp, TopicId, WallTime, limits};
 
@@ -24,9 +27,9 @@ use crate::action::Reply;
 use crate::auth::{Operation, Session};
 use crate::event::RequestId;
 use crate::node::Node;
-use crate::place::Records;
 use crate::planted::Bug;
 use crate::produce;
+use crate::records::Records;
 use crate::segments::{InFlight, State, Waiting};
 
 /// How often producers that fell silent are looked for.
@@ -61,6 +64,7 @@ pub struct Repeats {
 }
 
 /// What becomes of a request that bears a stamp.
+#[expect(clippy::large_enum_variant, reason = "the large one is the usual one, and none is kept")]
 pub(crate) enum Judged {
     /// It is appended, as it is or without what an ancestor has.
     Append(Waiting, Option<Records>),
@@ -96,7 +100,7 @@ impl Node {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let end_of = |last: SegmentId| {
             let follows = SegmentSeq(last.seq.0 + 1) == segment.seq;
-            if follows { Some(base) } else { vnode.segment(last).and_then(metadata::vnode::Segment::end) }
+            if follows { Some(base) } else { vnode.segment(last).and_then(Segment::end) }
         };
         let producers = &mut range.producers;
         match producers.last.and_then(end_of) {
@@ -138,6 +142,13 @@ impl Node {
             self.skip_to_unread(id);
             let Some(range) = self.ranges.get(&id) else { return Judged::Settled };
             verdict = range.producers.judge(&stamp);
+        }
+        let mut is_safe = true;
+        for segment in self.ended_with(id, &stamp, &verdict) {
+            is_safe &= self.lies_on_a_quorum(segment);
+        }
+        if !is_safe && !self.core.config.has_bug(Bug::EchoSealed) {
+            return self.settle_producer(request, Err(produce::Error::NoQuorum));
         }
         let Some(range) = self.ranges.get_mut(&id) else { return Judged::Settled };
         match verdict {
@@ -186,6 +197,34 @@ impl Node {
         }
     }
 
+    /// The ended segments in which what a request repeats may lie.
+    fn ended_with(&self, id: RangeId, stamp: &Stamp, verdict: &Verdict) -> Vec<SegmentId> {
+        let mut found = Vec::new();
+        let tables = || self.core.meta.of(id.topic);
+        match verdict {
+            Verdict::New | Verdict::Settled | Verdict::Fenced | Verdict::Forgotten => return found,
+            Verdict::Below(end) => {
+                let at = tables().segment_at(id, Offset(end.0.saturating_sub(1)));
+                found.extend(at.filter(|(_, listed)| !listed.is_active()).map(|(segment, _)| segment));
+            }
+            Verdict::Stored | Verdict::Partly(_) => {}
+        }
+        // Of what was read back it is not remembered where. Nothing is appended before it was born, or sealed before that.
+        let is_since = |(_, listed): &(_, &Segment)| matches!(listed.state, SegmentState::Sealed(sealed) if sealed.at >= stamp.born);
+        let parents =
+            |range| tables().range(range).into_iter().flat_map(|listed| listed.parents.iter().copied());
+        let mut left: BTreeSet<_> = parents(id).collect();
+        left.extend((*verdict == Verdict::Stored).then_some(id.seq));
+        // Numbers grow from parents to children, so none comes twice.
+        while let Some(seq) = left.pop_last() {
+            let range = RangeId { seq, ..id };
+            let ended = tables().segments_of(range).rev().filter(|(_, listed)| !listed.is_active());
+            found.extend(ended.take_while(is_since).map(|(segment, _)| segment));
+            left.extend(parents(range));
+        }
+        found
+    }
+
     fn settle_producer(&mut self, request: Waiting, result: Result<u32, produce::Error>) -> Judged {
         self.produced(request.asker, request.bytes(), result);
         Judged::Settled
@@ -212,7 +251,7 @@ impl Node {
         }
         // Whoever asked first was told that nobody knows; by now somebody may.
         let Waiting { asker, records } = request;
-        let bytes = records.records.len();
+        let bytes = records.bytes();
         let append = InFlight { asker, count, bytes, end, at: now, records: None, echoes: Vec::new() };
         open.in_flight.insert(at, append);
         self.advance(id);
@@ -230,19 +269,18 @@ impl Node {
         let metadata = self.core.meta.of(topic).topic(topic)?;
         let (keyspace, hash) = (metadata.keyspace, metadata.key_hash);
         let (mut kept, mut count) = (bytes::BytesMut::new(), 0);
-        for span in Walk::new(&records.records).map_while(Result::ok) {
+        let plain = records.plain().ok()?;
+        for span in Walk::new(&plain).map_while(Result::ok) {
             let position = match span.key {
                 Some(key) => keyspace.position(hash, key),
                 None => stamp.keyless_position(keyspace),
             };
             if !spans.iter().any(|slice| slice.contains(position)) {
-                kept.extend_from_slice(&records.records[span.start..span.end]);
+                kept.extend_from_slice(&plain[span.start..span.end]);
                 count += 1;
             }
         }
-        let records = kept.freeze();
-        let crc = crc32fast::hash(&records);
-        Some(Records { records, count, crc, stamp: Some(*stamp) })
+        Some(records.part(kept.freeze(), count))
     }
 
     /// Forgets who has been silent for long, and more when a node remembers too much, now and then.

@@ -47,6 +47,8 @@ struct Line {
 /// A piece on its way: the frames of a segment from `from` on, up to where its line was read.
 #[derive(Clone, Debug)]
 struct Asked {
+    /// Copies that will never give it.
+    ruined: usize,
     line: usize,
     segment: SegmentId,
     from: Offset,
@@ -142,7 +144,7 @@ impl Node {
         }
         let Some(at) = unread.latest() else { return };
         if let Next::Piece(segment, from) = next_of(self.core.meta.of(id.topic), &unread.lines[at]) {
-            unread.asked = Some(Asked { line: at, segment, from, tried: Vec::new(), first: None });
+            unread.asked = Some(Asked { ruined: 0, line: at, segment, from, tried: Vec::new(), first: None });
             self.ask_back(id);
         }
     }
@@ -195,8 +197,10 @@ impl Node {
 
     /// A copy answered, or did not.
     pub(crate) fn read_back_answered(&mut self, holder: NodeId, id: RangeId, turn: u64, answer: CopyAnswer) {
-        let mut batches =
-            if let store::Reply::Read(batches) = answer.or_failed() { batches } else { Vec::new() };
+        let reply = answer.or_failed();
+        use store::Error::{Damaged, EndOfData, NoSuchSegment};
+        let is_ruined = matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment));
+        let mut batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let unread = &mut range.producers.unread;
         let Some(asked) = unread.asked.as_mut().filter(|_| unread.turn == turn) else { return };
@@ -205,6 +209,7 @@ impl Node {
         batches.retain(|batch| batch.header.base_offset < upto);
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
             asked.tried.push(holder);
+            asked.ruined += usize::from(is_ruined);
             return self.ask_back(id);
         };
         asked.first.get_or_insert((first.header.base_offset, first.header.append_time));
@@ -250,11 +255,15 @@ impl Node {
         }
     }
 
-    /// No copy could be read: whoever waits is refused and may try again.
+    /// No copy could be read: whoever waits is refused and may try again, unless it is lost in all of them. Then it is
+    /// forgotten, like what has expired.
     fn read_back_failed(&mut self, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let unread = &mut range.producers.unread;
-        (unread.asked, unread.failed) = (None, true);
+        match unread.asked.take().filter(|asked| asked.ruined > 0 && asked.ruined == asked.tried.len()) {
+            Some(asked) => unread.lines[asked.line].is_over = true,
+            None => unread.failed = true,
+        }
         self.append_waiting(id);
         if let Some(range) = self.ranges.get_mut(&id) {
             range.producers.unread.failed = false;

@@ -347,6 +347,7 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
     let records = records.freeze();
     let crc = crc32fast::hash(&records);
     Request::Produce(Produce {
+        compression: types::Compression::None,
         topic: name(topic),
         records,
         count: u32::try_from(values.len()).unwrap(),
@@ -365,7 +366,14 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
     let count = u32::try_from(records.len()).unwrap();
     let records = out.freeze();
     let crc = crc32fast::hash(&records);
-    Request::Produce(Produce { topic: name(topic), records, count, crc, stamp: None })
+    Request::Produce(Produce {
+        compression: types::Compression::None,
+        topic: name(topic),
+        records,
+        count,
+        crc,
+        stamp: None,
+    })
 }
 
 fn split(range: u64) -> Request {

@@ -49,7 +49,7 @@ impl Pair {
         pair.run(START);
         assert_eq!(pair.errors, [None, None]);
         for (me, peer) in [(0, 2), (1, 1)] {
-            let up = Received::Up(Peer { claim: setup(peer).claim, version: 1 });
+            let up = Received::Up(Peer { claim: setup(peer).claim, version: 2 });
             assert_eq!(std::mem::take(&mut pair.got[me]), [up]);
         }
         pair
@@ -167,7 +167,7 @@ fn a_build_without_a_common_version_is_told_which_ones_there_are() {
     pair.feed(1, &hello, START);
     let (refusal, detail) = pair.refusal();
     assert_eq!(refusal, Refusal::Version);
-    assert!(detail.contains("7 to 9") && detail.contains("this build 1"), "{detail}");
+    assert!(detail.contains("7 to 9") && detail.contains("this build 2"), "{detail}");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! append       = range list<part>
-//! part         = count:u32 crc:u32 records:blob stamp:opt<stamp>
+//! part         = compression:u8 count:u32 crc:u32 records:blob stamp:opt<stamp>
 //! stamp        = producer:u64 epoch:u32 first:u32 settled:u32 born:u64
 //! append_reply = list<outcome>
 //! outcome      = 0 count:u32 | 1 refusal | 2 doubt:u8
@@ -16,14 +16,16 @@
 
 use bytes::{BufMut, Bytes};
 use types::codec::{Error as Bad, Reader, Writer};
-use types::{NodeId, Offset, ProducerEpoch, ProducerId, RangeId, SegmentId, Stamp, WallTime, limits};
+use types::{
+    Compression, NodeId, Offset, ProducerEpoch, ProducerId, RangeId, SegmentId, Stamp, WallTime, limits,
+};
 
 use super::copy::{offset, put_range, put_segment, range, segment};
 use crate::hello::{opt_u128, put_opt_u128};
 use crate::rope::Rope;
 
 /// Bytes of a part without its records.
-const PART_BYTES_MIN: usize = 4 + 4 + 4 + 1;
+const PART_BYTES_MIN: usize = 1 + 4 + 4 + 4 + 1;
 /// Least bytes of an outcome.
 const OUTCOME_BYTES_MIN: usize = 1 + 1;
 
@@ -46,6 +48,8 @@ pub struct Part {
     pub crc: u32,
     /// In wire encoding, back to back.
     pub records: Bytes,
+    /// How they are packed.
+    pub compression: Compression,
     /// Which request of which producer it is a part of, if that repeats itself; possible for so many records.
     pub stamp: Option<Stamp>,
 }
@@ -165,6 +169,7 @@ impl Part {
 
     fn encode(&self, out: &mut Rope) {
         let fields = out.fields();
+        fields.put_u8(self.compression.id());
         fields.put_u32(self.count);
         fields.put_u32(self.crc);
         fields.put_count(self.records.len());
@@ -181,6 +186,7 @@ impl Part {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, Bad> {
+        let compression = Compression::from_id(reader.u8()?).ok_or(Bad::Invalid("a compression"))?;
         let (count, crc, records) = (reader.u32()?, reader.u32()?, reader.blob()?);
         if count == 0 {
             return Err(Bad::Invalid("records of nothing"));
@@ -189,7 +195,7 @@ impl Part {
         if stamp.is_some_and(|stamp| !stamp.fits(count)) {
             return Err(Bad::Invalid("a stamp"));
         }
-        Ok(Self { count, crc, records, stamp })
+        Ok(Self { count, crc, records, compression, stamp })
     }
 }
 

@@ -8,6 +8,7 @@
 //!   stay small keeps no spare file.
 //! - One piece is under way at a time, synced by itself, so that a flush never waits for more. While flushes go on,
 //!   a piece is written only with each tick.
+//! - None is written while flushes are large: those gain little by it, and the device would write everything twice.
 //! - A failure costs nothing but the attempt, and the next one waits for a while.
 //! - Like a file put aside for reuse, a spare file does not outlive the process: the start removes it.
 
@@ -23,6 +24,8 @@ use crate::disk::{self, FileId, Name, Output, Path, Step};
 
 /// Who has filled such a part of a spare file will soon want one.
 const FILLING_SHARE: u64 = 4;
+/// How long after a large flush nothing is written ahead.
+const AFTER_LARGE: Duration = Duration::from_millis(100);
 /// Growing copies that are looked at with each tick.
 const GROWING_PER_TICK: usize = 8;
 
@@ -38,7 +41,7 @@ pub(super) struct Spares {
     pub(super) busy: bool,
     /// The growing copy that was looked at last.
     looked_at: Option<SegmentId>,
-    /// Nothing is tried before: something failed.
+    /// Nothing is tried before: something failed, or the device has enough to do.
     rest_until: Option<Instant>,
 }
 
@@ -64,6 +67,13 @@ impl Desk {
     pub(super) fn take_file(&mut self) -> Option<Name> {
         self.spares.wanted = true;
         self.recycled.pop().or_else(|| self.spares.ready.pop())
+    }
+
+    /// Takes note that so many bytes go to a copy's file at once.
+    pub(super) fn flushes(&mut self, bytes: u64) {
+        if bytes >= self.config.preallocate_below_bytes {
+            self.spares.rest_until = self.spares.rest_until.max(Some(self.now.plus(AFTER_LARGE)));
+        }
     }
 
     /// Takes note that a copy has grown to so many bytes.

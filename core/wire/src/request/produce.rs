@@ -24,7 +24,7 @@ pub struct Produce {
 pub struct ProduceBatch {
     /// The topic.
     pub topic: Str,
-    /// How the records are packed. 0 is plain, the only form there is yet; `records` is then well-formed and
+    /// How the records are packed, by [`types::Compression::id`]. 0 is plain; `records` is then well-formed and
     /// holds `count` records. Under any other value both are as they came, unchecked.
     pub flags: u8,
     /// What the sender says [`checksum`] gives for `records`.

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! payload = list<batch> next_cursor:str
-//! batch   = append_time:u64 count:u32 crc:u32 records:blob
+//! batch   = [flags:u8] append_time:u64 count:u32 crc:u32 records:blob
 //! ```
 
 use bytes::{BufMut, Bytes};
 use types::codec::{Error, Reader, Writer};
-use types::limits;
 use types::record::{Record, Walk};
+use types::{Compression, limits};
 
 use super::envelope;
 use crate::request::checksum;
@@ -16,6 +16,13 @@ use crate::{Gather, Malformed};
 
 /// Bytes of a batch in front of its records.
 const BATCH_HEAD_BYTES: usize = 8 + 4 + 4 + 4;
+
+/// Whether batches say how they are packed; the operation decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    Plain,
+    Packed,
+}
 
 /// Records read, in order, and where to go on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,8 +42,10 @@ pub struct Batch {
     pub count: u32,
     /// What the broker says [`checksum`] gives for `records`; see [`is_intact`](Self::is_intact).
     pub crc: u32,
-    /// Whole records in wire encoding, back to back.
+    /// Whole records in wire encoding, back to back; or those packed, which decoding does not look into.
     pub records: Bytes,
+    /// How they are packed.
+    pub compression: Compression,
 }
 
 impl BatchPage {
@@ -46,22 +55,27 @@ impl BatchPage {
         self.batches.iter().map(|batch| u64::from(batch.count)).sum()
     }
 
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let count = reader.count(BATCH_HEAD_BYTES + limits::RECORD_BYTES_MIN)?;
+    pub(super) fn decode(reader: &mut Reader, layout: Layout) -> Result<Self, Error> {
+        let count = reader.count(BATCH_HEAD_BYTES)?;
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
-            batches.push(Batch::decode(reader)?);
+            batches.push(Batch::decode(reader, layout)?);
         }
         let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
         Ok(Self { batches, next_cursor })
     }
 
-    pub(super) fn encode(&self, correlation_id: u32, out: &mut Gather) {
-        let batches: usize = self.batches.iter().map(|batch| BATCH_HEAD_BYTES + batch.records.len()).sum();
+    pub(super) fn encode(&self, correlation_id: u32, layout: Layout, out: &mut Gather) {
+        let head = BATCH_HEAD_BYTES + usize::from(layout == Layout::Packed);
+        let batches: usize = self.batches.iter().map(|batch| head + batch.records.len()).sum();
         envelope(out, correlation_id, 4 + batches + 5 + self.next_cursor.len());
         out.fields().put_count(self.batches.len());
         for batch in &self.batches {
             let fields = out.fields();
+            match layout {
+                Layout::Packed => fields.put_u8(batch.compression.id()),
+                Layout::Plain => assert!(batch.compression.is_none(), "records are unpacked for who cannot"),
+            }
             fields.put_u64(batch.append_time);
             fields.put_u32(batch.count);
             fields.put_u32(batch.crc);
@@ -80,7 +94,7 @@ impl Batch {
         checksum(&self.records) == self.crc
     }
 
-    /// Decodes the records, sharing the batch's bytes.
+    /// Decodes records that are not packed, sharing the batch's bytes.
     pub fn decode_records(&self) -> Result<Vec<Record>, Malformed> {
         let mut records = Vec::with_capacity(self.records.len() / limits::RECORD_BYTES_MIN);
         let mut reader = Reader::new(self.records.clone());
@@ -90,17 +104,17 @@ impl Batch {
         Ok(records)
     }
 
-    fn decode(reader: &mut Reader) -> Result<Self, Error> {
+    fn decode(reader: &mut Reader, layout: Layout) -> Result<Self, Error> {
+        let compression = match layout {
+            Layout::Plain => Compression::None,
+            Layout::Packed => Compression::from_id(reader.u8()?).ok_or(Error::Invalid("a compression"))?,
+        };
         let (append_time, count, crc) = (reader.u64()?, reader.u32()?, reader.u32()?);
         let records = reader.blob()?;
-        let mut walked = 0_u32;
-        for span in Walk::new(&records) {
-            span?;
-            walked += 1;
-        }
-        if walked != count || count == 0 {
+        let walked = || Walk::new(&records).try_fold(0_u32, |walked, span| span.map(|_| walked + 1));
+        if count == 0 || (compression.is_none() && walked()? != count) {
             return Err(Error::Invalid("the number of records"));
         }
-        Ok(Self { append_time, count, crc, records })
+        Ok(Self { append_time, count, crc, records, compression })
     }
 }

@@ -36,6 +36,7 @@ pub use standing::{GroupMember, GroupReport, GroupState, Reported, Standing};
 pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary};
 pub use users::{Grant, User, UserPage, UserV2};
 
+use self::batches::Layout;
 use crate::frame::PREFIX_BYTES;
 use crate::{ApiKey, Gather, Malformed, Reason};
 
@@ -96,6 +97,8 @@ pub enum Payload {
     },
     /// Records read, in runs with checksums.
     Batches(BatchPage),
+    /// The same, each batch packed as it is stored. A stream says that it is open by one without batches or cursor.
+    Packed(BatchPage),
     /// A place in a topic; never null.
     Cursor(Bytes),
     /// Some groups of a topic.
@@ -218,7 +221,8 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::SplitRange => Payload::Split { left: r.u64()?, right: r.u64()? },
         ApiKey::MergeRanges => Payload::Merged(r.u64()?),
         ApiKey::MoveGroup => Payload::GroupMoved { lag_before: r.u64()?, lag_after: r.u64()? },
-        ApiKey::FetchBatches => Payload::Batches(BatchPage::decode(r)?),
+        ApiKey::FetchBatches => Payload::Batches(BatchPage::decode(r, Layout::Plain)?),
+        ApiKey::FetchPacked | ApiKey::OpenStream => Payload::Packed(BatchPage::decode(r, Layout::Packed)?),
         ApiKey::SeekTime => Payload::Cursor(r.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?),
         ApiKey::ListGroups => Payload::Groups(GroupNames::decode(r)?),
         ApiKey::DescribeGroup => Payload::Group(GroupInfo::decode(r)?),
@@ -248,6 +252,8 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         | ApiKey::DeletePolicy
         | ApiKey::BindTopicPolicy
         | ApiKey::DeleteGroup
+        | ApiKey::AckStream
+        | ApiKey::CloseStream
         | ApiKey::SealTopic
         | ApiKey::DeleteTopic => Payload::Empty,
     };
@@ -261,7 +267,8 @@ impl Response {
     pub fn encode(&self, correlation_id: u32, out: &mut Gather) {
         match self {
             Self::Ok(Payload::Page(page)) => page.encode(correlation_id, out),
-            Self::Ok(Payload::Batches(page)) => page.encode(correlation_id, out),
+            Self::Ok(Payload::Batches(page)) => page.encode(correlation_id, Layout::Plain, out),
+            Self::Ok(Payload::Packed(page)) => page.encode(correlation_id, Layout::Packed, out),
             Self::Ok(payload) => whole(out, correlation_id, 0, |fields| encode_payload(payload, fields)),
             Self::Error(reason) => {
                 whole(out, correlation_id, 1, |fields| fields.put_opt_blob(Some(reason.as_str().as_bytes())));
@@ -312,7 +319,9 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
         Payload::Groups(groups) => groups.encode(fields),
         Payload::Group(group) => group.encode(fields),
         Payload::GroupLag(lag) => lag.encode(fields),
-        Payload::Page(_) | Payload::Batches(_) => unreachable!("pages are linked, not written as fields"),
+        Payload::Page(_) | Payload::Batches(_) | Payload::Packed(_) => {
+            unreachable!("pages are linked, not written as fields")
+        }
     }
 }
 

@@ -63,6 +63,9 @@ pub(crate) struct Args {
     /// Largest request to send; what the broker says it takes (its MALACHI_MAX_FRAME_SIZE) unless given
     #[arg(long, value_parser = clap::builder::ValueParser::new(frame_bytes))]
     frame_bytes: Option<usize>,
+    /// How batches are packed, and stored: none, lz4 or zstd
+    #[arg(long, default_value = "none", value_parser = connect::compression)]
+    compression: client::Compression,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -133,7 +136,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if talkative {
         heading(&args, &source)?;
     }
-    let client = args.connect.open(connect::PRODUCER).await?;
+    let options =
+        client::Options { compression: args.compression, ..args.connect.options(connect::PRODUCER)? };
+    let client = args.connect.open_with(options).await?;
     if talkative {
         print::line(&format_args!("Connected (authenticated as {})", args.connect.user(connect::PRODUCER)))?;
     }

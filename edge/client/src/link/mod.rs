@@ -1,6 +1,6 @@
 //! One connection as a pure machine: requests become bytes, bytes become answers and pushes.
 //!
-//! Owns correlation ids, what is in flight, the open push stream if there is one, and the bytes not yet sent
+//! Owns correlation ids, what is in flight, the open push streams, and the bytes not yet sent
 //! or not yet understood. Does not read, write, wait or time out: whoever drives it moves the bytes and
 //! decides when to give up.
 //!
@@ -9,7 +9,7 @@
 //!   the end of its stream from [`Link::receive`], or without one from [`Link::abandon`];
 //! - once broken, always broken: nothing after a frame that makes no sense is believed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use wire::request::{StreamAck, Subscribe};
@@ -25,6 +25,8 @@ pub struct Link<T> {
     last_id: u32,
     in_flight: BTreeMap<u32, Waiting<T>>,
     stream: Option<Stream<T>>,
+    /// Streams that share the connection.
+    shared: BTreeSet<u32>,
     outgoing: BytesMut,
     incoming: BytesMut,
     sent: u64,
@@ -59,6 +61,8 @@ pub enum Received<T> {
     /// The acknowledgement of that number was refused and gave no credit; the stream goes on. Number 0 is
     /// an error the broker could not attribute.
     AckRefused(u32, Response),
+    /// Of the stream that [`Link::open`] gave this number: that it is open, a push, or the error that is its end.
+    Streamed(u32, Response),
 }
 
 impl<T> Link<T> {
@@ -70,6 +74,7 @@ impl<T> Link<T> {
             last_id: 0,
             in_flight: BTreeMap::new(),
             stream: None,
+            shared: BTreeSet::new(),
             outgoing: BytesMut::new(),
             incoming: BytesMut::new(),
             sent: 0,
@@ -79,7 +84,7 @@ impl<T> Link<T> {
 
     /// Puts a request behind what is still to be sent. Bound what is in flight: ids are 32 bits wide.
     ///
-    /// Panics on `subscribe` and `stream_ack`, which have no answer: they have methods of their own.
+    /// Panics on `subscribe`, `open_stream` and `stream_ack`, which have not one answer: they have methods of their own.
     pub fn send(&mut self, request: &Request, ticket: T) {
         let api_key = request.api_key();
         assert!(!is_of_streams(api_key), "operations of streams have methods of their own");
@@ -99,6 +104,14 @@ impl<T> Link<T> {
         self.stream = Some(Stream { id, ticket, order: self.sent });
     }
 
+    /// Asks for one of many push streams; gives the number by which requests name it.
+    pub fn open(&mut self, subscribe: Subscribe) -> u32 {
+        let id = self.next_id();
+        Request::OpenStream(subscribe).encode(id, &mut self.outgoing);
+        self.shared.insert(id);
+        id
+    }
+
     /// Commits and returns credit; gives the number under which it may be refused. Success is not answered.
     pub fn ack(&mut self, ack: &StreamAck) -> u32 {
         let id = self.next_id();
@@ -111,7 +124,10 @@ impl<T> Link<T> {
         loop {
             self.last_id = self.last_id.checked_add(1).unwrap_or(1);
             let of_stream = self.stream.as_ref().is_some_and(|stream| stream.id == self.last_id);
-            if !of_stream && !self.in_flight.contains_key(&self.last_id) {
+            if !of_stream
+                && !self.shared.contains(&self.last_id)
+                && !self.in_flight.contains_key(&self.last_id)
+            {
                 return self.last_id;
             }
         }
@@ -125,6 +141,12 @@ impl<T> Link<T> {
     /// Where received bytes are to be added.
     pub fn incoming(&mut self) -> &mut BytesMut {
         &mut self.incoming
+    }
+
+    /// Bytes that the frame being received says it lacks; 0 when none has begun.
+    #[must_use]
+    pub fn missing(&self) -> usize {
+        frame::missing(&self.incoming).unwrap_or(0)
     }
 
     /// Both at once: bytes to be sent, and where received ones go.
@@ -154,6 +176,14 @@ impl<T> Link<T> {
         let reply = Reply::split(body).map_err(|e| protocol(&e))?;
         if let Some(waiting) = self.in_flight.remove(&reply.correlation_id) {
             return self.answer(waiting, reply).map(Some);
+        }
+        let id = reply.correlation_id;
+        if self.shared.contains(&id) {
+            if !reply.ok {
+                self.shared.remove(&id);
+            }
+            let response = reply.decode(ApiKey::OpenStream).map_err(|e| protocol(&e))?;
+            return Ok(Some(Received::Streamed(id, response)));
         }
         match self.stream.take() {
             None => Err(unasked(reply)),
@@ -202,6 +232,7 @@ impl<T> Link<T> {
     pub fn abandon(&mut self) -> Vec<T> {
         self.outgoing.clear();
         self.incoming.clear();
+        self.shared.clear();
         let waiting = std::mem::take(&mut self.in_flight).into_values();
         let mut tickets: Vec<_> = waiting.map(|waiting| (waiting.order, waiting.ticket)).collect();
         tickets.extend(self.stream.take().map(|stream| (stream.order, stream.ticket)));
@@ -212,7 +243,7 @@ impl<T> Link<T> {
 
 /// Whether it is answered by pushes or not at all.
 pub(crate) fn is_of_streams(api_key: ApiKey) -> bool {
-    matches!(api_key, ApiKey::Subscribe | ApiKey::StreamAck)
+    matches!(api_key, ApiKey::Subscribe | ApiKey::StreamAck | ApiKey::OpenStream)
 }
 
 fn protocol(error: &dyn std::fmt::Display) -> Error {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use types::{Stamp, limits};
+use types::{Compression, Stamp, limits};
 use wire::request::{Commit, Fetch, Produce, ProduceBatch, ProduceOnce};
 use wire::response::{BatchPage, Hello, Page};
 use wire::{Payload, Request, Response, Str, features};
@@ -14,7 +15,7 @@ use super::connection::{Connection, Pending, Session};
 use super::routes::Routes;
 use super::{ConsumerBuilder, Options, Outbox, OutboxOptions, Producer, SubscriptionBuilder};
 use crate::identity::Identity;
-use crate::{Batch, Error, Record, link};
+use crate::{Batch, Error, Record, link, packing};
 
 /// A connection to a broker. Clones share it; requests of all of them are in flight together, and those of
 /// one clone are sent in the order they were made.
@@ -23,6 +24,8 @@ pub struct Client {
     connection: Connection,
     options: Arc<Options>,
     routes: Arc<Routes>,
+    /// The connection of its subscriptions, from the first of them on.
+    streams: Arc<OnceCell<Connection>>,
 }
 
 impl Client {
@@ -38,7 +41,7 @@ impl Client {
 
     pub(super) async fn open(options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
-        Ok(Self { connection, options, routes: Arc::default() })
+        Ok(Self { connection, options, routes: Arc::default(), streams: Arc::default() })
     }
 
     /// The same client over another connection.
@@ -100,10 +103,12 @@ impl Client {
         ConsumerBuilder::new(Arc::clone(&self.options), topic)
     }
 
-    /// A reader of a topic that the broker pushes to, with a connection of its own.
+    /// A reader of a topic that the broker pushes to. All of one client share a second connection, as far as
+    /// the broker can do that; the rest have one each.
     #[must_use]
     pub fn subscription(&self, topic: &str, group: &[u8]) -> SubscriptionBuilder {
-        SubscriptionBuilder::new(Arc::clone(&self.options), topic, group)
+        let shared = self.connection.has(features::STREAMS).then(|| Arc::clone(&self.streams));
+        SubscriptionBuilder::new(Arc::clone(&self.options), shared, topic, group)
     }
 
     /// Reads records.
@@ -132,6 +137,13 @@ impl Client {
     pub async fn read(&self, fetch: Fetch) -> Result<Page, Error> {
         if !self.options.checksums || !self.connection.has(features::BATCHES) {
             return self.fetch(fetch).await;
+        }
+        if self.connection.has(features::COMPRESSION) {
+            let wait = Duration::from_millis(fetch.wait_ms_effective().into());
+            let Payload::Packed(page) = self.call_for(Request::FetchPacked(fetch), wait).await? else {
+                return Err(mismatch());
+            };
+            return packing::unpack(page, self.options.frame_bytes_max);
         }
         let page = self.fetch_batches(fetch).await?;
         Ok(Page {
@@ -201,10 +213,11 @@ impl Client {
     /// Sends a produce request; it is on its way, behind earlier ones, when this returns.
     pub(super) async fn submit_produce(&self, produce: Produce, session: Session) -> Result<Pending, Error> {
         self.fits(&produce)?;
-        let wanted = self.options.checksums && self.connection.has(features::BATCHES);
+        let wanted = (self.options.checksums || !self.options.compression.is_none())
+            && self.connection.has(features::BATCHES);
         // A request that just fits goes without.
         let request = if wanted && produce_bytes(&produce) + CHECKSUM_BYTES <= self.frame_bytes_max() {
-            Request::ProduceBatch(ProduceBatch::of(produce))
+            Request::ProduceBatch(self.packed(produce))
         } else {
             Request::Produce(produce)
         };
@@ -219,9 +232,14 @@ impl Client {
         stamp: Stamp,
         session: Session,
     ) -> Result<Pending, Error> {
-        let request = Request::ProduceOnce(ProduceOnce { stamp, batch: ProduceBatch::of(produce) });
+        let request = Request::ProduceOnce(ProduceOnce { stamp, batch: self.packed(produce) });
         let submit = self.connection.submit(request, session);
         timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
+    }
+
+    fn packed(&self, produce: Produce) -> ProduceBatch {
+        let can = self.connection.has(features::COMPRESSION);
+        packing::pack(produce, if can { self.options.compression } else { Compression::None })
     }
 
     /// Whether the broker notices repetitions and a request of this one can bear a stamp.
@@ -272,7 +290,7 @@ fn produce_bytes(produce: &Produce) -> usize {
     PRODUCE_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()
 }
 
-async fn settled(pending: Pending) -> Result<Payload, Error> {
+pub(super) async fn settled(pending: Pending) -> Result<Payload, Error> {
     // A task that is gone has answered nothing.
     payload(pending.await.unwrap_or(Err(Error::Closed))?)
 }

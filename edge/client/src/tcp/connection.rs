@@ -5,13 +5,16 @@
 //! every later request that names the ended session, because requests sent one after another must not
 //! overtake a lost one on a new connection. A connection that was idle is replaced without anybody noticing.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
+use wire::request::Subscribe;
 use wire::response::Hello;
 use wire::{Request, Response};
 
@@ -28,18 +31,24 @@ const OUTGOING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Where an answer goes.
 #[derive(Debug)]
-pub(super) struct Ticket(Option<oneshot::Sender<Result<Response, Error>>>);
+pub(super) enum Ticket {
+    /// It is read where the request was sent.
+    None,
+    Answer(oneshot::Sender<Result<Response, Error>>),
+    /// Everything of a stream.
+    Stream(mpsc::Sender<Streamed>),
+}
+
+/// What came for a stream, with the number that requests name it by; or why its connection is lost.
+pub(super) type Streamed = Result<(u32, Response), Error>;
 
 impl Ticket {
-    /// For an answer that is read where the request was sent.
-    pub(super) fn none() -> Self {
-        Self(None)
-    }
-
+    /// Nobody waits any more when the caller timed out or was dropped.
     fn settle(self, result: Result<Response, Error>) {
-        // Nobody waits any more when the caller timed out or was dropped.
-        if let Some(sender) = self.0 {
-            let _ = sender.send(result);
+        match (self, result) {
+            (Self::Answer(sender), result) => drop(sender.send(result)),
+            (Self::Stream(sender), Err(error)) => drop(sender.try_send(Err(error))),
+            (Self::Stream(_) | Self::None, _) => {}
         }
     }
 }
@@ -86,6 +95,7 @@ impl Connection {
             session: Arc::clone(&session),
             hello: Arc::clone(&hello),
             lost: Error::Closed,
+            streams: BTreeMap::new(),
         };
         tokio::spawn(task.run(Some(socket)));
         Ok(Self { commands, session, hello, renew })
@@ -129,9 +139,23 @@ impl Connection {
     /// sends requests that build on one another names the same session for all of them.
     pub(super) async fn submit(&self, request: Request, session: Session) -> Result<Pending, Error> {
         let (sender, pending) = oneshot::channel();
-        let command = Command { request, ticket: Ticket(Some(sender)), session };
+        let command = Command { request, ticket: Ticket::Answer(sender), session };
         self.commands.send(command).await.map_err(|_| Error::Closed)?;
         Ok(pending)
+    }
+
+    /// Asks for a push stream, which lasts as long as its session at most.
+    pub(super) async fn stream(
+        &self,
+        subscribe: Subscribe,
+        session: Session,
+    ) -> Result<mpsc::Receiver<Streamed>, Error> {
+        // A push has at least one record; besides those there are its beginning and its end.
+        let (sender, receiver) = mpsc::channel(subscribe.window_effective() as usize + 2);
+        let command =
+            Command { request: Request::OpenStream(subscribe), ticket: Ticket::Stream(sender), session };
+        self.commands.send(command).await.map_err(|_| Error::Closed)?;
+        Ok(receiver)
     }
 }
 
@@ -145,6 +169,8 @@ struct Task {
     hello: Arc<Mutex<Option<Hello>>>,
     /// Why the last session was lost.
     lost: Error,
+    /// Open streams: work, like requests in flight.
+    streams: BTreeMap<u32, mpsc::Sender<Streamed>>,
 }
 
 impl Task {
@@ -187,13 +213,13 @@ impl Task {
                     }
                 },
                 moved = socket.transfer() => {
-                    if settle(socket)? {
+                    if self.settle(socket)? {
                         used = Instant::now();
                     }
                     moved?;
                 },
                 () = self.renew.notified() => return Err(Error::TimedOut),
-                () = &mut idle, if in_flight == 0 => {
+                () = &mut idle, if in_flight == 0 && self.streams.is_empty() => {
                     // It was set when it was used less lately.
                     if used + IDLE <= Instant::now() {
                         return Err(Error::Closed);
@@ -221,12 +247,47 @@ impl Task {
         command.session == Session(self.session.load(Ordering::Acquire))
     }
 
-    fn send(&self, socket: &mut Socket, command: Command) {
-        if self.is_current(&command) {
-            socket.link.send(&command.request, command.ticket);
-        } else {
-            command.ticket.settle(Err(self.lost.clone()));
+    fn send(&mut self, socket: &mut Socket, command: Command) {
+        if !self.is_current(&command) {
+            return command.ticket.settle(Err(self.lost.clone()));
         }
+        match (command.request, command.ticket) {
+            (Request::OpenStream(subscribe), Ticket::Stream(sender)) => {
+                self.streams.insert(socket.link.open(subscribe), sender);
+            }
+            (request, ticket) => socket.link.send(&request, ticket),
+        }
+    }
+
+    /// Hands out what has arrived; whether there was anything.
+    fn settle(&mut self, socket: &mut Socket) -> Result<bool, Error> {
+        let mut any = false;
+        while let Some(received) = socket.link.receive()? {
+            match received {
+                Received::Answer(ticket, response) => ticket.settle(Ok(response)),
+                Received::Streamed(stream, response) => self.streamed(socket, stream, response)?,
+                Received::Push(_) | Received::Ended(..) | Received::AckRefused(..) => {
+                    unreachable!("a `subscribe` has a connection of its own")
+                }
+            }
+            any = true;
+        }
+        Ok(any)
+    }
+
+    fn streamed(&mut self, socket: &mut Socket, stream: u32, response: Response) -> Result<(), Error> {
+        let Some(sender) = self.streams.remove(&stream) else { return Ok(()) };
+        let goes_on = matches!(response, Response::Ok(_));
+        match sender.try_send(Ok((stream, response))) {
+            _ if !goes_on => {}
+            Ok(()) => drop(self.streams.insert(stream, sender)),
+            // Whoever asked for it gave up before it knew the number.
+            Err(TrySendError::Closed(_)) => socket.link.send(&Request::CloseStream { stream }, Ticket::None),
+            Err(TrySendError::Full(_)) => {
+                return Err(Error::Protocol("more records than were asked for".to_owned()));
+            }
+        }
+        Ok(())
     }
 
     async fn reopen(&mut self, command: Command) -> Option<Socket> {
@@ -238,7 +299,7 @@ impl Task {
             Ok((at, mut socket)) => {
                 self.at = at;
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = socket.hello.clone();
-                socket.link.send(&command.request, command.ticket);
+                self.send(&mut socket, command);
                 Some(socket)
             }
             Err(error) => {
@@ -250,13 +311,14 @@ impl Task {
     }
 
     fn give_up(&mut self, socket: &mut Socket, error: Error) {
-        if socket.link.in_flight() == 0 {
+        if socket.link.in_flight() == 0 && self.streams.is_empty() {
             return;
         }
         self.fail_session(error.clone());
         // Whoever it was, another may be in better health.
         self.at += 1;
-        for ticket in socket.link.abandon() {
+        let streams = std::mem::take(&mut self.streams).into_values().map(Ticket::Stream);
+        for ticket in socket.link.abandon().into_iter().chain(streams) {
             ticket.settle(Err(error.clone()));
         }
     }
@@ -281,19 +343,4 @@ async fn open_first(options: &Options, from: usize) -> Result<(usize, Socket), E
         }
     }
     Err(failed)
-}
-
-/// Hands out the answers that have arrived; whether there were any.
-fn settle(socket: &mut Socket) -> Result<bool, Error> {
-    let mut any = false;
-    while let Some(received) = socket.link.receive()? {
-        match received {
-            Received::Answer(ticket, response) => ticket.settle(Ok(response)),
-            Received::Push(_) | Received::Ended(..) | Received::AckRefused(..) => {
-                unreachable!("streams have connections of their own")
-            }
-        }
-        any = true;
-    }
-    Ok(any)
 }

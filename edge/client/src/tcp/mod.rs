@@ -11,6 +11,7 @@ mod policies;
 mod producer;
 mod progress;
 mod routes;
+mod shared;
 mod socket;
 mod stream;
 mod subscription;
@@ -33,7 +34,7 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::time::Duration;
 
-use types::limits;
+use types::{Compression, limits};
 
 /// How to reach a broker and as whom.
 #[derive(Clone)]
@@ -62,6 +63,8 @@ pub struct Options {
     pub seed: u64,
     /// Whether records travel with checksums, both ways, when the broker can. Costs one pass over them.
     pub checksums: bool,
+    /// How batches are packed, when the broker can. They are stored so; readers need not know.
+    pub compression: Compression,
     /// Whether a [`Producer`] and an [`Outbox`] number what they send, when the broker can, so that they may send again
     /// what was not answered without storing it twice.
     pub idempotent: bool,
@@ -94,6 +97,7 @@ impl Options {
             // The standard library seeds each of these from the operating system.
             seed: RandomState::new().build_hasher().finish(),
             checksums: true,
+            compression: Compression::None,
             idempotent: true,
             retry_for: Duration::from_secs(120),
             routes: true,

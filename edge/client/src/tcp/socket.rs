@@ -67,13 +67,18 @@ impl Socket {
 
     /// One request and its answer, on a connection that carries nothing else.
     async fn ask(&mut self, request: &Request) -> Result<Response, Error> {
-        self.link.send(request, Ticket::none());
+        self.link.send(request, Ticket::None);
         loop {
             let moved = self.transfer().await;
             match self.link.receive()? {
                 None => moved?,
                 Some(Received::Answer(_, response)) => return Ok(response),
-                Some(Received::Push(_) | Received::Ended(..) | Received::AckRefused(..)) => {
+                Some(
+                    Received::Push(_)
+                    | Received::Ended(..)
+                    | Received::AckRefused(..)
+                    | Received::Streamed(..),
+                ) => {
                     unreachable!("no stream was asked for")
                 }
             }

@@ -1,4 +1,4 @@
-//! The task that owns a subscription's socket.
+//! The task behind a subscription, and its stream on a socket of its own; on one that is shared, see `shared`.
 //!
 //! Owns the stream's life over any number of connections: when to subscribe again, what was acknowledged on
 //! the present one, and the heartbeat of a member. Credit is what bounds it: the broker has never more than a
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::request::{StreamAck, Subscribe};
 use wire::response::Page;
@@ -18,7 +18,7 @@ use wire::{Reason, Response};
 
 use super::Options;
 use super::client::payload;
-use super::connection::Ticket;
+use super::connection::{Connection, Ticket};
 use super::consumer::Trouble;
 use super::socket::Socket;
 use crate::Error;
@@ -28,7 +28,7 @@ use crate::link::Received;
 /// Acknowledgements whose counts are remembered in case they are refused; far more than a round trip holds.
 const ACKS_REMEMBERED_MAX: usize = 1024;
 /// How long the broker is given to take in the last acknowledgements.
-const CLOSING: Duration = Duration::from_secs(2);
+pub(super) const CLOSING: Duration = Duration::from_secs(2);
 
 /// A page and the connection it came on: credit belongs to one connection.
 #[derive(Debug)]
@@ -47,6 +47,8 @@ pub(super) struct Acked {
 
 pub(super) struct Task {
     pub(super) options: Arc<Options>,
+    /// The connection it shares with others; `None` when it needs one of its own.
+    pub(super) shared: Option<Arc<OnceCell<Connection>>>,
     pub(super) subscribe: Subscribe,
     /// How often a member says that it is alive; `None` for a stream without a member.
     pub(super) heartbeat: Option<Duration>,
@@ -86,11 +88,21 @@ impl Task {
         let mut backoff = Backoff::new(self.options.seed);
         let mut trouble = Trouble::default();
         loop {
-            let end = match Socket::open(&self.options).await {
-                Ok(socket) => self.stream(socket, &mut trouble, &mut backoff).await,
-                Err(error) => End::Failed(error),
+            let end = match self.shared.clone() {
+                Some(shared) => self
+                    .share(&shared, &mut trouble, &mut backoff)
+                    .await
+                    .map_or_else(End::Failed, |()| End::Unwanted),
+                None => match Socket::open(&self.options).await {
+                    Ok(socket) => self.stream(socket, &mut trouble, &mut backoff).await,
+                    Err(error) => End::Failed(error),
+                },
             };
             let End::Failed(error) = end else { return };
+            let cannot_share = matches!(error.reason(), Some(Reason::TooManyStreams | Reason::UnknownApiKey));
+            if cannot_share && self.shared.take().is_some() {
+                continue;
+            }
             // Only whoever comes back by itself may be let in again by itself: without a member there is no
             // other node to find.
             let settles = self.subscribe.member.is_some() || error.reason() != Some(Reason::NotOwner);
@@ -120,7 +132,7 @@ impl Task {
 
     async fn stream(&mut self, mut socket: Socket, trouble: &mut Trouble, backoff: &mut Backoff) -> End {
         let connection = self.connection.fetch_add(1, Ordering::AcqRel) + 1;
-        socket.link.subscribe(&self.subscribe, Ticket::none());
+        socket.link.subscribe(&self.subscribe, Ticket::None);
         let mut acks = Acks::default();
         let mut alive_at = Instant::now();
         loop {
@@ -163,6 +175,16 @@ impl Task {
         }
     }
 
+    /// Hands a page to the reader. One that is gone is noticed by its acknowledgements.
+    pub(super) fn give(&self, arrived: Arrived) -> Result<(), Error> {
+        match self.pages.try_send(Ok(arrived)) {
+            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                Err(Error::Protocol("more records than were asked for".to_owned()))
+            }
+        }
+    }
+
     /// Passes on what has arrived; whether there were records.
     fn take_in(
         &self,
@@ -176,19 +198,15 @@ impl Task {
             match received {
                 Received::Push(page) => {
                     any = true;
-                    match self.pages.try_send(Ok(Arrived { connection, page })) {
-                        // A reader that is gone is noticed by its acknowledgements.
-                        Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
-                        Err(mpsc::error::TrySendError::Full(_)) => {
-                            return Err(Error::Protocol("more records than were asked for".to_owned()));
-                        }
-                    }
+                    self.give(Arrived { connection, page })?;
                 }
                 Received::AckRefused(id, response) => acks.refused(id, response, backoff)?,
                 Received::Ended(_, response) => {
                     return Err(failure(response));
                 }
-                Received::Answer(..) => unreachable!("nothing else was asked on this connection"),
+                Received::Answer(..) | Received::Streamed(..) => {
+                    unreachable!("nothing else was asked on this connection")
+                }
             }
         }
         Ok(any)
@@ -239,7 +257,7 @@ fn failure(response: Response) -> Error {
 }
 
 /// Waits until a time, for ever when there is none.
-async fn at(time: Option<Instant>) {
+pub(super) async fn at(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio::task::JoinHandle;
 use types::limits;
 use wire::Str;
@@ -19,6 +19,7 @@ use wire::request::Subscribe;
 use wire::response::Page;
 
 use super::Options;
+use super::connection::Connection;
 use super::stream::{Acked, Arrived, Task};
 use crate::Error;
 
@@ -26,6 +27,7 @@ use crate::Error;
 #[derive(Clone, Debug)]
 pub struct SubscriptionBuilder {
     options: Arc<Options>,
+    shared: Option<Arc<OnceCell<Connection>>>,
     topic: Bytes,
     group: Bytes,
     member: Str,
@@ -35,9 +37,15 @@ pub struct SubscriptionBuilder {
 }
 
 impl SubscriptionBuilder {
-    pub(super) fn new(options: Arc<Options>, topic: &str, group: &[u8]) -> Self {
+    pub(super) fn new(
+        options: Arc<Options>,
+        shared: Option<Arc<OnceCell<Connection>>>,
+        topic: &str,
+        group: &[u8],
+    ) -> Self {
         Self {
             options,
+            shared,
             topic: Bytes::copy_from_slice(topic.as_bytes()),
             group: Bytes::copy_from_slice(group),
             member: None,
@@ -86,7 +94,7 @@ impl SubscriptionBuilder {
     /// with what went wrong.
     #[must_use]
     pub fn open_with(self, hook: impl FnMut(&Error) + Send + 'static) -> Subscription {
-        let Self { options, topic, group, member, window, max, heartbeat } = self;
+        let Self { options, shared, topic, group, member, window, max, heartbeat } = self;
         let heartbeat = member.is_some().then_some(heartbeat.max(Duration::from_millis(1)));
         let subscribe = Subscribe { topic: Some(topic), group: Some(group), member, window, max };
         // A page has at least one record, so the window bounds pages as well.
@@ -96,6 +104,7 @@ impl SubscriptionBuilder {
         let connection = Arc::new(AtomicU64::new(0));
         let task = Task {
             options,
+            shared,
             subscribe,
             heartbeat,
             pages: pages_in,

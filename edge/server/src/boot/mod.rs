@@ -27,6 +27,7 @@ use types::NodeId;
 pub(crate) use broker::forming::Belonging;
 
 use crate::config::Storage;
+use crate::disk;
 use crate::driver::{Disks, Queues};
 
 /// Name of the marker.
@@ -77,8 +78,9 @@ pub(crate) fn open(storage: &Storage, queues: &Queues) -> Result<Opened, Refusal
     // Opening makes what is missing, which a refusal must not.
     judge(log_dir, raft_dir)?;
     belonging::judge(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
-    let log = queues.open_disk(broker::Volume::Log, log_dir).map_err(fix)?;
-    let raft = queues.open_disk(broker::Volume::Raft, raft_dir).map_err(fix)?;
+    let options = disk::Options { drops_behind: storage.drops_behind, ..disk::Options::default() };
+    let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
+    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &disk::Options::default()).map_err(fix)?;
     let node = identify(log_dir, raft_dir)?;
     // Again, because now nobody else changes them.
     let has_log = has_raft_log(raft_dir)?;

@@ -169,6 +169,8 @@ const STORAGE: &[Setting] = &[
     is("RA_DATA_DIR", Dir, "data/raft", "the Raft log: topics, users, positions of groups. Neither directory may contain the other"),
     is("SEGMENT_MAX_BYTES", STRICT_FROM_1, "67108864", "size at which an active segment is sealed, bytes"),
     is("SEGMENT_PREPARE", Bool, "false", "whether the segment that follows one is registered before that one is full, which makes a roll shorter; new, and not on by default until more seeds have tried it"),
+    is("SEGMENT_BALANCE", Bool, "true", "whether sealed copies move to nodes that hold much less than the others, at the rate of repairs; the same on every node"),
+    is("LOG_DROP_BEHIND", Bool, "false", "whether large appends leave the page cache once they are on the device: faster where fresh memory is dear, as in many virtual machines, but readers behind the tail cache then read from the device"),
     is("SEGMENT_MAX_AGE_MS", Strict(60_000, u64::MAX), "604800000", "age at which an active segment is sealed, ms"),
     never("LOG_ROLL_MAX_BYTES", FROM_1, "1073741824", "a copy is one log file here"),
     never("GROUP_COMMIT", On, "false", "appends always share their syncs here"),

@@ -129,6 +129,10 @@ pub(crate) struct Storage {
     pub(crate) segment_bytes: u64,
     /// Whether the next segment is registered before one is full.
     pub(crate) prepares_segments: bool,
+    /// Whether sealed copies move to emptier nodes.
+    pub(crate) balances: bool,
+    /// Whether large writes leave the page cache once they are on the device.
+    pub(crate) drops_behind: bool,
     /// Age at which it is.
     pub(crate) segment_age: Duration,
     /// What becomes of copies nobody lists.

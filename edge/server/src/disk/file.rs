@@ -1,6 +1,7 @@
 //! One open file: positional reads, writes and syncs, all or an error.
 
 use std::io::IoSlice;
+use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,6 +18,11 @@ const SLICES_MAX: usize = 1024;
 
 /// Places in a file are signed in system calls.
 const FILE_END_MAX: u64 = i64::MAX as u64;
+
+/// Bytes that start for the device together while the next are copied, where writes pass the cache.
+const PIECE_BYTES: u64 = 512 * 1024;
+/// A smaller write is not worth the call that sends it ahead of its sync.
+const PIECE_BYTES_MIN: u64 = 64 * 1024;
 
 /// What zeroing writes from, again and again.
 static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
@@ -77,6 +83,33 @@ impl OpenFile {
     pub(super) fn write(&self, at: u64, slices: &[Bytes], counters: &Counters) -> Result<(), Unwritten> {
         let mut slices: Vec<_> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
         self.write_slices(at, &mut slices, counters)
+    }
+
+    /// The same piece by piece. The advice behind each has the kernel begin to write it, and let go of the pages before
+    /// it that are written. It drops nothing that the device lacks, and a failure is still told by the sync.
+    pub(super) fn write_past_cache(
+        &self,
+        at: u64,
+        slices: &[Bytes],
+        counters: &Counters,
+    ) -> Result<(), Unwritten> {
+        let (mut first, mut done, mut bytes) = (0, 0, 0);
+        for (last, slice) in slices.iter().enumerate() {
+            bytes += slice.len() as u64;
+            if bytes < PIECE_BYTES && last + 1 < slices.len() {
+                continue;
+            }
+            self.write(at + done, &slices[first..=last], counters)
+                .map_err(|unwritten| Unwritten { done: done + unwritten.done, ..unwritten })?;
+            done += bytes;
+            // The last pages are about to be written to again.
+            let behind = NonZeroU64::new((at + done) / PIECE_BYTES_MIN * PIECE_BYTES_MIN);
+            if bytes >= PIECE_BYTES_MIN {
+                let _ = rustix::fs::fadvise(&self.fd, 0, behind, Advice::DontNeed);
+            }
+            (first, bytes) = (last + 1, 0);
+        }
+        Ok(())
     }
 
     /// Writes real zeros, so that later writes there change neither the length nor the allocation.

@@ -242,7 +242,8 @@ impl Flush {
     /// Writes what is gathered for one file, and fails the jobs whose bytes are not in place.
     fn write_run(&mut self, volume: &Volume, file: FileId) {
         let Some(run) = self.runs.remove(&file) else { return };
-        let Err(unwritten) = run.file.write(run.at, &run.slices, &volume.shared.counters) else { return };
+        let write = if volume.drops_behind { OpenFile::write_past_cache } else { OpenFile::write };
+        let Err(unwritten) = write(&run.file, run.at, &run.slices, &volume.shared.counters) else { return };
         run.file.poison();
         let mut failure = unwritten.failure;
         for part in run.parts.iter().filter(|part| part.end > run.at + unwritten.done) {

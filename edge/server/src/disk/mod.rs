@@ -49,11 +49,13 @@ pub struct Options {
     pub readers: usize,
     /// Threads that help the storage thread when one flush syncs several files; they sleep otherwise.
     pub sync_helpers: usize,
+    /// Whether large writes start for the device at once, and leave the page cache when they are there.
+    pub drops_behind: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15 }
+        Self { readers: 4, sync_helpers: 15, drops_behind: false }
     }
 }
 
@@ -86,7 +88,7 @@ impl RealDisk {
         let complete: Complete = Arc::new(complete);
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new() };
-        disk.spawn_storage(options.sync_helpers, complete.clone())?;
+        disk.spawn_storage(options, complete.clone())?;
         for number in 0..options.readers.max(1) {
             disk.spawn_reader(number, complete.clone())?;
         }
@@ -119,9 +121,10 @@ impl RealDisk {
         self.shared.counters.snapshot()
     }
 
-    fn spawn_storage(&mut self, helpers: usize, complete: Complete) -> io::Result<()> {
+    fn spawn_storage(&mut self, options: &Options, complete: Complete) -> io::Result<()> {
         let jobs = self.jobs.clone();
         let mut volume = Volume::new(self.shared.clone());
+        volume.drops_behind = options.drops_behind;
         let syncers = volume.syncers.clone();
         self.spawn("storage".to_owned(), move || {
             let mut waiting = std::collections::VecDeque::new();
@@ -131,7 +134,7 @@ impl RealDisk {
             volume.syncers.stop();
         })?;
         // After the storage thread, which ends them too when one of them cannot be started.
-        for number in 0..helpers {
+        for number in 0..options.sync_helpers {
             let (syncers, shared) = (syncers.clone(), self.shared.clone());
             self.spawn(format!("sync-{number}"), move || syncers.help(&shared.counters))?;
         }

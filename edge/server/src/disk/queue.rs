@@ -12,6 +12,8 @@ use storage::disk::Job;
 struct State {
     jobs: VecDeque<Job>,
     stopped: bool,
+    /// Threads that wait: waking nobody costs a system call too.
+    sleeping: usize,
 }
 
 /// A queue of jobs; once stopped it still gives what it holds.
@@ -28,15 +30,21 @@ impl Queue {
     }
 
     pub(super) fn push(&self, job: Job) {
-        self.lock().jobs.push_back(job);
-        self.changed.notify_one();
+        self.push_all(vec![job]);
     }
 
     /// Adds jobs that are taken together: nobody sees some of them before the others.
     pub(super) fn push_all(&self, jobs: Vec<Job>) {
         let count = jobs.len();
-        self.lock().jobs.extend(jobs);
-        match count {
+        if count == 0 {
+            return;
+        }
+        let sleeping = {
+            let mut state = self.lock();
+            state.jobs.extend(jobs);
+            state.sleeping
+        };
+        match count.min(sleeping) {
             0 => {}
             1 => self.changed.notify_one(),
             _ => self.changed.notify_all(),
@@ -50,10 +58,14 @@ impl Queue {
     }
 
     fn wait(&self) -> MutexGuard<'_, State> {
-        let state = self.lock();
-        self.changed
+        let mut state = self.lock();
+        state.sleeping += 1;
+        state = self
+            .changed
             .wait_while(state, |state| state.jobs.is_empty() && !state.stopped)
-            .unwrap_or_else(PoisonError::into_inner)
+            .unwrap_or_else(PoisonError::into_inner);
+        state.sleeping -= 1;
+        state
     }
 
     /// The next job, waiting for one; `None` once stopped and empty.

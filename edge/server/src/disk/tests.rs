@@ -129,7 +129,17 @@ fn a_full_device_fails_its_jobs_and_no_others() {
 /// Of writes joined into one call, those whose bytes are in place hold.
 #[test]
 fn a_joined_write_that_breaks_off_fails_from_there_on() {
+    breaks_off(false);
+}
+
+#[test]
+fn so_does_one_that_passes_the_cache_piece_by_piece() {
+    breaks_off(true);
+}
+
+fn breaks_off(drops_behind: bool) {
     let mut bench = Bench::new();
+    bench.volume.drops_behind = drops_behind;
     bench.hold(A, sealed_file());
     let piece = |n: u64| vec![write(A, n * PIECE as u64, &vec![1; PIECE]), Step::Sync(A)];
     let outcomes = bench.run((0..4).map(piece).collect());

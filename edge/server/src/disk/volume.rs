@@ -124,6 +124,8 @@ pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
 /// The storage thread's hold on the directory.
 #[derive(Debug)]
 pub(super) struct Volume {
+    /// See [`Options`](super::Options).
+    pub(super) drops_behind: bool,
     pub(super) shared: Arc<Shared>,
     pub(super) syncers: Arc<Syncers>,
     dirs: BTreeMap<Name, Arc<OwnedFd>>,
@@ -134,7 +136,13 @@ pub(super) struct Volume {
 
 impl Volume {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, syncers: Arc::default(), dirs: BTreeMap::new(), poisoned: BTreeSet::new() }
+        Self {
+            drops_behind: false,
+            shared,
+            syncers: Arc::default(),
+            dirs: BTreeMap::new(),
+            poisoned: BTreeSet::new(),
+        }
     }
 
     /// Runs one step; a failed change of a file poisons it.

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use broker::{Fetched, Form, Reply, RequestId};
+use broker::{Fetched, Form, Reply};
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use wire::{ApiKey, Payload, Reason, Response};
+use wire::{ApiKey, BatchPage, Payload, Reason, Response};
 
-use super::connection::{Connection, Input, Stream};
+use super::connection::{Connection, Input};
 use super::in_work::{Slot, Then};
 use super::translate::{self, NewPassword};
 use crate::audit::Change;
@@ -63,9 +63,9 @@ impl Connection<'_> {
                 if let Reply::Stored(_) = reply {
                     metrics.stored_bytes(bytes);
                 } else if let (Then::Stream, Reply::Subscribed) = (&then, &reply) {
-                    let id = RequestId { connection: self.line.id, number };
-                    self.stream = Some(Stream { id, correlation_id, pushing: false });
-                    self.doing = metrics.hold(Doing::Streaming);
+                    self.opened(number, asked);
+                } else if let (ApiKey::AckStream, Reply::Acked) = (operation, &reply) {
+                    Response::Ok(Payload::Empty).encode(correlation_id, &mut self.out);
                 }
                 let form = if let Then::Answer(form) = then { form } else { Form::Records };
                 if let Some(response) = translate::response(reply, form) {
@@ -114,20 +114,33 @@ impl Connection<'_> {
         }
     }
 
+    fn opened(&mut self, number: u64, asked: Asked) {
+        let exclusive = asked.operation == ApiKey::Subscribe;
+        self.streams.opened(number, asked.correlation_id, exclusive);
+        self.doing = self.shared.metrics.hold(Doing::Streaming);
+        if !exclusive {
+            Response::Ok(Payload::Packed(BatchPage::default())).encode(asked.correlation_id, &mut self.out);
+        }
+    }
+
     fn push(&mut self, number: u64, fetched: Fetched) {
-        let Some(stream) = self.stream.as_mut().filter(|stream| stream.id.number == number) else {
-            return;
-        };
-        stream.pushing = true;
+        let Some((correlation_id, form)) = self.streams.push(number) else { return };
         self.shared.metrics.gave(&fetched);
-        let page = Payload::Page(translate::page(fetched));
-        Response::Ok(page).encode(stream.correlation_id, &mut self.out);
+        match translate::fetched(fetched, form) {
+            Response::Error(reason) => self.ended(number, reason),
+            push @ (Response::Ok(_) | Response::UnknownError(_)) => {
+                push.encode(correlation_id, &mut self.out)
+            }
+        }
     }
 
     fn ended(&mut self, number: u64, reason: Reason) {
-        if let Some(stream) = self.stream.take_if(|stream| stream.id.number == number) {
-            Response::Error(reason).encode(stream.correlation_id, &mut self.out);
+        let Some(correlation_id) = self.streams.end(number) else { return };
+        Response::Error(reason).encode(correlation_id, &mut self.out);
+        if self.streams.is_exclusive() {
             self.input = Input::Closing;
+        } else if self.streams.is_empty() {
+            self.doing = self.shared.metrics.hold(Doing::Serving);
         }
     }
 }

@@ -12,7 +12,7 @@
 //! Invariants:
 //! - at most one frame is in work that is not a produce request, and then nothing else is;
 //! - an answer is written whole, or the connection closes;
-//! - the core is told of a push once it was written, so at most one waits here;
+//! - the core is told of a push once it was written, so at most one of each stream waits here;
 //! - a large frame is received only with room for all of it (`room`).
 
 use std::net::IpAddr;
@@ -31,6 +31,7 @@ use wire::{ApiKey, Gather, Reason, Response};
 use super::in_work::{IN_FLIGHT_MAX, InWork, Slot, Then};
 use super::room::{Place, Room, Share};
 use super::socket::{self, READ_BYTES_MIN, Socket};
+use super::streams::Streams;
 use super::translate::{self, Ask};
 use super::welcome::{self, Guest};
 use super::{Shared, stopped};
@@ -67,7 +68,7 @@ pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: w
         input: Input::Open,
         arrived: Instant::now(),
         now: Instant::now(),
-        stream: None,
+        streams: Streams::default(),
         revoked: false,
         doing: shared.metrics.hold(Doing::Serving),
     };
@@ -97,21 +98,11 @@ pub(super) struct Connection<'a> {
     arrived: Instant,
     /// When the answers came that are being taken.
     pub(super) now: Instant,
-    pub(super) stream: Option<Stream>,
+    pub(super) streams: Streams,
     /// Whether the user was changed or deleted: what is in work is answered, then the connection closes.
     pub(super) revoked: bool,
     /// Counts it.
     pub(super) doing: Held,
-}
-
-/// An open push stream.
-pub(super) struct Stream {
-    /// The request that opened it.
-    pub(super) id: RequestId,
-    /// What pushes are sent under.
-    pub(super) correlation_id: u32,
-    /// Whether a push is in the buffer and not written yet.
-    pub(super) pushing: bool,
 }
 
 /// What the peer may still send.
@@ -235,7 +226,7 @@ impl Connection<'_> {
                 }
                 () = &mut stopped, if !stopping => stopping = true,
                 () = Share::overdue(overdue), if overdue.is_some() => self.hurry(),
-                () = &mut quiet, if idle && self.stream.is_none() && self.place.is_none() => {
+                () = &mut quiet, if idle && self.streams.is_empty() && self.place.is_none() => {
                     // It was set when less had been heard.
                     let idle_until = quiet_since + self.shared.limits.recv_timeout;
                     if idle_until <= Instant::now() {
@@ -282,11 +273,9 @@ impl Connection<'_> {
 
     /// Sends what was gathered; `false` when the core is gone.
     async fn tell_core(&mut self) -> bool {
-        if let Some(stream) = &mut self.stream
-            && std::mem::take(&mut stream.pushing)
-        {
-            self.events.push(Event::Pushed { stream: stream.id });
-        }
+        let connection = self.line.id;
+        let pushed = |number| Event::Pushed { stream: RequestId { connection, number } };
+        self.events.extend(self.streams.written().map(pushed));
         self.events.is_empty() || self.line.core.send_all(std::mem::take(&mut self.events)).await
     }
 
@@ -298,7 +287,7 @@ impl Connection<'_> {
         match frame::take(&mut self.buffer, self.shared.limits.frame_bytes_max) {
             Ok(body) => Some(match Envelope::split(body?) {
                 None => refusal(0, Reason::MalformedRequest),
-                Some((envelope, payload)) if self.stream.is_some() => self.streaming(envelope, payload),
+                Some((envelope, payload)) if self.streams.is_exclusive() => self.streaming(envelope, payload),
                 Some((envelope, payload)) => self.request(envelope, payload),
             }),
             Err(_) => {
@@ -313,15 +302,20 @@ impl Connection<'_> {
         let asked = translate::request(api_key, payload, self.shared.limits.frame_bytes_max);
         let slot = |then| self.slot(envelope, then);
         match asked {
-            Ok(Ask::Node(request, form)) => {
+            Ok(Ask::Node(mut request, form)) => {
                 let mut slot = slot(Then::Answer(form));
+                if let Err(reason) = self.streams.admit(correlation_id, &mut request) {
+                    return self.refusal(slot, reason);
+                }
                 slot.change = Change::of(&request).map(Box::new);
                 if let Request::Produce(produce) = &request {
                     if !self.may_publish() {
                         return self.refusal(slot, Reason::RateLimited);
                     }
-                    slot.bytes = produce.records.len();
-                } else if let Request::Subscribe(_) = &request {
+                    // What packed records may come to in the core is what they count for.
+                    slot.bytes = compression::plain_len(produce.compression, &produce.records, usize::MAX)
+                        .unwrap_or(0);
+                } else if let Request::Subscribe(_) | Request::OpenStream(_) = &request {
                     slot.then = Then::Stream;
                 }
                 Next::Ask(slot, request)
@@ -383,10 +377,10 @@ impl Connection<'_> {
         may
     }
 
-    /// The user was changed or deleted: a stream is told so.
+    /// The user was changed or deleted: streams are told so.
     fn part(&mut self) {
-        if let Some(stream) = self.stream.take() {
-            Response::Error(Reason::PermissionDenied).encode(stream.correlation_id, &mut self.out);
+        for correlation_id in self.streams.end_all() {
+            Response::Error(Reason::PermissionDenied).encode(correlation_id, &mut self.out);
         }
         self.input = Input::Closing;
     }
@@ -420,8 +414,12 @@ impl Connection<'_> {
 
     fn make_room(&mut self) {
         let wanted = frame::missing(&self.buffer).unwrap_or(PREFIX_BYTES);
-        if self.buffer.capacity() - self.buffer.len() >= wanted.max(READ_ROOM_MIN) {
+        if self.buffer.capacity() - self.buffer.len() >= wanted.clamp(READ_ROOM_MIN, READ_BYTES_MAX / 2) {
             return;
+        }
+        if self.share.is_some() {
+            // It is counted whole, so it is received where it stays, with the beginning of the next.
+            return self.buffer.reserve(wanted.min(READ_BYTES_MAX) + READ_ROOM_MIN);
         }
         // Twice what has arrived at most: memory follows bytes, not claims.
         let most = READ_BYTES_MAX.min((2 * self.buffer.len()).max(READ_BYTES_MIN));

@@ -94,7 +94,7 @@ impl InWork {
     /// Gives a request its number.
     pub(super) fn start(&mut self, slot: Slot, request: &Request) -> u64 {
         self.polling = matches!(request, Request::Fetch(_));
-        self.opening = matches!(request, Request::Subscribe(_));
+        self.opening = matches!(request, Request::Subscribe(_) | Request::OpenStream(_));
         self.push(slot, request.may_overlap())
     }
 
@@ -138,7 +138,14 @@ mod tests {
     use super::*;
 
     fn produce() -> Request {
-        Request::Produce(Produce { topic: None, records: Bytes::new(), count: 0, crc: 0, stamp: None })
+        Request::Produce(Produce {
+            compression: types::Compression::None,
+            topic: None,
+            records: Bytes::new(),
+            count: 0,
+            crc: 0,
+            stamp: None,
+        })
     }
 
     fn fetch() -> Request {

@@ -9,6 +9,7 @@ pub(crate) mod gate;
 mod in_work;
 pub(crate) mod room;
 pub(crate) mod socket;
+mod streams;
 mod translate;
 mod welcome;
 

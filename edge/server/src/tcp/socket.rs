@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -99,6 +99,11 @@ pub(crate) fn prepare(stream: &TcpStream) {
 /// Writes all of `out`; `false` when that cannot be done in time.
 pub(super) async fn write(socket: &mut Socket, out: &mut Gather, limit: Duration) -> bool {
     let write = async {
+        // One slice goes by `send`, a shorter way through the kernel than a gathered write.
+        if out.chunk().len() == out.remaining() {
+            socket.write_all(out.chunk()).await?;
+            out.advance(out.remaining());
+        }
         socket.write_all_buf(out).await?;
         // TLS keeps what it could not send.
         socket.flush().await

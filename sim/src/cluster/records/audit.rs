@@ -67,10 +67,10 @@ impl World {
         furthest.into_values().collect()
     }
 
-    /// Some acknowledgements are looked up on the disks.
-    pub(super) fn audit_acknowledged(&mut self, request: u64) -> Result<(), Violation> {
+    /// Some acknowledgements are looked up on the disks, and all of what was sent more than once.
+    pub(super) fn audit_acknowledged(&mut self, request: u64, is_repeated: bool) -> Result<(), Violation> {
         let Some(mix) = self.records.mix else { return Ok(()) };
-        if !self.records.rng.random_ratio(1, mix.audits) {
+        if !self.records.rng.random_ratio(1, mix.audits) && !is_repeated {
             return Ok(());
         }
         let disks = self.disks()?;
@@ -80,21 +80,18 @@ impl World {
         let held = holders(&disks)?;
         let nobody = BTreeMap::new();
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
-        let is_repeated = self.records.model.repeats(request);
         for index in 0..count {
             let name = (request, index);
             let found = held.get(&name).unwrap_or(&nobody);
             let enough = found.iter().any(|(segment, nodes)| {
                 let replicas = self.records.known.replicas_of(*segment);
                 let gone = replicas.iter().filter(|id| self.is_excused(**id, *segment));
-                // What is sealed counts as stored, and is on fewer until it is mended where there is an even number
-                // of copies: that is told to whoever says again what came to nothing before.
-                let is_told_late = is_repeated && self.records.known.end_of(*segment).is_some();
-                let all = replicas.len();
-                let least = if is_told_late { seal_count(all) } else { ack_count(all) };
+                let least = ack_count(replicas.len());
                 !replicas.is_empty() && nodes.len() + gone.count() >= least
             });
-            inv_01::on_a_quorum(shown(name), enough, || format!("{found:?}"))?;
+            inv_01::on_a_quorum(shown(name), enough || self.records.model.is_forfeit(name), || {
+                format!("{found:?}")
+            })?;
         }
         self.summary.audits += 1;
         Ok(())
@@ -161,6 +158,7 @@ impl World {
         }
         // What never took a record needs no copy.
         let Some(end) = listed.end().filter(|end| *end > listed.start) else { return Ok(()) };
+        self.may_expire(segment, end)?;
         let all = listed.replicas.len();
         let needed = seal_count(all);
         let (mut whole, mut sound, mut fenced, mut by_primary, mut past) = (0, 0, 0, false, false);
@@ -241,6 +239,9 @@ impl World {
             let Some(tables) = self.tables_of(topic) else { continue };
             for (segment, listed) in tables.segments() {
                 let Some(end) = listed.end() else { continue };
+                if self.records.loss.ruined.contains(&segment) {
+                    continue;
+                }
                 if let Some(short) = inv_34::short(segment, &listed.replicas, wanted) {
                     return Ok(Some(short));
                 }
@@ -268,7 +269,8 @@ impl World {
         let is_listed = |id: NodeId, segment: SegmentId| {
             let mut listed = tables.iter().filter_map(|tables| tables.segment(segment));
             let mut prepared = tables.iter().filter_map(|tables| tables.prepared_segment(segment.range));
-            listed.any(|listed| listed.replicas.contains(&id))
+            self.records.loss.ruined.contains(&segment)
+                || listed.any(|listed| listed.replicas.contains(&id))
                 || prepared.any(|(prepared, replicas)| prepared == segment && replicas.contains(&id))
         };
         let mut copies = disks.iter().flat_map(|(id, disk)| disk.keys().map(|segment| (*id, *segment)));

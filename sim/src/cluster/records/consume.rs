@@ -6,7 +6,7 @@ use rand::Rng;
 use types::codec::Reader as Bytewise;
 use types::cursor::{Cursor, Tile};
 use types::record::Record;
-use types::{NodeId, Offset, RangeId, RangeSeq, TopicName};
+use types::{Compression, NodeId, Offset, RangeId, RangeSeq, TopicName};
 
 use super::model::Progress;
 use super::{Asked, bytes};
@@ -70,6 +70,7 @@ impl World {
         let rng = &mut self.records.rng;
         let wait_ms = [0, 0, 300, 3000][rng.random_range(0..4)];
         let max = [1, 7, 100, 100][rng.random_range(0..4)];
+        let max = if self.records.is_over { 300 } else { max };
         let reader = &mut self.records.readers[at];
         reader.waits = true;
         reader.before_it = before_it;
@@ -88,12 +89,17 @@ impl World {
     /// A client is given a page, or told why not.
     pub(super) fn fetched(&mut self, id: NodeId, at: usize, reply: &Reply) -> Result<(), Violation> {
         self.say(|| format!("node {id} answers reader {at}: {}", brief(reply)));
+        let may_pass = self.records.loss.is_on();
+        if may_pass {
+            // It may have passed over what expired in this very step.
+            self.look(id)?;
+        }
         let reader = &mut self.records.readers[at];
         reader.waits = false;
         reader.last = format!("node {id}: {}", brief(reply));
         match reply {
             Reply::Fetched(fetched) => {
-                let before_it = reader.before_it.take().filter(|_| fetched.count == 0);
+                let before_it = reader.before_it.take().filter(|_| fetched.count == 0 && !may_pass);
                 inv_25::no_end(format!("reader {at} on node {id}"), before_it)?;
                 self.turn_page(at, fetched)
             }
@@ -113,7 +119,7 @@ impl World {
         let reader = &mut records.readers[at];
         let mut count = 0;
         for run in &fetched.runs {
-            for record in decoded(&run.records)? {
+            for record in decoded(run.compression, &run.records)? {
                 count += 1;
                 records.model.read(reader.topic, &mut reader.progress, &record)?;
             }
@@ -152,8 +158,9 @@ impl World {
 }
 
 /// The records of a run.
-pub(super) fn decoded(run: &Bytes) -> Result<Vec<Record>, Violation> {
-    let mut bytes = Bytewise::new(run.clone());
+pub(super) fn decoded(compression: Compression, run: &Bytes) -> Result<Vec<Record>, Violation> {
+    let plain = compression::unpack(compression, run, usize::MAX);
+    let mut bytes = Bytewise::new(plain.map_err(|error| Violation::new("CODEC", error.to_string()))?);
     let mut records = Vec::new();
     while bytes.remaining() > 0 {
         let record = Record::decode(&mut bytes);

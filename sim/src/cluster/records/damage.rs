@@ -19,11 +19,13 @@ use crate::invariants::Violation;
 
 /// What is done to a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
+pub(super) enum Harm {
     /// Its directory is gone.
     Remove,
     /// A bit of one of its files is another.
     Flip,
+    /// A bit of its log is another.
+    Rot,
     /// Its log ends earlier.
     Cut,
 }
@@ -41,7 +43,7 @@ impl World {
             self.break_data_disk(id);
             return Ok(());
         }
-        self.harm_copy(id)
+        if self.records.loss.ruins { self.ruin_something() } else { self.harm_copy(id) }
     }
 
     /// The volume of records is full, slow, or fails, until somebody restarts the node.
@@ -102,6 +104,12 @@ impl World {
         let (segment, harm) = may[self.records.rng.random_range(0..may.len())];
         let with_power = self.records.rng.random_bool(0.5);
         self.end(id, with_power);
+        self.harm(id, segment, harm);
+        Ok(())
+    }
+
+    /// Harms a copy of a node that is stopped, and starts it again.
+    pub(super) fn harm(&mut self, id: NodeId, segment: SegmentId, harm: Harm) {
         self.calm_disks(id);
         self.say(|| format!("the copy of {segment} on node {id} is harmed: {harm:?}"));
         let cut = self.records.rng.random_range(0..100);
@@ -112,6 +120,9 @@ impl World {
             Harm::Remove => disk.uproot(&dir),
             Harm::Flip => {
                 disk.flip_random_durable(|path| path.starts_with(&inside));
+            }
+            Harm::Rot => {
+                disk.flip_random_durable(|path| path.strip_prefix(&inside).is_some_and(layout::is_log));
             }
             Harm::Cut => {
                 let files = disk.list(Side::View).into_iter();
@@ -126,7 +137,6 @@ impl World {
         self.summary.damaged += 1;
         let delay = self.records.rng.random_range(0..3_000_000);
         self.later(delay, Happening::Boot(id));
-        Ok(())
     }
 
     /// Whether a segment survives it when a copy is lost with certainty.
@@ -135,10 +145,15 @@ impl World {
         let intact = others.filter(|other| {
             let held = disks.get(*other).and_then(|disk| disk.get(&segment));
             let is_enough = |end| held.is_some_and(|held| held.extent.end >= end);
+            // Its end may be chosen already and not recorded yet: then this copy may be the only one that reaches it.
+            let own = disks.get(&id).and_then(|disk| disk.get(&segment)).map(|held| held.extent);
+            let chosen = own.filter(|own| own.epoch > types::Epoch(1)).map(|own| own.end);
             held.is_some_and(|held| held.is_intact())
                 && match listed.end() {
                     Some(end) => is_enough(end),
-                    None => !self.records.harmed.contains(&(**other, segment)),
+                    None => {
+                        !self.records.harmed.contains(&(**other, segment)) && chosen.is_none_or(is_enough)
+                    }
                 }
         });
         match listed.end() {

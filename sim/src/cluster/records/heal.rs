@@ -40,6 +40,7 @@ impl World {
             }
         }
         self.wait_for(|world| Ok(world.unread()))?;
+        self.wait_for(|world| Ok(world.untold()))?;
         self.heal_groups()?;
         let factor = self.records.mix.map_or(1, |mix| mix.factor);
         self.wait_for(|world| world.unsettled(factor))?;
@@ -96,7 +97,7 @@ impl World {
                     if self.records.producers[at].is_idle() {
                         self.produce_on(id, at)?;
                     }
-                    let until = self.now + STEP;
+                    let until = self.now + STEP / 5;
                     self.run_until(until)?;
                     if self.records.producers[at].is_idle() && self.summary.records_acknowledged > before {
                         break;

@@ -14,6 +14,7 @@ mod consume;
 mod damage;
 mod groups;
 mod heal;
+mod loss;
 mod model;
 mod once;
 mod platter;
@@ -40,6 +41,7 @@ use crate::invariants::{Violation, ensure};
 
 use self::consume::Reader;
 use self::groups::{Groups, What};
+use self::loss::Loss;
 use self::model::Model;
 use self::once::Once;
 use self::plot::Plot;
@@ -94,6 +96,7 @@ pub(super) struct Records {
     readers: Vec<Reader>,
     groups: Groups,
     pub(super) plot: Plot,
+    pub(super) loss: Loss,
     waiting: BTreeMap<(NodeId, RequestId), Waiting>,
     known: Known,
     /// Copies that were damaged on purpose and not found whole since.
@@ -118,6 +121,7 @@ impl Default for Records {
             readers: Vec::new(),
             groups: Groups::default(),
             plot: Plot::default(),
+            loss: Loss::default(),
             waiting: BTreeMap::new(),
             known: Known::default(),
             harmed: BTreeSet::new(),
@@ -186,6 +190,7 @@ impl Records {
         config.store.spare_files_max = 1;
         config.store.spare_bytes = 3000;
         config.store.spare_piece_bytes = 1000;
+        self.loss.configure(config);
         self.configure_resize(&mut config.resize);
     }
 }
@@ -211,20 +216,23 @@ impl Records {
 
 /// Runs one seed of a cluster with records.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
-    run_with(seed, options, false)
+    run_with(seed, options, |_| {})
 }
 
 /// The same with consumers that read as groups.
 pub fn run_groups(seed: u64, options: Options) -> Result<Summary, Failure> {
-    run_with(seed, options, true)
+    run_with(seed, options, |records| records.groups = Groups::new(seed, records.topics.len()))
 }
 
-fn run_with(seed: u64, options: Options, with_groups: bool) -> Result<Summary, Failure> {
+/// The same without groups, and with records that expire or are destroyed in every copy.
+pub fn run_loss(seed: u64, options: Options) -> Result<Summary, Failure> {
+    run_with(seed, options, |records| records.loss = Loss::new(seed))
+}
+
+fn run_with(seed: u64, options: Options, with: impl FnOnce(&mut Records)) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
     world.records = Records::new(seed);
-    if with_groups {
-        world.records.groups = Groups::new(seed, world.records.topics.len());
-    }
+    with(&mut world.records);
     while world.nodes.len() < 3 && world.records.rng.random_bool(0.9) {
         world.add_node();
     }
@@ -328,12 +336,15 @@ impl World {
             Asked::Produce { producer, request } => self.produced(id, producer, request, reply),
             Asked::Name { producer } => self.named(producer, Some(reply)),
             Asked::Fetch { reader } => self.fetched(id, reader, reply),
-            Asked::Group { consumer, what } => self.consumer_heard(id, consumer, (what, waiting.at), reply),
+            Asked::Group { consumer, what } => {
+                self.consumer_heard((id, request), consumer, (what, waiting.at), reply)
+            }
         })
     }
 
     /// A process is gone: nobody will hear what became of what it was asked.
     pub(super) fn hear_no_records(&mut self, id: NodeId) {
+        self.streams_lost(id);
         let lost: Vec<_> = self.records.waiting.keys().filter(|(node, _)| *node == id).copied().collect();
         for key in lost {
             match self.records.waiting.remove(&key).map(|waiting| waiting.asked) {

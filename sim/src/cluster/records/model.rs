@@ -46,6 +46,8 @@ pub(super) struct Model {
     places: BTreeMap<Name, usize>,
     /// Of each topic what has to be read by whoever reads all of it.
     due: BTreeMap<usize, BTreeSet<Name>>,
+    /// Expired or destroyed: a reader may be given these or not.
+    forfeit: BTreeSet<Name>,
 }
 
 /// How far a reader is.
@@ -65,15 +67,27 @@ impl Model {
         self.requests.get(&request).map_or(0, |sent| sent.records.len())
     }
 
-    /// Whether a request is of a client that repeats itself.
-    pub(super) fn repeats(&self, request: u64) -> bool {
-        self.requests.get(&request).is_some_and(|sent| sent.repeats)
-    }
-
     /// What whoever reads all of a topic has to read.
     pub(super) fn due(&self, topic: usize) -> &BTreeSet<Name> {
         const NONE: &BTreeSet<Name> = &BTreeSet::new();
         self.due.get(&topic).unwrap_or(NONE)
+    }
+
+    /// Nobody has to be given a record any more.
+    pub(super) fn forfeit(&mut self, name: Name) {
+        self.forfeit.insert(name);
+        for names in self.due.values_mut().chain(self.acknowledged.values_mut()) {
+            names.remove(&name);
+        }
+    }
+
+    pub(super) fn is_forfeit(&self, name: Name) -> bool {
+        self.forfeit.contains(&name)
+    }
+
+    /// The topic of a record, if it was acknowledged.
+    pub(super) fn acknowledged_in(&self, name: Name) -> Option<usize> {
+        self.requests.get(&name.0).filter(|sent| sent.told == Some(Told::Done)).map(|sent| sent.topic)
     }
 
     /// How many records there are that were acknowledged or read.
@@ -99,6 +113,7 @@ impl Model {
                 Told::Unknown => {}
                 Told::Refused if self.places.contains_key(&name) => inv_04::check(shown(name), refusal)?,
                 Told::Refused => {}
+                Told::Done if self.forfeit.contains(&name) => {}
                 Told::Done => {
                     self.due.entry(topic).or_default().insert(name);
                     if let Some(key) = key.filter(|_| !repeats) {
@@ -173,6 +188,9 @@ impl Model {
         name: Name,
         record: &Record,
     ) -> Result<(), Violation> {
+        if self.forfeit.contains(&name) {
+            return Ok(());
+        }
         self.due.entry(topic).or_default().insert(name);
         let Some(key) = record.key.clone() else {
             self.places.insert(name, 0);
@@ -180,14 +198,15 @@ impl Model {
         };
         let order = self.order.entry(key.clone()).or_default();
         let at = progress.keys.entry(key.clone()).or_default();
-        match order.get(*at) {
-            Some(other) => inv_41::same_for_all(shown(name), shown(*other), name == *other)?,
-            None => {
-                self.places.insert(name, order.len());
-                order.push(name);
-            }
+        while order.get(*at).is_some_and(|other| self.forfeit.contains(other)) {
+            *at += 1;
         }
         *at += 1;
+        if let Some(other) = order.get(*at - 1) {
+            return inv_41::same_for_all(shown(name), shown(*other), name == *other);
+        }
+        self.places.insert(name, order.len());
+        order.push(name);
         self.judge_order(&key)
     }
 

@@ -237,6 +237,6 @@ impl World {
             Told::Refused => self.summary.records_refused += records,
         }
         self.records.model.tell(request, told, attempts.reason)?;
-        if told == Told::Done { self.audit_acknowledged(request) } else { Ok(()) }
+        if told == Told::Done { self.audit_acknowledged(request, attempts.tries > 1) } else { Ok(()) }
     }
 }

@@ -39,7 +39,11 @@ impl Held {
     pub(super) fn names(&self) -> Result<Vec<Name>, Violation> {
         let mut names = Vec::new();
         for batch in &self.batches {
-            names.extend(decoded(&batch.payload)?.iter().filter_map(|record| name_in(&record.value)));
+            names.extend(
+                decoded(batch.header.flags.compression(), &batch.payload)?
+                    .iter()
+                    .filter_map(|record| name_in(&record.value)),
+            );
         }
         Ok(names)
     }

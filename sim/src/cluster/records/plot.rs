@@ -191,7 +191,7 @@ impl World {
         let tables = self.tables_of(&self.records.topics[parts.topic].clone());
         let listed = tables.and_then(|tables| tables.segment(segment)).filter(|listed| listed.is_active());
         let may = listed.is_some_and(|listed| self.may_spare(victim, segment, listed, &disks));
-        if !may || parts.lags.is_none() || self.nodes[&victim].process.is_none() {
+        if !may || parts.lags.is_none() || self.nodes.get(&victim).is_none_or(|node| node.process.is_none()) {
             return Ok((Scene::Heard, 1));
         }
         let held = platter::held_of(&self.nodes[&victim].disks[0], segment)?;

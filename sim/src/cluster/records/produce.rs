@@ -7,8 +7,8 @@ use broker::{Produce, Reply, Request};
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
 use rand::rngs::SmallRng;
-use types::NodeId;
 use types::record::{Header, Record};
+use types::{Compression, NodeId};
 use wire::reason::Effect;
 
 use super::model::value_of;
@@ -123,10 +123,14 @@ impl World {
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));
         self.records.model.send(request, topic, records, self.records.once.is_of(at));
-        let records = encoded.freeze();
+        let compression = Compression::ALL[usize::try_from(request % 3).unwrap_or(0)];
+        let (records, compression) = match compression::pack(compression, &encoded) {
+            Some(packed) => (packed, compression),
+            None => (encoded.freeze(), Compression::None),
+        };
         let crc = crc32fast::hash(&records);
         let topic = Some(bytes(&self.records.topics[topic]));
-        let produce = Produce { topic, records, count, crc, stamp: None };
+        let produce = Produce { topic, records, compression, count, crc, stamp: None };
         if self.attempt_first(id, at, request, produce.clone())? {
             return Ok(());
         }
@@ -169,7 +173,7 @@ impl World {
             Told::Refused => self.summary.records_refused += records,
         }
         self.records.model.tell(request, told, reason)?;
-        if told == Told::Done { self.audit_acknowledged(request) } else { Ok(()) }
+        if told == Told::Done { self.audit_acknowledged(request, false) } else { Ok(()) }
     }
 
     /// Nobody will say what became of a request.

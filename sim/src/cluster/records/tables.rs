@@ -105,6 +105,9 @@ impl World {
                 changes.push(Change::Left(segment, listed.clone(), before.replicas));
             }
         }
+        for (segment, names) in self.records.loss.expired(tables) {
+            self.forfeit(segment, names);
+        }
         for change in changes {
             match change {
                 Change::Sealed(segment, listed) => self.audit_seal(segment, &listed)?,
@@ -126,7 +129,7 @@ fn follow_each_other(tables: &Vnode) -> Result<(), Violation> {
                     inv_07::follows(segment, listed.start, end)?;
                 }
                 inv_13::one_active(segment, active)?;
-                end = listed.end();
+                end = listed.goes_on();
                 active = active.or_else(|| listed.is_active().then_some(segment));
                 let mut distinct = listed.replicas.clone();
                 distinct.sort_unstable();

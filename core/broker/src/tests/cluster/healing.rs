@@ -432,3 +432,25 @@ fn the_end_comes_soon_after_the_connection_is_lost() {
     assert!(took <= Duration::from_millis(500), "{took:?}");
     assert_eq!(cluster.read_all(third, topic), ["a", "b"]);
 }
+
+#[test]
+fn a_new_node_is_given_its_share_of_sealed_copies() {
+    let mut cluster = Cluster::of(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_bytes = 1);
+    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
+    for _ in 0..20 {
+        assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
+    }
+    let new = cluster.join();
+    cluster.nodes[new].node.core.config.segment_bytes = 1;
+    let held = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.copies().count();
+    cluster.until("it holds nearly a quarter, and the others less", |cluster| {
+        held(cluster, new) >= 14
+            && (0..4).map(|node| held(cluster, node)).sum::<usize>() == 60
+            && cluster.is_healed(0, "t", 3)
+    });
+    let placed = cluster.segments(0, "t");
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.segments(0, "t"), placed, "nothing moves back");
+    assert_eq!(cluster.read_all(new, "t").len(), 20);
+}

@@ -87,6 +87,7 @@ impl Copy {
         }
         let mark = log.appended;
         let bytes = mark.position - from;
+        desk.flushes(bytes);
         let mut steps = Vec::with_capacity(4);
         let file = log.file_or_open(desk, segment, &mut steps);
         steps.push(Step::Write { file, at: from, data });

@@ -15,9 +15,11 @@ use tokio::task::JoinSet;
 use super::stats::{Latencies, Recorder, Summary};
 
 /// Time spent on each measurement.
-const TIME: Duration = Duration::from_secs(2);
+const TIME: Duration = Duration::from_secs(1);
 /// The file is written over when it has this many bytes, or one block.
 const FILE_BYTES: usize = 64 * 1024 * 1024;
+/// A growing file takes no more of the volume than this.
+const GROWN_BYTES_MAX: usize = 2 << 30;
 /// Blocks of the measurement of throughput.
 const LARGE_BYTES: usize = 1024 * 1024;
 /// Bytes of an answer: that of a produce request.
@@ -34,6 +36,8 @@ pub(super) struct Baseline {
     pub(super) sync: Summary,
     /// Bytes a second when blocks of a mebibyte are written and synced.
     pub(super) disk_bytes_per_s: u64,
+    /// The same into a file that grows, as a log does until retention gives it old files to write over.
+    pub(super) grow_bytes_per_s: u64,
     /// Bytes a second when blocks of a mebibyte are written and never synced.
     pub(super) write_bytes_per_s: u64,
     /// Bytes a second that one thread copies from memory to memory.
@@ -52,15 +56,22 @@ pub(super) async fn measure(dir: &Path, block_bytes: usize, connections: u32) ->
     };
     // Whether it was measured or not, nothing stays.
     let removed = std::fs::remove_file(&path);
-    let Disk { sync, synced_per_s: disk_bytes_per_s, written_per_s: write_bytes_per_s } =
-        disk.with_context(|| path.display().to_string())?;
+    let Disk {
+        sync,
+        grown_per_s: grow_bytes_per_s,
+        synced_per_s: disk_bytes_per_s,
+        written_per_s: write_bytes_per_s,
+    } = disk.with_context(|| path.display().to_string())?;
     removed.with_context(|| path.display().to_string())?;
     let copy_bytes_per_s = tokio::task::spawn_blocking(copy).await?;
-    let (loopback, loopback_per_s) = loopback(block_bytes, connections).await?;
+    // On all cores, as the load and a broker are together.
+    let everywhere = move || tokio::runtime::Runtime::new()?.block_on(loopback(block_bytes, connections));
+    let (loopback, loopback_per_s) = tokio::task::spawn_blocking(everywhere).await??;
     Ok(Baseline {
         block_bytes,
         sync,
         disk_bytes_per_s,
+        grow_bytes_per_s,
         write_bytes_per_s,
         copy_bytes_per_s,
         loopback,
@@ -72,6 +83,7 @@ pub(super) async fn measure(dir: &Path, block_bytes: usize, connections: u32) ->
 struct Disk {
     sync: Summary,
     synced_per_s: u64,
+    grown_per_s: u64,
     written_per_s: u64,
 }
 
@@ -88,7 +100,10 @@ fn disk(path: &Path, block_bytes: usize) -> io::Result<Disk> {
     append(&file, block_bytes, end, Some(&mut Recorder::new(&latencies)))?;
     let synced_per_s = append(&file, LARGE_BYTES, end, Some(&mut Recorder::new(&Latencies::new())))?;
     let written_per_s = append(&file, LARGE_BYTES, end, None)?;
-    Ok(Disk { sync: latencies.summary(), synced_per_s, written_per_s })
+    file.set_len(0)?;
+    let grown_per_s =
+        append(&file, LARGE_BYTES, GROWN_BYTES_MAX, Some(&mut Recorder::new(&Latencies::new())))?;
+    Ok(Disk { sync: latencies.summary(), grown_per_s, synced_per_s, written_per_s })
 }
 
 /// Writes for a time, with a sync after each block if those are recorded; gives bytes a second.

@@ -4,8 +4,13 @@
 //! value = run:u32 connection:u32 sequence:u64 nanos:u64 filler
 //! ```
 //!
-//! The filler follows from connection and sequence, so a value can be compared without having been kept. A
+//! Filler, key, time and headers follow from that, so a record can be compared without having been kept. A
 //! value too short for a mark carries none, and only the number of records is compared.
+
+use std::sync::LazyLock;
+
+use bytes::{BufMut, BytesMut};
+use types::codec::Writer;
 
 /// Bytes of a mark.
 pub(super) const BYTES: usize = 4 + 4 + 8 + 8;
@@ -22,17 +27,35 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Makes `value`, whose length is kept, the value of this record.
-    pub(super) fn write(&self, value: &mut [u8]) {
-        let Some((head, filler)) = value.split_at_mut_checked(BYTES) else {
-            value.fill(self.filler());
-            return;
-        };
-        head[..4].copy_from_slice(&self.run.to_be_bytes());
-        head[4..8].copy_from_slice(&self.connection.to_be_bytes());
-        head[8..16].copy_from_slice(&self.sequence.to_be_bytes());
-        head[16..].copy_from_slice(&self.nanos.to_be_bytes());
-        filler.fill(self.filler());
+    /// Puts the whole record behind `out`, in wire encoding.
+    pub(super) fn put_record(&self, shape: Shape, out: &mut BytesMut) {
+        let mut key = *b"key-00000000";
+        let number = self.sequence % u64::from(shape.keys);
+        for (place, digit) in key[4..].iter_mut().rev().enumerate() {
+            *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+        }
+        out.put_opt_blob(Some(&key));
+        out.put_count(shape.value_bytes);
+        let mut left = shape.value_bytes;
+        if left >= BYTES {
+            out.put_u32(self.run);
+            out.put_u32(self.connection);
+            out.put_u64(self.sequence);
+            out.put_u64(self.nanos);
+            left -= BYTES;
+        }
+        let mut at = mixed(self.sequence ^ u64::from(self.connection) << 40) as usize % TEXT.len();
+        while left > 0 {
+            let piece = left.min(TEXT.len() - at);
+            out.extend_from_slice(&TEXT[at..at + piece]);
+            (at, left) = (0, left - piece);
+        }
+        out.put_u64(shape.epoch_ms + self.nanos / 1_000_000);
+        out.put_count(shape.headers.into());
+        for header in 0..shape.headers {
+            out.put_opt_blob(Some(&[b'h', b'a' + header / 16, b'a' + header % 16]));
+            out.put_opt_blob(Some(&self.sequence.to_be_bytes()));
+        }
     }
 
     /// The mark of a value; `None` when it is too short for one.
@@ -46,21 +69,35 @@ impl Mark {
         let half = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().expect("it is 4 bytes long"));
         Some(Self { run: half(run), connection: half(connection), sequence: number(8), nanos: number(16) })
     }
+}
 
-    /// Whether a value with this mark is what was sent.
-    pub(super) fn is_whole(&self, value: &[u8], record_size: usize) -> bool {
-        let filler = self.filler();
-        value.len() == record_size && value.get(BYTES..).is_some_and(|rest| rest.iter().all(|b| *b == filler))
-    }
+/// What is the same in all records of a run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    /// Different keys; at least 1.
+    pub(super) keys: u32,
+    pub(super) value_bytes: usize,
+    pub(super) headers: u8,
+    /// The run's epoch, milliseconds since 1970.
+    pub(super) epoch_ms: u64,
+}
 
-    fn filler(&self) -> u8 {
-        (self.sequence.wrapping_mul(31) ^ u64::from(self.connection)) as u8
+impl Shape {
+    /// Bytes of a record in wire encoding.
+    pub(super) fn bytes(self) -> usize {
+        self.value_bytes + 33 + 21 * usize::from(self.headers)
     }
 }
 
-/// The key of a record.
-pub(super) fn key(sequence: u64, keys: u32) -> String {
-    format!("key-{}", sequence % u64::from(keys))
+/// What fillers are cut from: fields with few names and many values, which pack about as lines of a log do.
+static TEXT: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let field = |n: u64| format!("\"field_{}\":{},", n % 23, (n >> 8) % 10_000).into_bytes();
+    (0..).map(mixed).flat_map(field).take(512 * 1024).collect()
+});
+
+fn mixed(number: u64) -> u64 {
+    let number = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    (number ^ number >> 29).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 24
 }
 
 /// What became of the records of one connection: a bit for each.
@@ -139,17 +176,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_says_what_it_is_and_shows_damage() {
+    fn a_record_says_what_it_is() {
         let mark = Mark { run: 7, connection: 3, sequence: 1 << 40, nanos: 99 };
-        let mut value = vec![0; 60];
-        mark.write(&mut value);
-        assert_eq!(Mark::read(&value), Some(mark));
-        assert!(mark.is_whole(&value, 60));
-        assert!(!mark.is_whole(&value[..59], 60));
-        value[59] ^= 1;
-        assert!(!mark.is_whole(&value, 60));
-        assert_eq!(Mark::read(&value[..BYTES - 1]), None);
-        mark.write(&mut value[..3]);
+        for value_bytes in [3, 60, 2 << 20] {
+            let shape = Shape { keys: 10, value_bytes, headers: 2, epoch_ms: 5 };
+            let mut out = BytesMut::new();
+            mark.put_record(shape, &mut out);
+            assert_eq!(out.len(), shape.bytes());
+            let record = client::Record::decode(&mut types::codec::Reader::new(out.freeze())).unwrap();
+            assert_eq!((record.value.len(), record.headers.len()), (value_bytes, 2));
+            assert_eq!(Mark::read(&record.value), (value_bytes >= BYTES).then_some(mark));
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use client::{Client, Options, Payload, Request};
 use tokio::task::JoinSet;
 
-use self::mark::Marks;
+use self::mark::{Marks, Shape};
 use self::report::Report;
 use self::stats::{Latencies, Tally};
 use self::work::Work;
@@ -90,6 +90,12 @@ pub(crate) struct Args {
     /// Different keys
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
+    /// Headers of each record
+    #[arg(long, default_value_t = 0)]
+    headers: u8,
+    /// How batches are packed, and stored: none, lz4 or zstd
+    #[arg(long, default_value = "none", value_parser = connect::compression)]
+    compression: client::Compression,
     /// Records in one fetch or push
     #[arg(long, default_value_t = 100)]
     max: u32,
@@ -169,6 +175,7 @@ struct Run {
     filled: u64,
     /// From which marks in records count time.
     epoch: Instant,
+    shape: Shape,
     /// Requests under way, with `--rate`.
     in_flight: AtomicUsize,
     saturated: AtomicBool,
@@ -222,7 +229,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(baseline::measure(dir, args.block_bytes(), args.connections).await?)
         }
     };
-    let options = args.connect.options(connect::APP)?;
+    let options = Options { compression: args.compression, ..args.connect.options(connect::APP)? };
     let client = args.connect.open_with(options.clone()).await?;
     let mut run = prepare(args, options, &client).await?;
     progress.say(&"writing records in advance");
@@ -264,6 +271,12 @@ async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Resul
     topics::make(&args, client, &topics).await.map_err(|error| args.connect.explain(error))?;
     Ok(Run {
         latencies: Latencies::new(),
+        shape: Shape {
+            keys: args.keys,
+            value_bytes: args.record_size,
+            headers: args.headers,
+            epoch_ms: crate::input::batcher::now(),
+        },
         id: u32::try_from(options.seed >> 32).unwrap_or_default(),
         args,
         options,

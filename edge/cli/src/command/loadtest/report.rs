@@ -71,6 +71,7 @@ impl Report<'_> {
             "topic": self.run.topics[0],
             "topics": args.topics,
             "ranges": args.ranges,
+            "compression": args.compression.name(),
             "in_flight": (!open && self.mode() != "stream").then_some(args.in_flight),
             "target_rate_per_s": open.then_some(args.rate),
             "saturated": open.then(|| self.run.saturated.load(Ordering::Relaxed)),
@@ -140,8 +141,9 @@ impl Report<'_> {
         print::line(&format_args!("without a broker, blocks of {block_bytes} bytes"))?;
         print::line(&format_args!("  disk sync    {}", in_words(sync)))?;
         print::line(&format_args!(
-            "  disk         {:.1} MB/s synced each mebibyte, {:.1} MB/s never synced",
+            "  disk         {:.1} MB/s synced each mebibyte, {:.1} MB/s so into a growing file, {:.1} MB/s never synced",
             megabytes(baseline.disk_bytes_per_s),
+            megabytes(baseline.grow_bytes_per_s),
             megabytes(baseline.write_bytes_per_s)
         ))?;
         print::line(&format_args!("  memory       {:.1} MB/s copied", megabytes(baseline.copy_bytes_per_s)))?;
@@ -264,6 +266,7 @@ fn baseline_json(baseline: &Baseline) -> Value {
         "block_bytes": baseline.block_bytes,
         "disk_sync_ms": milliseconds(&baseline.sync),
         "disk_mb_per_s": baseline.disk_bytes_per_s as f64 / 1e6,
+        "grow_mb_per_s": baseline.grow_bytes_per_s as f64 / 1e6,
         "write_mb_per_s": baseline.write_bytes_per_s as f64 / 1e6,
         "memory_mb_per_s": baseline.copy_bytes_per_s as f64 / 1e6,
         "loopback_ms": milliseconds(&baseline.loopback),

@@ -26,24 +26,26 @@ async fn receive(run: &Run, connection: u32, until: Instant, tally: &mut Tally) 
     let mut recorder = Recorder::new(&run.latencies);
     let follows = run.args.scenario == Scenario::Tail;
     for round in 0_u64.. {
-        // A group of its own each time: nothing is committed yet.
-        let group =
-            format!("loadtest-{:08x}-{connection}-{round}-{}", run.id, run.epoch.elapsed().as_nanos());
+        // A group of its own each time, so that nothing is committed yet; who follows goes on behind the warm-up.
+        let since = if follows { 0 } else { run.epoch.elapsed().as_nanos() };
+        let group = format!("loadtest-{:08x}-{connection}-{round}-{since}", run.id);
         let builder = client.subscription(run.read_topic(connection), group.as_bytes());
         let mut subscription = builder.window(run.args.window).max(run.args.max).open();
-        let mut received = 0;
+        let (mut received, mut open_at) = (0, None);
         while follows || received < run.filled_of(connection).max(1) {
             let Some(push) = next(&mut subscription, until).await? else {
                 subscription.close().await;
                 return Ok(());
             };
             received += u64::from(push.count);
+            if follows {
+                // These records are counted by who appended them.
+                ages(run, &push.records, *open_at.get_or_insert(run.epoch.elapsed()), &mut recorder);
+                continue;
+            }
             tally.operations += 1;
             tally.records += u64::from(push.count);
             tally.bytes += super::work::value_bytes(&push.records);
-            if follows {
-                ages(run, &push.records, &mut recorder);
-            }
         }
         subscription.close().await;
     }
@@ -59,14 +61,14 @@ async fn next(subscription: &mut Subscription, until: Instant) -> Result<Option<
     tokio::time::timeout(left, subscription.next()).await.ok().transpose()
 }
 
-/// How long this run's records were on their way.
-fn ages(run: &Run, records: &[bytes::Bytes], recorder: &mut Recorder<'_>) {
+/// How long this run's records were on their way; not those from before the stream was open, which waited for a login.
+fn ages(run: &Run, records: &[bytes::Bytes], open_at: Duration, recorder: &mut Recorder<'_>) {
     let now = run.epoch.elapsed();
     for slice in records {
         for span in Walk::new(slice).flatten() {
             let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
             let Some(mark) = Mark::read(&slice[value..value + span.value_bytes]) else { continue };
-            if mark.run == run.id {
+            if mark.run == run.id && Duration::from_nanos(mark.nanos) >= open_at {
                 recorder.add(now.saturating_sub(Duration::from_nanos(mark.nanos)));
             }
         }

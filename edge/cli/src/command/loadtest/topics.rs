@@ -2,7 +2,6 @@
 
 use client::{Batch, Client, Error, RangeState, Reason};
 
-use super::mark::{self, Mark};
 use super::{Args, Run};
 use crate::input::batcher::now;
 
@@ -55,7 +54,7 @@ pub(super) fn share(count: u64, topic: usize, topics: usize) -> u64 {
 /// Writes records in advance; gives how many.
 pub(super) async fn fill(run: &Run, client: &Client) -> Result<u64, Error> {
     let count = run.args.prepopulate();
-    let mut value = vec![0; run.args.record_size];
+    let value = vec![0; run.args.record_size];
     for (number, topic) in run.topics.iter().enumerate() {
         let count = share(count, number, run.topics.len());
         let mut producer = client.producer(topic, 4);
@@ -65,8 +64,12 @@ pub(super) async fn fill(run: &Run, client: &Client) -> Result<u64, Error> {
             let mut batch = Batch::default();
             for sequence in next..end {
                 // Not of any connection: reading back passes them over.
-                Mark { run: !run.id, connection: 0, sequence, nanos: 0 }.write(&mut value);
-                batch.push_parts(Some(mark::key(sequence, run.args.keys).as_bytes()), &value, now());
+
+                batch.push_parts(
+                    Some(format!("key-{}", sequence % u64::from(run.args.keys)).as_bytes()),
+                    &value,
+                    now(),
+                );
             }
             producer.send(batch).await?;
             next = end;

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use client::{Client, Consumer};
+use bytes::BytesMut;
+use client::{Client, Fetch};
 use types::record::Walk;
 
 use super::Run;
 use super::mark::{self, Mark, Marks};
+
+/// How long reading back waits for a broker that cannot give everything at the moment, and how often it asks.
+const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(200));
 
 /// What reading back found.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,16 +53,15 @@ pub(super) async fn read_back(run: &Run, client: &Client, marks: Vec<Marks>) -> 
         marks: marks.into_iter().map(|marks| (marks.connection, marks)).collect(),
         last: BTreeMap::new(),
         topic: 0,
+        sent: BytesMut::new(),
         read: 0,
         verified: Verified { marked: run.args.record_size >= mark::BYTES, ..Verified::default() },
     };
     for (number, topic) in run.topics.iter().enumerate() {
-        let builder = client.consumer(topic).max(types::limits::FETCH_RECORDS_MAX).wait(Duration::ZERO);
-        let mut consumer = builder.open().await.map_err(|error| run.args.connect.explain(error))?;
         reader.topic = number;
         // One key is in order within each topic.
         reader.last.clear();
-        reader.read_all(&mut consumer).await?;
+        reader.read_all(client, topic).await?;
     }
     let mut verified = reader.finish();
     verified.elapsed = begin.elapsed();
@@ -73,15 +76,33 @@ struct Reader<'a> {
     /// Number of the topic that is read.
     topic: usize,
     read: u64,
+    /// The record that is compared, as it was sent.
+    sent: BytesMut,
     verified: Verified,
 }
 
 impl Reader<'_> {
-    async fn read_all(&mut self, consumer: &mut Consumer) -> anyhow::Result<()> {
+    async fn read_all(&mut self, client: &Client, topic: &str) -> anyhow::Result<()> {
+        let mut fetch = Fetch {
+            topic: Some(topic.to_owned().into()),
+            max: types::limits::FETCH_RECORDS_MAX,
+            ..Fetch::default()
+        };
+        let mut read_at = Instant::now();
         loop {
-            let before = consumer.position().cloned();
-            let page = consumer.poll().await.map_err(|error| self.run.args.connect.explain(error))?;
-            if page.count == 0 && before.as_ref() == Some(&page.next_cursor) {
+            let page = match client.read(fetch.clone()).await {
+                Ok(page) => page,
+                Err(error)
+                    if read_at.elapsed() < PATIENCE.0
+                        && error.reason().map_or(error.lost_connection(), client::Reason::retry_helps) =>
+                {
+                    tokio::time::sleep(PATIENCE.1).await;
+                    continue;
+                }
+                Err(error) => return Err(self.run.args.connect.explain(error)),
+            };
+            read_at = Instant::now();
+            if fetch.cursor.replace(page.next_cursor) == fetch.cursor && page.count == 0 {
                 return Ok(());
             }
             self.read += u64::from(page.count);
@@ -89,13 +110,13 @@ impl Reader<'_> {
                 for span in Walk::new(slice) {
                     let span = span?;
                     let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
-                    self.take_in(&slice[value..value + span.value_bytes]);
+                    self.take_in(&slice[span.start..span.end], &slice[value..value + span.value_bytes]);
                 }
             }
         }
     }
 
-    fn take_in(&mut self, value: &[u8]) {
+    fn take_in(&mut self, record: &[u8], value: &[u8]) {
         self.verified.bytes += value.len() as u64;
         if !self.verified.marked {
             return;
@@ -108,7 +129,9 @@ impl Reader<'_> {
             return;
         };
         let is_here = self.run.topic_number(mark.connection, mark.sequence) == self.topic;
-        if !is_here || !mark.is_whole(value, self.run.args.record_size) {
+        self.sent.clear();
+        mark.put_record(self.run.shape, &mut self.sent);
+        if !is_here || self.sent != record {
             self.verified.damaged += 1;
             return;
         }

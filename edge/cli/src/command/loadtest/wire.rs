@@ -10,8 +10,8 @@ use client::{Error, Options, Request, Response, Transport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Room made for one read.
-const READ_BYTES: usize = 256 * 1024;
+/// Least and most room made for one read.
+const READ_BYTES: (usize, usize) = (1024, 16 * 1024 * 1024);
 /// Longest wait for a password to be answered.
 const LOGIN: Duration = Duration::from_secs(10);
 
@@ -61,7 +61,7 @@ impl<T> Wire<T> {
             if let Some(answer) = self.ready()? {
                 return Ok(answer);
             }
-            self.link.incoming().reserve(READ_BYTES);
+            self.make_room();
             match self.stream.read_buf(self.link.incoming()).await {
                 Ok(0) => return Err(Error::Closed),
                 Ok(_) => {}
@@ -70,12 +70,20 @@ impl<T> Wire<T> {
         }
     }
 
+    /// A long frame is received where it stays; short ones take little memory, and the same again and again.
+    fn make_room(&mut self) {
+        let missing = self.link.missing();
+        self.link.incoming().reserve(missing.clamp(READ_BYTES.0, READ_BYTES.1));
+    }
+
     /// The next answer among those that have arrived.
     pub(super) fn ready(&mut self) -> Result<Option<(Option<T>, Response)>, Error> {
         match self.link.receive()? {
             None => Ok(None),
             Some(Received::Answer(ticket, response)) => Ok(Some((ticket, response))),
-            Some(Received::Push(_) | Received::Ended(..) | Received::AckRefused(..)) => {
+            Some(
+                Received::Push(_) | Received::Ended(..) | Received::AckRefused(..) | Received::Streamed(..),
+            ) => {
                 unreachable!("no stream was asked for")
             }
         }
@@ -83,7 +91,7 @@ impl<T> Wire<T> {
 
     /// Sends or receives some bytes, whichever can be done first. Cancelling it loses nothing.
     pub(super) async fn transfer(&mut self) -> Result<(), Error> {
-        self.link.incoming().reserve(READ_BYTES);
+        self.make_room();
         let (outgoing, incoming) = self.link.buffers();
         match self.stream.transfer(outgoing, incoming).await.map_err(network)? {
             Some(0) => Err(Error::Closed),

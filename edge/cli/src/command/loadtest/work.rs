@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use client::{Batch, Fetch, Payload, ProduceBatch, ProduceOnce, Request, Response};
+use client::{Fetch, Payload, Produce, ProduceOnce, Request, Response, packing};
 use types::record::Walk;
 use types::{ProducerEpoch, ProducerId, Stamp, WallTime};
 
 use super::Run;
-use super::mark::{self, Mark, Marks};
+use super::mark::{Mark, Marks};
 use super::stats::Tally;
-use crate::input::batcher::now;
 
 /// A connection's task.
 pub(super) struct Work {
@@ -21,7 +20,6 @@ pub(super) struct Work {
     marks: Marks,
     /// Where the next fetch goes on.
     cursor: Option<Bytes>,
-    value: Vec<u8>,
     /// First sequences of the requests that have no outcome yet.
     under_way: BTreeSet<u64>,
     /// With stamps: who it is, what time it was when it was told, and when that was.
@@ -39,9 +37,8 @@ pub(super) struct Ticket {
 
 impl Work {
     pub(super) fn new(run: &Arc<Run>, connection: u32) -> Self {
-        let value = vec![0; run.args.record_size];
         let (marks, cursor, under_way, producer) = (Marks::new(connection), None, BTreeSet::new(), None);
-        Self { run: Arc::clone(run), connection, marks, cursor, value, under_way, producer }
+        Self { run: Arc::clone(run), connection, marks, cursor, under_way, producer }
     }
 
     /// From now on its requests bear stamps.
@@ -101,21 +98,17 @@ impl Work {
         let first = self.marks.send(args.batch);
         let nanos =
             u64::try_from(at.saturating_duration_since(self.run.epoch).as_nanos()).unwrap_or(u64::MAX);
-        let timestamp = now();
-        let mut batch = Batch::with_capacity((args.record_size + 40).saturating_mul(args.batch as usize));
-        let mut key = BytesMut::with_capacity(16);
+        let mut records = BytesMut::with_capacity(self.run.shape.bytes().saturating_mul(args.batch as usize));
         for sequence in first..first + u64::from(args.batch) {
-            Mark { run: self.run.id, connection: self.connection, sequence, nanos }.write(&mut self.value);
-            key.clear();
-            key.extend_from_slice(mark::key(sequence, args.keys).as_bytes());
-            batch.push_parts(Some(&key), &self.value, timestamp);
+            Mark { run: self.run.id, connection: self.connection, sequence, nanos }
+                .put_record(self.run.shape, &mut records);
         }
-        let topic = self.run.topic_of(self.connection, first);
-        let produce = batch.into_produce(Some(Bytes::copy_from_slice(topic.as_bytes())));
+        let topic = Some(Bytes::copy_from_slice(self.run.topic_of(self.connection, first).as_bytes()));
+        let produce = Produce { topic, records: records.freeze(), count: args.batch };
         let request = if let Some(stamp) = self.stamp(first) {
-            Request::ProduceOnce(ProduceOnce { stamp, batch: ProduceBatch::of(produce) })
-        } else if args.checksums {
-            Request::ProduceBatch(ProduceBatch::of(produce))
+            Request::ProduceOnce(ProduceOnce { stamp, batch: packing::pack(produce, args.compression) })
+        } else if args.checksums || !args.compression.is_none() {
+            Request::ProduceBatch(packing::pack(produce, args.compression))
         } else {
             Request::Produce(produce)
         };

@@ -15,7 +15,7 @@ use types::limits;
 use wire::response::Hello;
 use wire::{ApiKey, Payload, Reason, Response, features};
 
-pub(super) use records::page;
+pub(super) use records::fetched;
 pub(super) use users::NewPassword;
 
 /// What becomes of a request.
@@ -49,14 +49,21 @@ fn of_message(request: wire::Request, frame_bytes_max: usize) -> Result<Ask, Rea
     use wire::Request as R;
     match request {
         R::Produce(produce) => Ok(node(records::produce(produce))),
-        R::ProduceBatch(batch) => records::produce_batch(batch).map(node),
-        R::ProduceOnce(once) => records::produce_once(once).map(node),
+        R::ProduceBatch(batch) => records::produce_batch(batch, frame_bytes_max).map(node),
+        R::ProduceOnce(once) => records::produce_once(once, frame_bytes_max).map(node),
         R::NewProducer { topic } => Ok(node(Request::NewProducer { topic })),
         R::Routes { topic } => Ok(node(Request::Routes { topic })),
         R::Fetch(fetch) => Ok(node(records::fetch(fetch, Form::Records))),
         R::FetchBatches(fetch) => Ok(Ask::Node(records::fetch(fetch, Form::Batches), Form::Batches)),
         R::Commit(commit) => Ok(node(records::commit(commit))),
-        R::Subscribe(subscribe) => Ok(node(records::subscribe(subscribe))),
+        R::Subscribe(subscribe) => Ok(node(Request::Subscribe(records::subscribe(subscribe)))),
+        R::FetchPacked(fetch) => Ok(Ask::Node(records::fetch(fetch, Form::Packed), Form::Packed)),
+        R::OpenStream(subscribe) => Ok(node(Request::OpenStream(records::subscribe(subscribe)))),
+        // The connection puts the core's number in the place of the client's.
+        R::AckStream { stream, cursor, count } => {
+            Ok(node(Request::AckStream { stream: stream.into(), cursor, count }))
+        }
+        R::CloseStream { stream } => Ok(node(Request::CloseStream { stream: stream.into() })),
         R::LeaveGroup { topic, group, member } => Ok(node(records::leave(topic, group, member))),
         R::CreateTopic { topic, keyspace_bits } => Ok(node(Request::CreateTopic { topic, keyspace_bits })),
         R::ListTopics { prefix, after, max } => Ok(admin(Admin::ListTopics { prefix, after, max })),
@@ -155,7 +162,9 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::GROUP_MOVES
             | features::PLACEMENT
             | features::ROUTES
-            | features::GROUP_LAG,
+            | features::GROUP_LAG
+            | features::COMPRESSION
+            | features::STREAMS,
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         fetch_records_max: limits::FETCH_RECORDS_MAX,
         fetch_wait_ms_max: limits::FETCH_WAIT_MS_MAX,
@@ -170,7 +179,7 @@ pub(super) fn response(reply: Reply, form: Form) -> Option<Response> {
         Reply::Stored(count) => Payload::Stored(count),
         Reply::Producer { id, now } => Payload::Producer { id: id.0, now_ms: now.0 },
         Reply::Routes(routes) => Payload::Routes(routes),
-        Reply::Fetched(fetched) => records::fetched(fetched, form),
+        Reply::Fetched(fetched) => return Some(records::fetched(fetched, form)),
         Reply::Topics(topics, more) => topics::topics(topics, more),
         Reply::Topic(summary, ranges, more) => topics::topic(summary, ranges, more),
         Reply::Split { left, right } => Payload::Split { left, right },
@@ -233,7 +242,7 @@ mod tests {
         {
             assert!(matches!(ask(admin_operation, b"garbage"), Ok(Ask::Refuse(Reason::MalformedRequest))));
         }
-        for none in [0, 6, 12, 13, 17, 39, 63, 69, 65535] {
+        for none in [0, 6, 12, 13, 17, 39, 63, 73, 65535] {
             assert_eq!(ask(none, b"garbage").unwrap_err(), Reason::UnknownApiKey, "{none}");
         }
         for list in [11, 33] {
@@ -270,7 +279,7 @@ mod tests {
         assert!(matches!(asked(&good), Ok(Ask::Node(Request::Produce(_), _))));
         let wrong = wire::request::ProduceBatch { crc: good.crc ^ 1, ..good.clone() };
         assert_eq!(asked(&wrong).unwrap_err(), Reason::MalformedRequest);
-        let packed = wire::request::ProduceBatch { flags: 1, ..good.clone() };
+        let packed = wire::request::ProduceBatch { flags: 3, ..good.clone() };
         assert_eq!(asked(&packed).unwrap_err(), Reason::Unsupported);
 
         let (producer, epoch) = (types::ProducerId(1), types::ProducerEpoch(2));
@@ -289,6 +298,6 @@ mod tests {
         let Ok(Ask::Answer(Response::Ok(Payload::Hello(hello)))) = ask(31, &payload(&hello)) else {
             panic!("answered here")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b1_1111_0111_1111_1111));
     }
 }

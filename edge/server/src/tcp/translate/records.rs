@@ -1,35 +1,50 @@
 //! Producing, reading and streaming.
 
 use broker::{Commit, Fetch, Fetched, Form, Membership, Produce, Request, StreamAck, Subscribe};
+use types::{Compression, limits};
 use wire::request::checksum;
 use wire::response::{Batch, Page};
-use wire::{BatchPage, Payload, Reason, Str};
+use wire::{BatchPage, Payload, Reason, Response, Str};
+
+/// Bytes of a plain produce request that are neither topic nor records.
+const PLAIN_REQUEST_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
 
 pub(super) fn produce(produce: wire::request::Produce) -> Request {
     let wire::request::Produce { topic, records, count } = produce;
     let crc = checksum(&records);
-    Request::Produce(Produce { topic, records, count, crc, stamp: None })
+    Request::Produce(Produce { topic, records, compression: Compression::None, count, crc, stamp: None })
 }
 
-pub(super) fn produce_once(once: wire::request::ProduceOnce) -> Result<Request, Reason> {
+pub(super) fn produce_once(
+    once: wire::request::ProduceOnce,
+    frame_bytes_max: usize,
+) -> Result<Request, Reason> {
     let stamp = Some(once.stamp);
-    checked(once.batch).map(|produce| Request::Produce(Produce { stamp, ..produce }))
+    checked(once.batch, frame_bytes_max).map(|produce| Request::Produce(Produce { stamp, ..produce }))
 }
 
 /// The checksum that came is the one that is stored, once it was found right.
-pub(super) fn produce_batch(batch: wire::request::ProduceBatch) -> Result<Request, Reason> {
-    checked(batch).map(Request::Produce)
+pub(super) fn produce_batch(
+    batch: wire::request::ProduceBatch,
+    frame_bytes_max: usize,
+) -> Result<Request, Reason> {
+    checked(batch, frame_bytes_max).map(Request::Produce)
 }
 
-fn checked(batch: wire::request::ProduceBatch) -> Result<Produce, Reason> {
+fn checked(batch: wire::request::ProduceBatch, frame_bytes_max: usize) -> Result<Produce, Reason> {
     let wire::request::ProduceBatch { topic, flags, crc, records, count } = batch;
-    if flags != 0 {
-        return Err(Reason::Unsupported);
-    }
+    let compression = Compression::from_id(flags).ok_or(Reason::Unsupported)?;
     if checksum(&records) != crc {
         return Err(Reason::MalformedRequest);
     }
-    Ok(Produce { topic, records, count, crc, stamp: None })
+    if !compression.is_none() {
+        // Whoever cannot unpack is sent them plain, so they must be what could have come plain.
+        let most =
+            frame_bytes_max.saturating_sub(PLAIN_REQUEST_BYTES + topic.as_ref().map_or(0, |name| name.len()));
+        compression::check(compression, &records, count, most.min(limits::BATCH_PLAIN_BYTES_MAX))
+            .map_err(|_| Reason::MalformedRequest)?;
+    }
+    Ok(Produce { topic, records, compression, count, crc, stamp: None })
 }
 
 pub(super) fn fetch(fetch: wire::request::Fetch, form: Form) -> Request {
@@ -46,9 +61,9 @@ pub(super) fn leave(topic: Str, group: Str, member: Str) -> Request {
     Request::LeaveGroup(Membership { topic, group, member })
 }
 
-pub(super) fn subscribe(subscribe: wire::request::Subscribe) -> Request {
+pub(super) fn subscribe(subscribe: wire::request::Subscribe) -> Subscribe {
     let wire::request::Subscribe { topic, group, member, window, max } = subscribe;
-    Request::Subscribe(Subscribe { who: Membership { topic, group, member }, window, max })
+    Subscribe { who: Membership { topic, group, member }, window, max }
 }
 
 pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
@@ -56,26 +71,24 @@ pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
     Request::StreamAck(StreamAck { who: Membership { topic, group, member }, cursor, count })
 }
 
-pub(super) fn fetched(fetched: Fetched, form: Form) -> Payload {
-    match form {
-        Form::Records => Payload::Page(page(fetched)),
-        Form::Batches => Payload::Batches(batches(fetched)),
+/// Records as a fetch answers them, and as they are pushed. Unpacked and checksummed here, beside the core.
+pub(in crate::tcp) fn fetched(fetched: Fetched, form: Form) -> Response {
+    let Fetched { count, mut runs, cursor: next_cursor } = fetched;
+    for run in runs.iter_mut().filter(|run| form != Form::Packed && !run.compression.is_none()) {
+        let Some(plain) = run.plain() else { return Response::Error(Reason::Storage) };
+        (run.records, run.compression) = (plain, Compression::None);
     }
+    let runs = runs.into_iter();
+    Response::Ok(match form {
+        Form::Records => {
+            Payload::Page(Page { count, records: runs.map(|run| run.records).collect(), next_cursor })
+        }
+        Form::Batches => Payload::Batches(BatchPage { batches: runs.map(batch).collect(), next_cursor }),
+        Form::Packed => Payload::Packed(BatchPage { batches: runs.map(batch).collect(), next_cursor }),
+    })
 }
 
-/// Records as a fetch answers them, and as they are pushed.
-pub(in crate::tcp) fn page(fetched: Fetched) -> Page {
-    let records = fetched.runs.into_iter().map(|run| run.records).collect();
-    Page { count: fetched.count, records, next_cursor: fetched.cursor }
-}
-
-/// The checksum of each run is taken here: the core touches no byte of a record.
-fn batches(fetched: Fetched) -> BatchPage {
-    let batch = |run: broker::Run| Batch {
-        append_time: run.append_time.0,
-        count: run.count,
-        crc: checksum(&run.records),
-        records: run.records,
-    };
-    BatchPage { batches: fetched.runs.into_iter().map(batch).collect(), next_cursor: fetched.cursor }
+fn batch(run: broker::Run) -> Batch {
+    let broker::Run { records, compression, count, append_time } = run;
+    Batch { append_time: append_time.0, count, crc: checksum(&records), records, compression }
 }

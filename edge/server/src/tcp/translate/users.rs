@@ -86,6 +86,10 @@ pub(super) fn administers(key: ApiKey) -> bool {
         | ApiKey::MergeRanges
         | ApiKey::ProduceBatch
         | ApiKey::FetchBatches
+        | ApiKey::FetchPacked
+        | ApiKey::OpenStream
+        | ApiKey::AckStream
+        | ApiKey::CloseStream
         | ApiKey::SeekTime
         | ApiKey::ListGroups
         | ApiKey::DescribeGroup

@@ -23,7 +23,9 @@ impl World {
         self.records.groups.is_ending = true;
         self.wait_for(|world| {
             let mut consumers = world.records.groups.consumers.iter();
-            let left = consumers.position(|consumer| consumer.member.is_some() && !consumer.is_gone);
+            let left = consumers.position(|consumer| {
+                consumer.stream.is_some() || (consumer.member.is_some() && !consumer.is_gone)
+            });
             Ok(left.map(|at| format!("consumer {at} has not left")))
         })?;
         let began = self.now;

@@ -6,12 +6,13 @@
 
 mod heal;
 mod judge;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::{
     Admin, Commit, ConnectionId, Event, Fetch, Fetched, Form, GroupInfo, Membership, Reply, Request,
-    RequestId,
+    RequestId, Subscribe,
 };
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -22,6 +23,7 @@ use wire::Reason;
 use wire::reason::Effect;
 
 use self::judge::{Group, Page, View};
+use self::streams::Stream;
 use super::consume::decoded;
 use super::{Asked, bytes};
 use crate::cluster::world::{Happening, World};
@@ -34,6 +36,10 @@ pub(super) enum What {
     Commit,
     Leave,
     Describe,
+    Open,
+    /// With so much credit.
+    Ack(u32),
+    Close,
 }
 
 /// Somebody who reads as a group.
@@ -44,6 +50,9 @@ struct Consumer {
     member: Option<String>,
     node: Option<NodeId>,
     connection: u64,
+    /// It has records pushed, and does not fetch.
+    is_pushed: bool,
+    stream: Option<Stream>,
     waits: bool,
     /// What it was given last and has not committed.
     page: Option<Page>,
@@ -98,6 +107,8 @@ impl Groups {
                     member,
                     node: None,
                     connection: 0,
+                    is_pushed: rng.random_bool(0.4),
+                    stream: None,
                     waits: false,
                     page: None,
                     stored: None,
@@ -139,6 +150,9 @@ impl World {
         if consumer.is_gone && groups.is_ending {
             return self.ask_as(at, What::Describe);
         }
+        if !consumer.waits && consumer.stream.is_some() && groups.is_ending {
+            return self.ask_of_stream(at, What::Close);
+        }
         if !consumer.waits && is_member && groups.is_ending {
             return self.ask_as(at, What::Leave);
         }
@@ -152,6 +166,9 @@ impl World {
             return Ok(());
         }
         let roll = groups.rng.random_range(0..100);
+        if consumer.is_pushed {
+            return self.stream_on(at, roll);
+        }
         match (consumer.page.is_some(), roll) {
             (true, _) if is_over || !is_member => self.ask_as(at, What::Commit),
             (true, 0..88) => self.ask_as(at, What::Commit),
@@ -187,7 +204,6 @@ impl World {
         let waiting = self.records.waiting.iter().find(|(_, waiting)| is_waiting(&waiting.asked));
         let waiting = waiting.map(|(key, waiting)| (*key, waiting.asked));
         let number = self.number();
-        let now = self.now;
         let groups = &mut self.records.groups;
         let is_other = groups.rng.random_bool(0.4);
         let consumer = &mut groups.consumers[at];
@@ -197,12 +213,20 @@ impl World {
             consumer.member = Some(format!("m{number}"));
         }
         self.say(|| format!("consumer {at} crashes"));
+        let stream = self.records.groups.consumers[at].stream.take();
+        self.forsake(at, waiting)?;
+        stream.map_or(Ok(()), |stream| self.stream_gone(&stream))
+    }
+
+    /// Nobody waits for what a consumer asked.
+    fn forsake(&mut self, at: usize, waiting: Option<((NodeId, RequestId), Asked)>) -> Result<(), Violation> {
+        let now = self.now;
         let Some(((id, request), asked)) = waiting else { return Ok(()) };
         self.records.waiting.remove(&(id, request));
         let groups = &mut self.records.groups;
         groups.consumers[at].waits = false;
         groups.forsaken.insert((id, request));
-        if matches!(asked, Asked::Group { what: What::Commit, .. }) {
+        if matches!(asked, Asked::Group { what: What::Commit | What::Ack(_), .. }) {
             let group = groups.consumers[at].group;
             groups.groups[group].doubt(now);
         }
@@ -231,6 +255,7 @@ impl World {
         let oldest = ids.iter().copied().min_by_key(said_at);
         let id = oldest.filter(|_| what == What::Describe && self.records.is_over).unwrap_or(id);
         let max = [1, 7, 100, 100][groups.rng.random_range(0..4)];
+        let max = if self.records.is_over { 100 } else { max };
         let wait_ms = [0, 0, 300, 3000][groups.rng.random_range(0..4)];
         let consumer = &mut groups.consumers[at];
         let group = &groups.groups[consumer.group];
@@ -247,6 +272,11 @@ impl World {
                 let cursor = consumer.page.as_ref().map(|page| page.cursor.clone());
                 (Request::Commit(Commit { topic, group: name, cursor }), 0)
             }
+            What::Open => {
+                let who = Membership { topic, group: name, member };
+                (Request::OpenStream(Subscribe { who, window: streams::WINDOW, max: max.max(20) }), 0)
+            }
+            What::Ack(_) | What::Close => unreachable!("those go where their stream is"),
             What::Leave => (Request::LeaveGroup(Membership { topic, group: name, member }), 0),
             What::Describe => (Request::Admin(Admin::DescribeGroup { topic, group: name }), 0),
         };
@@ -258,6 +288,9 @@ impl World {
     }
 
     pub(super) fn consumer_connection(&self, at: usize) -> ConnectionId {
+        if let Some(stream) = &self.records.groups.consumers[at].stream {
+            return stream.id.connection;
+        }
         let at = u64::try_from(at).unwrap_or(u64::MAX);
         let connection = self.records.groups.consumers.iter().map(|consumer| consumer.connection);
         let crashes: u64 = connection.sum();
@@ -283,7 +316,7 @@ impl World {
     /// A node answers a consumer.
     pub(super) fn consumer_heard(
         &mut self,
-        id: NodeId,
+        (id, request): (NodeId, RequestId),
         at: usize,
         (what, asked_at): (What, u64),
         reply: &Reply,
@@ -305,6 +338,22 @@ impl World {
                 }
                 self.summary.commits += 1;
                 Ok(())
+            }
+            (What::Open, Reply::Subscribed) => {
+                consumer.stream = Some(Stream::new(request, view));
+                Ok(())
+            }
+            (What::Ack(count), Reply::Acked) => {
+                if let Some(page) = consumer.stream.as_mut().and_then(|stream| stream.credited(count)) {
+                    group.committed(&page, view);
+                } else {
+                    group.doubt(now);
+                }
+                self.summary.commits += 1;
+                Ok(())
+            }
+            (What::Close, Reply::Done) => {
+                ensure(consumer.stream.is_none(), "ANSWER", || "a closed stream has not ended".to_owned())
             }
             (What::Leave, Reply::Left) => {
                 consumer.is_gone = groups.is_ending;
@@ -330,7 +379,7 @@ impl World {
                 ensure(!is_wrong, "READS", || {
                     format!("node {id} answers a good consumer's {what:?} with {reason:?}")
                 })?;
-                if what == What::Commit && reason.effect() == Effect::Unknown {
+                if matches!(what, What::Commit | What::Ack(_)) && reason.effect() == Effect::Unknown {
                     group.doubt(now);
                 }
                 self.summary.consumers_failed += 1;
@@ -350,7 +399,7 @@ impl World {
             cursor.map_err(|_| Violation::new("CODEC", format!("consumer {at} is given no cursor")))?;
         let mut records = Vec::new();
         for run in &fetched.runs {
-            records.extend(decoded(&run.records)?);
+            records.extend(decoded(run.compression, &run.records)?);
         }
         let is_counted = u32::try_from(records.len()) == Ok(fetched.count);
         ensure(is_counted, "ANSWER", || {
@@ -383,7 +432,7 @@ impl World {
     pub(super) fn consumer_unheard(&mut self, at: usize, what: What) {
         let groups = &mut self.records.groups;
         groups.consumers[at].waits = false;
-        if what == What::Commit {
+        if matches!(what, What::Commit | What::Ack(_)) {
             let group = groups.consumers[at].group;
             groups.groups[group].doubt(self.now);
         }
