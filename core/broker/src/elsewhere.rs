@@ -8,6 +8,7 @@ use metadata::vnode::{Command, RangeState, Removed};
 use types::{RangeId, SegmentId, TopicId, VnodeId};
 
 use crate::node::Node;
+use crate::planted::Bug;
 use crate::segments::{Range, State};
 
 impl Node {
@@ -77,10 +78,14 @@ impl Node {
         }
     }
 
-    /// A topic that was on its way to another vnode was deleted there.
+    /// A topic is in no tables here any more, and its deletion was not seen. That is a conclusion from tables of different
+    /// ages, and no record goes for a conclusion: its copies are left to the sweep, which asks every vnode first.
     pub(crate) fn topic_vanished(&mut self, topic: TopicId) {
-        let copies = self.core.copies().map(|(segment, _)| segment);
-        let copies = copies.filter(|segment| segment.range.topic == topic).collect();
+        let mut copies = Vec::new();
+        if self.core.config.has_bug(Bug::GoneUnderway) {
+            copies
+                .extend(self.core.copies().map(|(segment, _)| segment).filter(|it| it.range.topic == topic));
+        }
         self.topic_gone(topic, copies);
     }
 
@@ -115,7 +120,7 @@ impl Node {
     }
 
     fn remove_if_here(&mut self, segment: SegmentId) {
-        if self.core.copies().any(|(copy, _)| copy == segment) {
+        if self.core.copy(segment).is_some() {
             self.remove_copy(segment);
         }
     }

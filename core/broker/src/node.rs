@@ -599,6 +599,9 @@ impl Core {
     fn tick_store(&mut self) {
         self.store_tick_at = self.now.plus(STORE_TICK);
         self.store.tick(self.now, &mut self.store_actions);
+        let is_recorded =
+            |id: SegmentId| self.meta.of(id.range.topic).segment(id).is_some_and(|it| !it.is_active());
+        self.store.release(is_recorded, &mut self.store_actions);
         self.meta.mark(&mut self.out);
     }
 

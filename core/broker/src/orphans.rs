@@ -126,7 +126,12 @@ impl Node {
     /// after it had been told of them. A topic that is on its way between vnodes is known as one of them gave it away,
     /// which may be long ago: that says nothing.
     pub(crate) fn outdated(&self) -> Option<Stop> {
-        let is_placed = |segment: &SegmentId| self.core.meta.home(segment.range.topic).is_some();
+        let meta = &self.core.meta;
+        let is_placed = |segment: &SegmentId| {
+            let topic = segment.range.topic;
+            let home = meta.home(topic).filter(|home| !meta.is_gone(*home)).map(|home| meta.tables_of(home));
+            home.is_some_and(|tables| tables.topic(topic).is_some_and(|row| tables.owns(&row.name)))
+        };
         let unheard: Vec<SegmentId> = self.judged(Verdict::Unheard).filter(is_placed).collect();
         let stop = Stop::Outdated { copies: unheard.len(), names: names(unheard.iter()) };
         (!unheard.is_empty()).then_some(stop)

@@ -491,6 +491,7 @@ impl Node {
             Some(Outcome::NotStored(Refusal::Overloaded)) => Some(Err(produce::Error::Overloaded)),
             Some(Outcome::NotStored(Refusal::Forgotten)) => Some(Err(produce::Error::Forgotten)),
             Some(Outcome::NotStored(Refusal::Ahead { now_ms })) => Some(Err(produce::Error::Ahead(now_ms))),
+            Some(Outcome::NotStored(Refusal::OutOfOrder)) => Some(Err(produce::Error::OutOfOrder)),
             Some(Outcome::NotStored(Refusal::Fenced)) => Some(Err(produce::Error::Fenced)),
             Some(Outcome::NotStored(Refusal::InsufficientDomains)) => {
                 Some(Err(produce::Error::InsufficientDomains))

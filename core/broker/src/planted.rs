@@ -126,6 +126,8 @@ pub enum Bug {
     PassUncounted,
     /// Repetitions: what is sealed is acknowledged, although half of an even number of copies may be all that have it.
     EchoSealed,
+    /// Repetitions: a request is appended although the one it is to follow was not.
+    Overtake,
     /// Between copies: copies that nobody lists are looked for by the tables as they are here, however old they are.
     /// Found by its story alone.
     SweepCached,
@@ -166,7 +168,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -219,6 +221,7 @@ impl Bug {
         Self::CountLatched,
         Self::CreateEnded,
         Self::EchoSealed,
+        Self::Overtake,
         Self::PassUncounted,
         Self::SweepCached,
         Self::GoneUnderway,

@@ -78,6 +78,9 @@ pub enum Error {
     /// Its producer has begun a later life; nothing was stored.
     #[error("its producer has begun a later life")]
     Fenced,
+    /// The request that it was to follow is not there; nothing was stored.
+    #[error("it would overtake an earlier request")]
+    OutOfOrder,
     /// A part may be stored, and of the rest nobody remembers whether it was earlier.
     #[error("its producer is not remembered far enough back for all of its parts")]
     OutOfWindow,
@@ -103,6 +106,7 @@ impl Error {
             // Its producer asks for a name, and the time, once more.
             Self::Forgotten | Self::Ahead(_) => Reason::ProducerForgotten,
             Self::Fenced => Reason::ProducerFenced,
+            Self::OutOfOrder => Reason::OutOfOrder,
             Self::OutOfWindow => Reason::OutOfWindow,
         }
     }
@@ -112,6 +116,7 @@ impl Error {
         match self {
             Self::Overloaded | Self::TooLarge => Self::Storage,
             Self::Unroutable => Self::Sealed,
+            Self::OutOfOrder => Self::Unavailable,
             Self::Forgotten | Self::Ahead(_) | Self::Fenced => Self::OutOfWindow,
             // With a topic go all its records.
             Self::Denied
@@ -430,6 +435,7 @@ fn told(result: Result<u32, Error>) -> Outcome {
         Err(Error::Forgotten) => Refusal::Forgotten,
         Err(Error::Ahead(now_ms)) => Refusal::Ahead { now_ms },
         Err(Error::Fenced) => Refusal::Fenced,
+        Err(Error::OutOfOrder) => Refusal::OutOfOrder,
         Err(Error::InsufficientDomains) => Refusal::InsufficientDomains,
     };
     Outcome::NotStored(refusal)

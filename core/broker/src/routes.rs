@@ -46,11 +46,7 @@ impl Node {
             });
             // More nodes than it can count share the rest.
             let broker = broker.and_then(|at| u16::try_from(at).ok()).filter(|at| *at < u16::MAX);
-            let key_end = listed.span.end();
-            match routes.routes.last_mut() {
-                Some(last) if last.broker == broker => last.key_end = key_end,
-                _ => routes.routes.push(Route { key_end, broker }),
-            }
+            routes.routes.push(Route { key_end: listed.span.end(), broker });
         }
         Some(routes)
     }

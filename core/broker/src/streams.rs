@@ -274,6 +274,10 @@ impl Node {
     /// A stream's reading stopped.
     pub(crate) fn stream_read(&mut self, id: RequestId, reading: Reading) {
         let now = self.core.now;
+        let is_denied = |stream: &Stream| !self.may(&stream.session, Operation::Consume, &stream.topic);
+        if !reading.is_empty() && self.streams.streams.get(&id).is_some_and(is_denied) {
+            return self.end_stream(id, Reason::PermissionDenied);
+        }
         let Some(stream) = self.streams.streams.get_mut(&id) else { return };
         if std::mem::take(&mut stream.again) {
             // Its share changed while it read: what it has collected may be somebody else's now.
@@ -468,9 +472,13 @@ impl Node {
     fn drop_stream(&mut self, id: RequestId) {
         drop(self.waiters.take(id));
         let Some(stream) = self.streams.streams.remove(&id) else { return };
-        let Stream { at: Some(at), member: Some(member), group, .. } = stream else { return };
-        let key = groups::Key { topic: at.topic, group };
-        self.member_waited(&key, &member);
+        let Stream { at, topic, member: Some(member), group, .. } = stream else { return };
+        // One that still waits for its share has joined all the same.
+        let Some(topic) = at.as_ref().map(|at| at.topic).or_else(|| self.topic(&topic)) else { return };
+        let key = groups::Key { topic, group };
+        if at.is_some() {
+            self.member_waited(&key, &member);
+        }
         self.leave_unless_waiting(&key, &member);
     }
 }

@@ -76,7 +76,8 @@ fn a_lie_about_the_length_is_refused() {
 
 #[test]
 fn a_bomb_is_refused_by_what_it_says() {
-    let huge = vec![0; 32 * 1024 * 1024];
+    const MAX: usize = limits::BATCH_PLAIN_BYTES_MAX * 3 / 4;
+    let huge = vec![0; limits::BATCH_PLAIN_BYTES_MAX];
     for way in WAYS {
         let bomb = pack(way, &huge).unwrap();
         assert!(bomb.len() < huge.len() / 200, "{way:?}");

@@ -245,7 +245,8 @@ fn message() -> impl Strategy<Value = Message> {
                 let count = 1 + u32::from(many);
                 let (producer, epoch) = (ProducerId(a.max(1)), ProducerEpoch(count));
                 let (first, born) = (u32::from(many), WallTime(b.max(1)));
-                let stamp = Stamp { producer, epoch, first, settled: first / 2, born };
+                let stamp =
+                    Stamp { producer, epoch, first, settled: first / 2, born, after: first.checked_sub(3) };
                 let stamp = (b % 3 > 0 && stamp.fits(count)).then_some(stamp);
                 let part = Part {
                     compression: types::Compression::None,

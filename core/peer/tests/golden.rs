@@ -220,10 +220,16 @@ fn of_copies() -> Vec<(Message, String)> {
     all
 }
 
-const STAMP: Stamp =
-    Stamp { producer: ProducerId(9), epoch: ProducerEpoch(1), first: 7, settled: 6, born: WallTime(5) };
+const STAMP: Stamp = Stamp {
+    producer: ProducerId(9),
+    epoch: ProducerEpoch(1),
+    first: 7,
+    settled: 6,
+    born: WallTime(5),
+    after: Some(6),
+};
 /// What follows the producer.
-const STAMP_REST: &str = "0000000100000007000000060000000000000005";
+const STAMP_REST: &str = "000000010000000700000006000000000000000500000006";
 
 fn of_parts() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };
@@ -255,6 +261,7 @@ fn of_parts() -> Vec<(Message, String)> {
         (not_stored(Refusal::Forgotten), "000000010106".to_owned()),
         (not_stored(Refusal::Ahead { now_ms: 9 }), format!("000000010109{}", n(9))),
         (not_stored(Refusal::Fenced), "000000010107".to_owned()),
+        (not_stored(Refusal::OutOfOrder), "00000001010a".to_owned()),
         (not_stored(Refusal::InsufficientDomains), "000000010108".to_owned()),
         (unknown(Doubt::Storage), "000000010200".to_owned()),
         (unknown(Doubt::Timeout), "000000010201".to_owned()),

@@ -51,33 +51,6 @@ impl Compression {
     }
 }
 
-/// Ways of packing that somebody can unpack. Plain records everybody can read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Unpacks(u8);
-
-impl Unpacks {
-    /// Every way this build knows.
-    pub const ALL: Self = Self(1 << Compression::Lz4.id() | 1 << Compression::Zstd.id());
-
-    /// From bits: the one with a way's number stands for it. Bits without a meaning here are ignored.
-    #[must_use]
-    pub fn from_bits(bits: u8) -> Self {
-        Self(bits & Self::ALL.0)
-    }
-
-    /// The bits.
-    #[must_use]
-    pub fn bits(self) -> u8 {
-        self.0
-    }
-
-    /// Whether records packed so need not be unpacked first.
-    #[must_use]
-    pub fn takes(self, compression: Compression) -> bool {
-        compression.is_none() || self.0 & 1 << compression.id() != 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,13 +64,5 @@ mod tests {
             assert_eq!(Compression::from_id(id), known);
             assert!(known.is_none_or(|way| way.id() & !Compression::MASK == 0));
         }
-    }
-
-    #[test]
-    fn everybody_takes_what_is_plain_and_only_who_says_so_the_rest() {
-        let (nobody, lz4) = (Unpacks::default(), Unpacks::from_bits(0b1010));
-        assert!(Compression::ALL.iter().all(|way| Unpacks::ALL.takes(*way)));
-        assert!(nobody.takes(Compression::None) && !nobody.takes(Compression::Lz4));
-        assert!(lz4.takes(Compression::Lz4) && !lz4.takes(Compression::Zstd) && lz4.bits() == 0b10);
     }
 }

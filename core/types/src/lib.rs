@@ -18,7 +18,7 @@ pub mod record;
 pub mod ring;
 pub mod time;
 
-pub use compression::{Compression, Unpacks};
+pub use compression::Compression;
 pub use counters::{Epoch, FenceToken, Generation, Incarnation, RaftIndex, Term};
 pub use ids::{
     ControlPlaneId, GroupName, MemberName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId,

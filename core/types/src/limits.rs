@@ -281,11 +281,9 @@ pub const RECORD_BYTES_MIN: usize = 1 + 4 + 8 + 4;
 /// Largest payload of one stored batch, bytes. A produce request of the largest frame fits.
 pub const BATCH_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// Bytes that the records of one compressed batch come to at most, whatever an operator sets; what is stored is read up
-/// to here.
-pub const BATCH_PLAIN_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Smallest value an operator may set for it.
-pub const BATCH_PLAIN_BYTES_MIN: usize = FRAME_BYTES_MIN;
+/// Bytes that the records of one packed batch come to at most; larger batches go plain. It bounds what a few bytes from a
+/// client make a broker work through, and what each reader that cuts the batch holds on to.
+pub const BATCH_PLAIN_BYTES_MAX: usize = 1024 * 1024;
 
 /// Default size at which an active segment is sealed, bytes.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
@@ -362,7 +360,6 @@ const _: () = assert!(STREAM_WINDOW_DEFAULT <= STREAM_WINDOW_MAX && LIST_ITEMS_D
 const _: () = assert!(ACTIVE_RANGES_PER_TOPIC_MAX <= RANGES_PER_TOPIC_MAX);
 const _: () = assert!(ACTIVE_RANGES_PER_TOPIC_MAX <= CURSOR_TILES_MAX, "a cursor can stand in every range");
 const _: () = assert!(BATCH_BYTES_MAX <= u32::MAX as usize, "a batch frame counts its payload in 32 bits");
-const _: () = assert!(FRAME_BYTES_DEFAULT <= BATCH_PLAIN_BYTES_MAX, "what fits plain fits compressed");
 const _: () =
     assert!(BATCH_PLAIN_BYTES_MAX <= COPY_FRAME_BYTES_MAX, "what is stored plain after all reaches copies");
 const _: () = assert!(PREALLOCATE_BYTES.0 <= PREALLOCATE_BYTES.1);

@@ -28,6 +28,9 @@ pub struct Stamp {
     /// When it was sent for the first time, by the clock that a broker gave its producer. Never later than the append
     /// time of a frame of it.
     pub born: WallTime,
+    /// The `first` of an earlier request that must not be overtaken: a range takes this one only if it has that one.
+    /// May differ between repetitions.
+    pub after: Option<u32>,
 }
 
 impl Stamp {
@@ -38,6 +41,7 @@ impl Stamp {
             && self.settled <= self.first
             && self.first.checked_add(count).is_some()
             && self.born > WallTime(0)
+            && self.after.is_none_or(|after| after < self.first)
     }
 
     /// Where its records without a key go: the same place however often and wherever it is placed.
@@ -59,7 +63,7 @@ mod tests {
 
     fn stamp(first: u32) -> Stamp {
         let (producer, epoch) = (ProducerId(7), ProducerEpoch(1));
-        Stamp { producer, epoch, first, settled: 0, born: WallTime(1) }
+        Stamp { after: None, producer, epoch, first, settled: 0, born: WallTime(1) }
     }
 
     #[test]

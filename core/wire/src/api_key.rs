@@ -118,11 +118,13 @@ pub enum ApiKey {
     AckStream = 71,
     /// Ends such a stream.
     CloseStream = 72,
+    /// `produce_once` behind an earlier request, or not at all.
+    ProduceAfter = 73,
 }
 
 impl ApiKey {
     /// Every operation, by number.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::Auth,
         Self::CreateTopic,
         Self::Produce,
@@ -180,6 +182,7 @@ impl ApiKey {
         Self::OpenStream,
         Self::AckStream,
         Self::CloseStream,
+        Self::ProduceAfter,
     ];
 
     /// The number on the wire.
@@ -245,6 +248,7 @@ impl ApiKey {
             Self::Explain => "explain",
             Self::NewProducer => "new_producer",
             Self::ProduceOnce => "produce_once",
+            Self::ProduceAfter => "produce_after",
             Self::MoveGroup => "move_group",
             Self::DeleteGroup => "delete_group",
             Self::Rebalance => "rebalance",
@@ -278,7 +282,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let frozen: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let known = (0..=16).chain(31..=38).chain(40..=62).chain(64..=72);
+        let known = (0..=16).chain(31..=38).chain(40..=62).chain(64..=73);
         assert_eq!(frozen, known.collect::<Vec<_>>());
     }
 }

@@ -34,3 +34,5 @@ pub const GROUP_LAG: u64 = 1 << 14;
 pub const COMPRESSION: u64 = 1 << 15;
 /// A connection carries many push streams beside its requests: `open_stream`, `ack_stream` and `close_stream`.
 pub const STREAMS: u64 = 1 << 16;
+/// A request may name one that it must not overtake, and `routes` tells of every range: `produce_after`.
+pub const ORDER: u64 = 1 << 17;

@@ -118,6 +118,8 @@ reasons! {
     OidcAuthDisabled = "oidc_auth_disabled",
     /// Authentication by token is not set up.
     OidcMisconfigured = "oidc_misconfigured",
+    /// The request that this one was to follow is not stored.
+    OutOfOrder = "out_of_order",
     /// A part may be stored, and of the rest nobody remembers whether an earlier request with this stamp was.
     OutOfWindow = "out_of_window",
     /// The broker is saturated; nothing was stored.
@@ -223,7 +225,9 @@ impl Reason {
     #[must_use]
     pub fn retry(self) -> Retry {
         match self {
-            Self::Migrating | Self::NotLeaseHolder | Self::NotOwner | Self::Sealed => Retry::Soon,
+            Self::Migrating | Self::NotLeaseHolder | Self::NotOwner | Self::OutOfOrder | Self::Sealed => {
+                Retry::Soon
+            }
             Self::InternalError
             | Self::NoBrokers
             | Self::NoQuorum
@@ -375,6 +379,7 @@ impl Reason {
             | Self::Unsupported
             | Self::UpgradePending
             | Self::UserExists
+            | Self::OutOfOrder
             | Self::UserNotFound => Effect::None,
         }
     }
@@ -456,6 +461,7 @@ impl Reason {
             | Self::Unsupported
             | Self::UpgradePending
             | Self::UserExists
+            | Self::OutOfOrder
             | Self::UserNotFound => false,
         }
     }

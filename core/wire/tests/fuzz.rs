@@ -170,10 +170,11 @@ fn request() -> impl Strategy<Value = Request> {
             dry_run: m % 2 == 0,
         }),
         ApiKey::DeleteGroup => Request::DeleteGroup { topic: a, group: b, force: n % 2 == 0 },
-        ApiKey::ProduceOnce => {
+        ApiKey::ProduceOnce | ApiKey::ProduceAfter => {
             let (producer, epoch) = (ProducerId(x.max(1)), ProducerEpoch(m));
-            let (first, born) = (n.min(u32::MAX - batch.count), WallTime(y.max(1)));
-            let stamp = Stamp { producer, epoch, first, settled: first / 2, born };
+            let (first, born) = (n.clamp(1, u32::MAX - batch.count), WallTime(y.max(1)));
+            let after = (api_key == ApiKey::ProduceAfter).then_some(first - 1);
+            let stamp = Stamp { producer, epoch, first, settled: first / 2, born, after };
             Request::ProduceOnce(ProduceOnce { stamp, batch })
         }
     })

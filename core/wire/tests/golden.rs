@@ -351,6 +351,7 @@ fn requests_and_responses_of_producers_that_repeat_themselves() {
     let answer = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000 };
     check_response("H54", 24, ApiKey::NewProducer, Response::Ok(answer));
     let stamp = Stamp {
+        after: None,
         producer: ProducerId(0xabcd),
         epoch: ProducerEpoch(2),
         first: 7,

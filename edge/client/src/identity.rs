@@ -34,6 +34,7 @@ impl Identity {
         self.next = first.checked_add(count)?;
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         Some(Stamp {
+            after: None,
             producer: self.id,
             epoch: ProducerEpoch(0),
             first,

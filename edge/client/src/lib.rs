@@ -35,7 +35,7 @@ pub use error::Error;
 #[cfg(feature = "tcp")]
 pub use tcp::{
     Client, Consumer, ConsumerBuilder, GroupMove, GroupTarget, Options, Outbox, OutboxOptions, Producer,
-    Progress, Push, Receipt, Subscription, SubscriptionBuilder, Transport,
+    Progress, Push, Receipt, Subscription, SubscriptionBuilder, Transport, Trouble,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsFiles, TlsUnusable};

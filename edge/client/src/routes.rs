@@ -3,8 +3,10 @@
 //! A way is a number: 0 is the broker the client was told of, the others are brokers that this one named. Pure: who they
 //! are, and how they are reached, is the caller's.
 //!
-//! - Records with one key go one way.
+//! - Records with one key go one way, and lie in one *slice*: a range, as far as is known.
 //! - The parts of a batch keep its order.
+
+use std::collections::BTreeMap;
 
 use types::keyspace::{KeyHash, Keyspace};
 use types::record::Walk;
@@ -17,16 +19,18 @@ use crate::Batch;
 pub(crate) struct Table {
     keyspace: Keyspace,
     hash: KeyHash,
-    /// One past the last position of each slice, with its way; what lies behind the last goes way 0.
+    /// One past the last position of each slice, with its way; together they cover all.
     slices: Vec<(u64, usize)>,
     /// The way of most positions, which records without a key go too: any broker finds a place for them.
     keyless: usize,
 }
 
-/// The records of a batch that go one way.
+/// The records of a batch that lie in one slice.
 #[derive(Debug)]
 pub(crate) struct Part<R> {
     pub(crate) way: usize,
+    /// The slice that all of them lie in; `None` for those without a key, which lie anywhere when there are several.
+    pub(crate) slice: Option<usize>,
     pub(crate) batch: Batch,
     /// Who wants to know of each record.
     pub(crate) receipts: Vec<R>,
@@ -44,57 +48,53 @@ impl Table {
             let way = route.broker.and_then(|at| ways.get(usize::from(at)).copied()).unwrap_or(0);
             shares[way] += route.key_end.saturating_sub(begin);
             begin = route.key_end;
-            match slices.last_mut() {
-                Some((end, last)) if *last == way => *end = route.key_end,
-                _ => slices.push((route.key_end, way)),
-            }
+            slices.push((route.key_end, way));
+        }
+        if begin < keyspace.size() {
+            slices.push((keyspace.size(), 0));
         }
         shares[0] += keyspace.size().saturating_sub(begin);
         let keyless = (0..shares.len()).max_by_key(|way| shares[*way]).unwrap_or(0);
         Some(Self { keyspace, hash, slices, keyless })
     }
 
-    /// The one way that everything goes, if there is one.
-    fn only_way(&self) -> Option<usize> {
-        match self.slices[..] {
-            [] => Some(0),
-            [(end, way)] if way == 0 || end >= self.keyspace.size() => Some(way),
-            [_, ..] => None,
-        }
+    /// Where in the keyspace a key lies.
+    pub(crate) fn position(&self, key: &[u8]) -> u64 {
+        u64::from(self.keyspace.position(self.hash, key).0)
     }
 
-    fn way_of(&self, key: Option<&[u8]>) -> usize {
-        let Some(key) = key else { return self.keyless };
-        let position = u64::from(self.keyspace.position(self.hash, key).0);
-        let at = self.slices.partition_point(|(end, _)| *end <= position);
-        self.slices.get(at).map_or(0, |(_, way)| *way)
+    fn slice_of(&self, key: Option<&[u8]>) -> Option<usize> {
+        let position = self.position(key?);
+        Some(self.slices.partition_point(|(end, _)| *end <= position))
+    }
+
+    fn way_to(&self, slice: Option<usize>) -> usize {
+        slice.and_then(|at| self.slices.get(at)).map_or(self.keyless, |(_, way)| *way)
     }
 
     /// Divides a batch. Of receipts there is one for each record, or none at all.
     pub(crate) fn split<R>(&self, batch: Batch, receipts: Vec<R>) -> Vec<Part<R>> {
-        if let Some(way) = self.only_way() {
-            return vec![Part { way, batch, receipts }];
+        let part = |slice, batch, receipts| Part { way: self.way_to(slice), slice, batch, receipts };
+        if self.slices.len() == 1 {
+            return vec![part(Some(0), batch, receipts)];
         }
         let walked: Result<Vec<_>, _> = Walk::new(batch.encoded())
-            .map(|span| span.map(|span| (self.way_of(span.key), span.start..span.end)))
+            .map(|span| span.map(|span| (self.slice_of(span.key), span.start..span.end)))
             .collect();
         // Whatever does not walk is the broker's to refuse.
         let places = walked.unwrap_or_default();
-        let first = places.first().map_or(0, |(way, _)| *way);
-        if places.iter().all(|(way, _)| *way == first) {
-            return vec![Part { way: first, batch, receipts }];
+        let first = places.first().and_then(|(slice, _)| *slice);
+        if places.iter().all(|(slice, _)| *slice == first) {
+            return vec![part(first, batch, receipts)];
         }
-        let mut parts: Vec<Part<R>> = Vec::new();
+        let mut parts = BTreeMap::new();
         let mut receipts = receipts.into_iter();
-        for (way, bytes) in places {
-            let at = parts.iter().position(|part| part.way == way).unwrap_or_else(|| {
-                parts.push(Part { way, batch: Batch::default(), receipts: Vec::new() });
-                parts.len() - 1
-            });
-            parts[at].batch.push_encoded(&batch.encoded()[bytes]);
-            parts[at].receipts.extend(receipts.next());
+        for (slice, bytes) in places {
+            let part = parts.entry(slice).or_insert_with(|| part(slice, Batch::default(), Vec::new()));
+            part.batch.push_encoded(&batch.encoded()[bytes]);
+            part.receipts.extend(receipts.next());
         }
-        parts
+        parts.into_values().collect()
     }
 }
 
@@ -140,14 +140,8 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_one_way_goes_as_it_came() {
-        for (routes, way) in [
-            (&[][..], 0),
-            (&[(16, Some(1))], 2),
-            (&[(8, None)], 0),
-            (&[(8, Some(0)), (16, Some(0))], 1),
-            (&[(4, None), (16, None)], 0),
-        ] {
+    fn what_lies_in_one_range_goes_as_it_came() {
+        for (routes, way) in [(&[][..], 0), (&[(16, Some(1))], 2), (&[(16, None)], 0)] {
             let parts = table(routes).split(batch(&[Some(1), None, Some(2)]), vec![1, 2, 3]);
             assert_eq!(parts.len(), 1, "{routes:?}");
             assert_eq!((parts[0].way, parts[0].batch.count()), (way, 3), "{routes:?}");
@@ -160,9 +154,9 @@ mod tests {
     #[test]
     fn what_nobody_spoke_of_goes_by_the_first_broker_and_keyless_records_the_widest_way() {
         let table = table(&[(2, None), (12, Some(0))]);
-        assert_eq!((table.way_of(None), table.only_way()), (1, None));
+        assert_eq!(table.way_to(None), 1);
         let ways: std::collections::BTreeSet<usize> =
-            (0..=255).map(|key| table.way_of(Some(&[key]))).collect();
+            (0..=255).map(|key| table.way_to(table.slice_of(Some(&[key])))).collect();
         assert_eq!(ways.into_iter().collect::<Vec<_>>(), [0, 1]);
     }
 
@@ -180,7 +174,9 @@ mod tests {
                 let records = records(&part.batch);
                 prop_assert_eq!(records.len(), part.batch.count() as usize);
                 for record in &records {
-                    prop_assert_eq!(table.way_of(record.key.as_deref()), part.way);
+                    let slice = table.slice_of(record.key.as_deref());
+                    prop_assert_eq!(table.way_to(slice), part.way);
+                    prop_assert!(slice == part.slice || table.slices.len() == 1);
                 }
                 let numbers: Vec<usize> = records.iter().map(|record| usize::from(record.value[0])).collect();
                 prop_assert!(numbers.is_sorted());

@@ -65,7 +65,9 @@ impl World {
             for of_ring in [true, false] {
                 let deadline = self.now + PATIENCE;
                 self.standing.missing.remove(&(id, of_ring));
-                while self.standing.missing.get(&(id, of_ring)) != Some(&None) {
+                // A removal that was asked for earlier may go through meanwhile.
+                while self.nodes.contains_key(&id) && self.standing.missing.get(&(id, of_ring)) != Some(&None)
+                {
                     ensure(self.now < deadline, "LIVENESS", || {
                         format!("node {id} says that not all is well: {:?}", self.standing.missing)
                     })?;

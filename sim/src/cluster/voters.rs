@@ -56,22 +56,21 @@ impl World {
             parts.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
         };
         let (voters, learners) = (with(Part::Voter), with(Part::Learner));
-        let Some(wanted) = self.wanted(id, group) else { return Ok(()) };
-        let now = self.now;
-        // Who leads anew may have to apply what another leader did already: its members are those of earlier.
-        let applied = replica.applied();
-        if self.voters.groups.get(&group).is_some_and(|seen| applied < seen.applied) {
-            return Ok(());
-        }
-        let mut seen = self.voters.groups.remove(&group).unwrap_or_default();
-        seen.wanted.insert(wanted, now);
-        seen.wanted.retain(|_, until| *until + BELIEVED >= now);
+        let (now, applied) = (self.now, replica.applied());
         // A learner that was there a moment ago is believed in as a voter.
         for node in voters.union(&learners).copied().collect::<Vec<_>>() {
             if self.reaches(id, node, group) {
                 self.voters.reached.insert((group, node), now);
             }
         }
+        let Some(wanted) = self.wanted(id, group) else { return Ok(()) };
+        // Who leads anew may have to apply what another leader did already: its members are those of earlier.
+        if self.voters.groups.get(&group).is_some_and(|seen| applied < seen.applied) {
+            return Ok(());
+        }
+        let mut seen = self.voters.groups.remove(&group).unwrap_or_default();
+        seen.wanted.insert(wanted, now);
+        seen.wanted.retain(|_, until| *until + BELIEVED >= now);
         let changed = seen.voters != voters || seen.learners != learners;
         if changed {
             self.say(|| {

@@ -116,6 +116,7 @@ fn every_planted_bug_of_replication_is_found() {
         (Bug::ForgetParents, 0..60),
         (Bug::EchoEarly, 0..60),
         (Bug::EchoSealed, 0..60),
+        (Bug::Overtake, 0..60),
     ] {
         let options = Options { bug: Some(bug), ..Options::default() };
         seeds::until_found_in(bug, seeds, |seed| records::run(seed, options).is_err());

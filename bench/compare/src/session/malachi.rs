@@ -168,7 +168,14 @@ impl Session for Malachi {
         self.under_way.insert(first);
         let settled = self.under_way.first().copied().unwrap_or(first);
         let born = told_ms.saturating_add(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX));
-        let stamp = Stamp { producer, epoch: ProducerEpoch(0), first, settled, born: WallTime(born.max(1)) };
+        let stamp = Stamp {
+            after: None,
+            producer,
+            epoch: ProducerEpoch(0),
+            first,
+            settled,
+            born: WallTime(born.max(1)),
+        };
         let batch = ProduceBatch::of(batch.into_produce(text(LOG)));
         let ticket = Ticket::Batch { number: self.batches, first };
         self.link.send(&Request::ProduceOnce(ProduceOnce { stamp, batch }), ticket);

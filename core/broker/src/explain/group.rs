@@ -56,7 +56,9 @@ impl Node {
         };
         let silent = members.iter().all(is_silent);
         let longest = members.iter().map(|member| member.idle).min();
-        let cause = if let Some(left) = self.gathers_for(key) {
+        let cause = if self.leader_of(key.topic).is_none() {
+            self.cause_in_metadata(key.topic, "committing", "every commit")
+        } else if let Some(left) = self.gathers_for(key) {
             let text = format!("{here} coordinates it since a moment ago, and waits for members there are");
             let next = "members go on with what they had; then ranges are given out";
             let cause = Cause::waits("gathering", text, next);
@@ -123,7 +125,7 @@ impl Node {
         let doing = match (member.parked, member.at) {
             (Some(parked), at) if member.waiting > 0 || at.is_some() => {
                 let at = self.called(at.unwrap_or(self.core.config.node));
-                format!("waits for records at {at} for {} ms", parked.as_millis())
+                format!("has had a poll or stream open at {at} for {} ms", parked.as_millis())
             }
             (Some(_) | None, _) => format!("silent for {} ms", member.idle.as_millis()),
         };

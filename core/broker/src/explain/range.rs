@@ -8,7 +8,7 @@ use std::time::Duration;
 use metadata::vnode::RangeState;
 use replication::primary::Doing;
 use storage::store::{State as CopyState, Status};
-use types::{NodeId, Offset, RangeId, SegmentId, quorum};
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, quorum};
 use wire::response::Explanation;
 
 use super::cause::Cause;
@@ -74,7 +74,7 @@ impl Node {
                 self.cause_of_blocked(id).since(since.map(|since| self.core.now.since(since)))
             }
             Some(State::Registering) => {
-                self.cause_in_metadata(id, "registering", "the registration of its next segment")
+                self.cause_in_metadata(id.topic, "registering", "the registration of its next segment")
             }
             Some(State::Unmade { segment, retry_at, .. }) => {
                 let unmade = || self.cause_of_unmade(*segment, *retry_at <= self.core.now);
@@ -105,6 +105,9 @@ impl Node {
     fn cause_of_idle(&self, id: RangeId) -> Cause {
         match self.primary_of(id) {
             Primary::Nobody => self.cause_of_blocked(id),
+            Primary::Here | Primary::At(_) if self.leader_of(id.topic).is_none() => {
+                self.cause_in_metadata(id.topic, "registering", "its next segment")
+            }
             Primary::Here | Primary::At(_) if self.core.able_nodes().is_empty() => {
                 let text = "no node takes new segments: each is away, draining, or failed a moment ago";
                 Cause::stands("no_able_node", text, "bring a node back, or undrain one; see `explain node`")
@@ -147,7 +150,7 @@ impl Node {
 
     /// The node that leads its metadata ends it.
     fn cause_of_others_sealing(&self, segment: SegmentId, reason: String) -> Cause {
-        let next = match self.leader_of(segment.range) {
+        let next = match self.leader_of(segment.range.topic) {
             Some(leader) => {
                 format!("{} ends the segment from its other copies, then another begins", self.called(leader))
             }
@@ -191,12 +194,12 @@ impl Node {
         Cause::waits("waits_for_parents", text, next)
     }
 
-    fn leader_of(&self, id: RangeId) -> Option<NodeId> {
-        self.core.meta.home(id.topic).and_then(|vnode| self.core.meta.leader(vnode))
+    pub(super) fn leader_of(&self, topic: TopicId) -> Option<NodeId> {
+        self.core.meta.home(topic).and_then(|vnode| self.core.meta.leader(vnode))
     }
 
-    fn cause_in_metadata(&self, id: RangeId, word: &'static str, what: &str) -> Cause {
-        match self.leader_of(id) {
+    pub(super) fn cause_in_metadata(&self, topic: TopicId, word: &'static str, what: &str) -> Cause {
+        match self.leader_of(topic) {
             Some(leader) => {
                 let text =
                     format!("{what} is on its way through the metadata, which {} leads", self.called(leader));
@@ -350,7 +353,7 @@ impl Node {
                 let text = format!("the only copy of its segment, at {here}, is damaged and is read through");
                 Cause::waits("looking_for_loss", text, "the range goes on behind everything it may have held")
             }
-            Step::Recording(_) => self.cause_in_metadata(id, "recording", "the end of its segment"),
+            Step::Recording(_) => self.cause_in_metadata(id.topic, "recording", "the end of its segment"),
             Step::Stuck => self.trouble_here().unwrap_or_else(|| {
                 let text = format!("its segment could not be ended at {here}, {} times", ending.tries());
                 let next = format!("it is tried again, within seconds; look at the disk of {here}");
@@ -381,7 +384,7 @@ impl Node {
                 next,
             ),
             Some(Progress::Recording) => {
-                self.cause_in_metadata(segment.range, "recording", "the end of its segment")
+                self.cause_in_metadata(segment.range.topic, "recording", "the end of its segment")
             }
             Some(Progress::Queued) => Cause::waits(
                 "sealing_queued",
@@ -427,7 +430,8 @@ impl Node {
             facts.push(("replicas", self.all_called(listed.replicas.iter().copied())));
         }
         if let Some(home) = self.core.meta.home(id.topic) {
-            let leader = self.leader_of(id).map_or_else(|| "unknown".to_owned(), |node| self.called(node));
+            let leader =
+                self.leader_of(id.topic).map_or_else(|| "unknown".to_owned(), |node| self.called(node));
             facts.push(("vnode", format!("{home}, led by {leader}")));
         }
         let lossy = vnode.segments_of(id).filter(|(_, listed)| listed.lost() > 0);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::attend::{Assigned, Attends, Standing};
-use types::{Generation, Instant, MemberName, NodeId, TopicId, limits};
+use types::{Generation, Instant, MemberName, NodeId, RangeId, TopicId, limits};
 use wire::Reason;
 
 use super::attending::{Asked, AskedOf, Awaits, BEAT, Held, RETRY_AFTER, RIPEN_WITHIN, SESSION, WAIT};
@@ -365,8 +365,14 @@ impl Node {
         for (key, member) in self.attending.unripe.clone() {
             let reached = self.core.meta.applied_for(key.topic);
             let Some(attendee) = self.attending.get(&key, &member) else { continue };
-            let ripe =
-                attendee.next.take_if(|(as_of, _, at)| reached >= *as_of || now.since(*at) > RIPEN_WITHIN);
+            // A range that is not known here would be left out of the share, and nobody would read it.
+            let tables = self.core.meta.of(key.topic);
+            let is_known = |held: &Held| {
+                held.ranges.iter().all(|seq| tables.range(RangeId { topic: key.topic, seq: *seq }).is_some())
+            };
+            let ripe = attendee.next.take_if(|(as_of, held, at)| {
+                (reached >= *as_of || now.since(*at) > RIPEN_WITHIN) && is_known(held)
+            });
             let Some((_, held, _)) = ripe else { continue };
             let known = attendee.share.as_ref().map(|share| share.generation);
             if known != Some(held.generation) {

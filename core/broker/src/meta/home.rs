@@ -147,6 +147,12 @@ impl Meta {
                 let by = self.tables_of(vnode).ring_version();
                 self.is_given_away(vnode, export, by);
             }
+            // A move was given up: what seemed on its way is where it was.
+            Reply::MigrationEnded => {
+                for topic in self.underway.keys().copied().collect::<Vec<_>>() {
+                    self.is_listed(topic, vnode);
+                }
+            }
             Reply::ArcSet => {
                 self.list_topics(vnode);
                 self.look_for_underway();
@@ -172,7 +178,6 @@ impl Meta {
             | Reply::PositionsCommitted(_)
             | Reply::GroupExpired
             | Reply::MigrationBegun
-            | Reply::MigrationEnded
             | Reply::Upgraded(_)
             | Reply::Refused(_) => {}
         }
@@ -205,6 +210,13 @@ impl Meta {
     /// A vnode lists a topic.
     fn is_listed(&mut self, topic: TopicId, vnode: VnodeId) {
         let Some(name) = self.tables_of(vnode).topic(topic).map(|row| row.name.clone()) else { return };
+        if self
+            .underway
+            .get(&topic)
+            .is_some_and(|known| !has_all_of(self.tables_of(vnode), &known.tables, topic))
+        {
+            return;
+        }
         let was = self.home(topic).filter(|home| self.tables_of(*home).topic(topic).is_some());
         let stays = was.is_some_and(|was| was == vnode || !self.is_later(vnode, was, place_of(&name)));
         let was_underway = self.underway.remove(&topic).is_some();
@@ -238,14 +250,14 @@ impl Meta {
         if self.home(topic) != Some(vnode) {
             return;
         }
-        let lists = |other: &VnodeId| self.tables_of(*other).topic(topic).is_some();
+        let (place, tables) = (place_of(&row.name), export.clone().into_vnode());
+        let lists = |other: &VnodeId| has_all_of(self.tables_of(*other), &tables, topic);
         if let Some(other) = self.shards.keys().copied().find(lists) {
             return self.is_listed(topic, other);
         }
         if self.planted.has(Bug::GoneUnderway) {
             return self.decided.push(Decided::Vanished(topic));
         }
-        let (place, tables) = (place_of(&row.name), export.clone().into_vnode());
         self.topics.remove(&topic);
         self.underway.insert(topic, Underway { tables, place, ring_version });
     }
@@ -256,14 +268,19 @@ impl Meta {
             return;
         }
         let vnodes = self.all_vnodes();
-        let gone = |underway: &Underway| {
+        let gone = |topic: TopicId, underway: &Underway| {
             vnodes.iter().any(|vnode| {
                 self.covers(*vnode, underway.place)
+                    && self.tables_of(*vnode).topic(topic).is_none()
                     && self.tables_of(*vnode).ring_version() >= underway.ring_version
             })
         };
-        let gone: Vec<TopicId> =
-            self.underway.iter().filter(|(_, underway)| gone(underway)).map(|(topic, _)| *topic).collect();
+        let gone: Vec<TopicId> = self
+            .underway
+            .iter()
+            .filter(|(topic, underway)| gone(**topic, underway))
+            .map(|(topic, _)| *topic)
+            .collect();
         for topic in gone {
             self.underway.remove(&topic);
             self.decided.extend(self.ready.1.then_some(Decided::Vanished(topic)));
@@ -327,6 +344,16 @@ fn cover_all(arcs: &[RingArc]) -> bool {
         },
     );
     reached == Some(PLACES)
+}
+
+/// Whether tables list a topic with every range and segment it is known to have had. Those of a vnode that had it long ago
+/// may still be here, and must not take it back in time.
+fn has_all_of(tables: &Vnode, known: &Vnode, topic: TopicId) -> bool {
+    known.ranges_of(topic).all(|(id, known)| {
+        tables.range(id).is_some_and(|range| {
+            range.next_segment_seq >= known.next_segment_seq && range.sealed_end >= known.sealed_end
+        })
+    })
 }
 
 #[cfg(test)]

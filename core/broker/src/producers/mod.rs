@@ -6,6 +6,7 @@
 //!
 //! - A request is judged only while its range takes appends, and against everything the range and its ancestors hold.
 //! - What is neither remembered nor certainly new is refused, never appended.
+//! - A request that names one to follow is appended behind that one or not at all.
 //! - A repetition is answered with the outcome of what it repeats, and not before that has one.
 
 mod table;
@@ -151,7 +152,12 @@ impl Node {
             return self.settle_producer(request, Err(produce::Error::NoQuorum));
         }
         let Some(range) = self.ranges.get_mut(&id) else { return Judged::Settled };
+        let overtakes =
+            range.producers.table.would_overtake(&stamp) && !self.core.config.has_bug(Bug::Overtake);
         match verdict {
+            Verdict::New | Verdict::Partly(_) if overtakes => {
+                self.settle_producer(request, Err(produce::Error::OutOfOrder))
+            }
             Verdict::New => Judged::Append(request, None),
             Verdict::Stored => {
                 self.repeats.answered += 1;

@@ -97,6 +97,17 @@ impl Table {
         }
     }
 
+    /// Whether appending a request could put it before the one that it is to follow.
+    pub(crate) fn would_overtake(&self, stamp: &Stamp) -> bool {
+        let Some(after) = stamp.after else { return false };
+        // Another epoch numbers anew.
+        let life = self.lives.get(&stamp.producer).filter(|life| life.epoch == stamp.epoch);
+        !life.is_some_and(|life| {
+            let at = life.requests.binary_search_by_key(&after, |request| request.first);
+            at.is_ok_and(|at| life.requests[at].end.is_some())
+        })
+    }
+
     /// A request was appended, or found where it was appended at `at`.
     pub(crate) fn note(&mut self, stamp: &Stamp, mark: Mark, at: WallTime) {
         let is_known = self.lives.contains_key(&stamp.producer);
@@ -196,7 +207,7 @@ mod tests {
 
     fn stamp(producer: u64, first: u32, born: u64) -> Stamp {
         let (producer, epoch) = (ProducerId(producer), ProducerEpoch(1));
-        Stamp { producer, epoch, first, settled: 0, born: WallTime(born) }
+        Stamp { after: None, producer, epoch, first, settled: 0, born: WallTime(born) }
     }
 
     fn span(start: u64, end: u64) -> KeySpan {

@@ -245,6 +245,7 @@ impl Node {
                 continue;
             }
             let stamp = Stamp {
+                after: None,
                 producer: ProducerId(producer.id),
                 epoch: ProducerEpoch(producer.epoch),
                 first: producer.first_sequence,

@@ -39,6 +39,8 @@ struct Cluster {
     next_call: u64,
     /// A node whose disk does nothing for now.
     stuck: Option<usize>,
+    /// A node that follows the first vnode and no other group.
+    half_deaf: Option<usize>,
 }
 
 impl Cluster {
@@ -53,7 +55,16 @@ impl Cluster {
             change(config);
         });
         let (links, mail, calls) = (BTreeSet::new(), VecDeque::new(), BTreeMap::new());
-        Self { nodes: vec![first], links, mail, posted: Vec::new(), calls, next_call: 0, stuck: None }
+        Self {
+            nodes: vec![first],
+            links,
+            mail,
+            posted: Vec::new(),
+            calls,
+            next_call: 0,
+            stuck: None,
+            half_deaf: None,
+        }
     }
 
     /// So many nodes, all of which serve, all connected.
@@ -159,6 +170,8 @@ impl Cluster {
             self.posted.push(message.clone());
         }
         match action {
+            Action::Ask { message: peer::Message::Follow(follow), .. }
+                if self.half_deaf == Some(from) && follow.vnode != VNODE => {}
             Action::Say { to, message } if linked(&self.links, there(to)) => {
                 assert!(message.fits(), "{:?} is too large to be sent", message.kind());
                 self.mail.push_back((there(to), id(from), PeerEvent::Said(message)));
@@ -424,6 +437,9 @@ fn a_node_that_is_given_tables_compares_what_it_holds_with_them() {
     let left = its.len() - 2;
     let ended = |cluster: &Cluster| cluster.nodes[away].node.gauges().open_segments == left;
     cluster.until("both segments ended", ended);
+    assert_eq!(cluster.nodes[away].node.core.copies().count(), its.len(), "it has not seen the deletion");
+    let sweep = cluster.nodes[away].config.orphan_sweep.clone();
+    cluster.pass(sweep.every * sweep.sightings + sweep.min_age);
     cluster
         .until("one copy is gone", |cluster| cluster.nodes[away].node.core.copies().count() == its.len() - 1);
 }

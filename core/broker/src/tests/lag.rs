@@ -192,7 +192,7 @@ fn who_waits_is_told_of_with_since_when_and_for_what() {
     assert_eq!(facts(&told, "parked"), ["m: for 3000 ms, 17000 ms left: it has read everything there is"]);
     assert_eq!(
         facts(&told, "member"),
-        ["m: 1 ranges, waits for records at node for 3000 ms, given records 3000 ms ago"]
+        ["m: 1 ranges, has had a poll or stream open at node for 3000 ms, given records 3000 ms ago"]
     );
     // Records of another topic wake nobody, and those of its own end the wait.
     assert_eq!(bench.ask(produce("t", &["1"])), Reply::Stored(1));

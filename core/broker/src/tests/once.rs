@@ -17,7 +17,7 @@ impl Producer {
             panic!("it is told who it is");
         };
         let (epoch, first, settled, born) = (ProducerEpoch(0), 0, 0, now);
-        Self { stamp: Stamp { producer: id, epoch, first, settled, born } }
+        Self { stamp: Stamp { after: None, producer: id, epoch, first, settled, born } }
     }
 
     /// A request of its own, numbered as said.
@@ -273,4 +273,15 @@ fn what_a_copy_holds_past_the_recorded_end_was_never_stored() {
     bench.settle();
     assert_eq!(bench.reply(asked), Some(Reply::Stored(1)));
     assert_eq!(all(&mut bench), ["a", "b"]);
+}
+
+#[test]
+fn a_request_is_appended_behind_the_one_it_follows_or_not_at_all() {
+    let mut bench = Bench::with_topic();
+    let producer = Producer::new(&mut bench);
+    let follows = Producer { stamp: Stamp { after: Some(0), ..producer.stamp } };
+    assert_eq!(bench.ask(follows.send(1, &["b"])), failed(Reason::OutOfOrder));
+    assert_eq!(bench.ask(producer.send(0, &["a"])), Reply::Stored(1));
+    assert_eq!(bench.ask(follows.send(1, &["b"])), Reply::Stored(1));
+    assert_eq!(bench.page(fetch("t")).values, ["a", "b"]);
 }

@@ -5,7 +5,7 @@
 //! ```text
 //! append       = range list<part>
 //! part         = compression:u8 count:u32 crc:u32 records:blob stamp:opt<stamp>
-//! stamp        = producer:u64 epoch:u32 first:u32 settled:u32 born:u64
+//! stamp        = producer:u64 epoch:u32 first:u32 settled:u32 born:u64 after:u32 (`first` for none)
 //! append_reply = list<outcome>
 //! outcome      = 0 count:u32 | 1 refusal | 2 doubt:u8
 //! refusal      = 0 hint:opt<u128> | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8
@@ -94,6 +94,8 @@ pub enum Refusal {
     Forgotten,
     /// Its producer has begun a later life.
     Fenced,
+    /// The request that it was to follow is not there.
+    OutOfOrder,
     /// Copies of a segment shall lie in more failure domains than there are.
     InsufficientDomains,
     /// It was born later than it is at the primary: the clock that its producer was told is ahead.
@@ -176,12 +178,13 @@ impl Part {
         out.link(self.records.clone());
         let fields = out.fields();
         fields.put_bool(self.stamp.is_some());
-        if let Some(Stamp { producer, epoch, first, settled, born }) = self.stamp {
+        if let Some(Stamp { producer, epoch, first, settled, born, after }) = self.stamp {
             fields.put_u64(producer.0);
             fields.put_u32(epoch.0);
             fields.put_u32(first);
             fields.put_u32(settled);
             fields.put_u64(born.0);
+            fields.put_u32(after.unwrap_or(first));
         }
     }
 
@@ -200,13 +203,10 @@ impl Part {
 }
 
 fn stamp(reader: &mut Reader) -> Result<Stamp, Bad> {
-    Ok(Stamp {
-        producer: ProducerId(reader.u64()?),
-        epoch: ProducerEpoch(reader.u32()?),
-        first: reader.u32()?,
-        settled: reader.u32()?,
-        born: WallTime(reader.u64()?),
-    })
+    let (producer, epoch) = (ProducerId(reader.u64()?), ProducerEpoch(reader.u32()?));
+    let (first, settled, born) = (reader.u32()?, reader.u32()?, WallTime(reader.u64()?));
+    let after = Some(reader.u32()?).filter(|after| *after != first);
+    Ok(Stamp { producer, epoch, first, settled, born, after })
 }
 
 /// At least one of something, and no more than an outlet sends.
@@ -255,6 +255,7 @@ impl Outcome {
                     Refusal::Unavailable => fields.put_u8(5),
                     Refusal::Forgotten => fields.put_u8(6),
                     Refusal::Fenced => fields.put_u8(7),
+                    Refusal::OutOfOrder => fields.put_u8(10),
                     Refusal::InsufficientDomains => fields.put_u8(8),
                     Refusal::Ahead { now_ms } => {
                         fields.put_u8(9);
@@ -286,6 +287,7 @@ impl Outcome {
                 7 => Refusal::Fenced,
                 8 => Refusal::InsufficientDomains,
                 9 => Refusal::Ahead { now_ms: reader.u64()? },
+                10 => Refusal::OutOfOrder,
                 _ => return Err(Bad::Invalid("a refusal")),
             }),
             2 => Self::Unknown(match reader.u8()? {

@@ -5,7 +5,7 @@
 //!     <base, 20 digits>.log    frames
 //!     <base, 20 digits>.idx    sparse index, once sealed
 //!     copy.meta                identity and state; copy.meta.tmp while it is replaced
-//! made-<the same>/             empty: such a copy was made here, and has not been sealed or removed in order
+//! made-<the same>/             empty: such a copy was made here, and its end may not be recorded yet
 //! ```
 
 use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};

@@ -52,8 +52,10 @@ pub(super) struct Desk {
     /// Copies whose creation failed half-way in this process lifetime, with their base offsets: what lies in their
     /// directories is ours.
     pub(super) half_created: BTreeMap<SegmentId, Offset>,
-    /// Copies that were made here and neither sealed nor removed in order, those included that are gone.
+    /// Copies that were made here and neither released nor removed in order, those included that are gone.
     pub(super) marks: BTreeSet<SegmentId>,
+    /// Those of them that are sealed.
+    pub(super) sealed_marks: BTreeSet<SegmentId>,
     /// Open files by last use.
     opened: BTreeMap<u64, SegmentId>,
     /// Copies whose file is being opened or made.
@@ -102,6 +104,7 @@ impl Desk {
             random,
             half_created: BTreeMap::new(),
             marks: BTreeSet::new(),
+            sealed_marks: BTreeSet::new(),
             opened: BTreeMap::new(),
             opening: 0,
             wanting: VecDeque::new(),
@@ -132,8 +135,14 @@ impl Desk {
         self.actions.push(Action::Disk(Job { id, steps }));
     }
 
-    /// That a copy was made here matters no more: it was sealed, or removed in order.
+    /// A copy is sealed. Its mark stays until it is released: so far only the copy knows where the segment ends.
+    pub(super) fn sealed(&mut self, segment: SegmentId) {
+        self.sealed_marks.extend(self.marks.get(&segment));
+    }
+
+    /// That a copy was made here matters no more: it was released, or removed in order.
     pub(super) fn unmark(&mut self, segment: SegmentId) {
+        self.sealed_marks.remove(&segment);
         if self.marks.remove(&segment) {
             self.run(Owner::Nobody, vec![Step::RemoveDir(layout::mark(segment))]);
         }

@@ -158,6 +158,18 @@ impl Store {
         self.desk.marks.iter().copied().filter(|segment| !self.copies.contains_key(segment))
     }
 
+    /// Forgets that sealed copies were made here, where the end of their segment is recorded elsewhere: from then on one that
+    /// is gone is noticed by what it lacks.
+    pub fn release(&mut self, is_recorded: impl Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
+        let is_here = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Here(_)));
+        let due =
+            self.desk.sealed_marks.iter().copied().filter(is_here).filter(|segment| is_recorded(*segment));
+        for segment in due.take(RECORDS_PER_TICK).collect::<Vec<_>>() {
+            self.desk.unmark(segment);
+        }
+        self.settle(out);
+    }
+
     fn dispatch(&mut self, id: RequestId, request: Request) {
         let segment = request.segment();
         if !self.start.done {

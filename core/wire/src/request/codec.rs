@@ -102,7 +102,8 @@ impl Request {
             ApiKey::Explain => Self::Explain(Subject::decode(r)?),
             ApiKey::NewProducer => Self::NewProducer { topic: r.opt_blob()? },
             ApiKey::Routes => Self::Routes { topic: r.opt_blob()? },
-            ApiKey::ProduceOnce => Self::ProduceOnce(ProduceOnce::decode(r)?),
+            ApiKey::ProduceOnce => Self::ProduceOnce(ProduceOnce::decode(r, false)?),
+            ApiKey::ProduceAfter => Self::ProduceOnce(ProduceOnce::decode(r, true)?),
         };
         reader.finish()?;
         Ok(request)

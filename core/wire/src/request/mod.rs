@@ -457,6 +457,7 @@ impl Request {
             Self::Explain(_) => ApiKey::Explain,
             Self::NewProducer { .. } => ApiKey::NewProducer,
             Self::Routes { .. } => ApiKey::Routes,
+            Self::ProduceOnce(once) if once.stamp.after.is_some() => ApiKey::ProduceAfter,
             Self::ProduceOnce(_) => ApiKey::ProduceOnce,
         }
     }

@@ -98,8 +98,9 @@ impl ProduceBatch {
 }
 
 impl ProduceOnce {
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
+    pub(super) fn decode(reader: &mut Reader, follows: bool) -> Result<Self, Error> {
         let stamp = Stamp {
+            after: follows.then(|| reader.u32()).transpose()?,
             producer: ProducerId(reader.u64()?),
             epoch: ProducerEpoch(reader.u32()?),
             first: reader.u32()?,
@@ -114,7 +115,10 @@ impl ProduceOnce {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let Stamp { producer, epoch, first, settled, born } = self.stamp;
+        let Stamp { producer, epoch, first, settled, born, after } = self.stamp;
+        if let Some(after) = after {
+            out.put_u32(after);
+        }
         out.put_u64(producer.0);
         out.put_u32(epoch.0);
         out.put_u32(first);

@@ -208,7 +208,9 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::Auth | ApiKey::MtlsAuth | ApiKey::TokenAuth => {
             Payload::Token(r.opt_blob()?.ok_or(Error::Invalid("a null token"))?)
         }
-        ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceOnce => Payload::Stored(r.u32()?),
+        ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceOnce | ApiKey::ProduceAfter => {
+            Payload::Stored(r.u32()?)
+        }
         ApiKey::NewProducer => Payload::Producer { id: r.u64()?, now_ms: r.u64()? },
         ApiKey::Routes => Payload::Routes(Routes::decode(r)?),
         ApiKey::ListUsers => Payload::Users(users::decode(r)?),

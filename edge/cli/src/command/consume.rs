@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use client::backoff::Backoff;
-use client::{Client, Error, Fetch, Options, Page};
+use client::{Client, Error, Fetch, Options, Page, Trouble};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let format = args.output.format();
     let options = args.connect.options(connect::CONSUMER)?;
     let client = args.connect.open_with(options.clone()).await?;
-    let mut reader = Reader::new(&args, client, Interrupt::listen(), Backoff::new(options.seed));
+    let mut reader = Reader::new(&args, client, Interrupt::listen(), &options);
     let mut output = Output::new(format, io::stdout().lock());
     let group = args.group.as_ref().map_or_else(String::new, |group| format!("  group={group}"));
     let (address, topic) = (args.connect.address(), &args.topic);
@@ -114,12 +114,26 @@ struct Reader<'a> {
     /// The next page, asked for while the last one is written out.
     ahead: Option<JoinHandle<Result<Page, Error>>>,
     backoff: Backoff,
+    trouble: Trouble,
+    /// How long a broker that is gone, or a failover, is waited for.
+    patience: Duration,
 }
 
 impl<'a> Reader<'a> {
-    fn new(args: &'a Args, client: Client, interrupt: Interrupt, backoff: Backoff) -> Self {
+    fn new(args: &'a Args, client: Client, interrupt: Interrupt, options: &Options) -> Self {
         let committed_at = Instant::now();
-        Self { args, client, interrupt, cursor: None, uncommitted: None, committed_at, ahead: None, backoff }
+        Self {
+            args,
+            client,
+            interrupt,
+            cursor: None,
+            uncommitted: None,
+            committed_at,
+            ahead: None,
+            backoff: Backoff::new(options.seed),
+            trouble: Trouble::default(),
+            patience: if args.follow { options.reconnect_for } else { Duration::ZERO },
+        }
     }
 
     async fn run(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<End> {
@@ -232,6 +246,7 @@ impl<'a> Reader<'a> {
             match page {
                 Ok(page) => {
                     self.backoff.reset();
+                    self.trouble.over();
                     return Ok(Some(page));
                 }
                 Err(error) => self.pause(error).await?,
@@ -255,6 +270,7 @@ impl<'a> Reader<'a> {
             }
         }
         self.backoff.reset();
+        self.trouble.over();
         self.uncommitted = None;
         self.committed_at = Instant::now();
         Ok(())
@@ -262,7 +278,8 @@ impl<'a> Reader<'a> {
 
     /// Waits before another try of what passes by itself; everything else comes back as people see it.
     async fn pause(&mut self, error: Error) -> anyhow::Result<()> {
-        let Some(pause) = error.reason().and_then(|reason| self.backoff.pause_after(reason)) else {
+        let patience = if self.interrupt.is_set() { Duration::ZERO } else { self.patience };
+        let Some(pause) = self.trouble.pause_after(&error, patience, &mut self.backoff) else {
             return Err(self.args.connect.explain(error));
         };
         print::note(&"~");

@@ -260,7 +260,7 @@ fn report(
     let counts = producer.progress();
     if counts.overtaken > 0 {
         print::note(&format_args!(
-            "note: {} record(s) were stored before earlier ones that the broker had no room for at first; \
+            "note: {} record(s) were stored before earlier ones that the broker refused at first; \
              --in-flight 1 keeps the order",
             counts.overtaken
         ));

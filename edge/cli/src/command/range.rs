@@ -40,7 +40,11 @@ pub(crate) struct Split {
     /// Topic
     topic: String,
     /// Number of the range
-    range: u64,
+    #[arg(required_unless_present = "key")]
+    range: Option<u64>,
+    /// The range that holds this key, instead of a number; each time halves the keys that share a range with it
+    #[arg(long, conflicts_with = "range")]
+    key: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -119,16 +123,20 @@ pub(super) fn value(range: &RangeInfo) -> Value {
 
 async fn split(args: Split) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let split = client.split_range(&args.topic, args.range).await;
+    let topic = &args.topic;
+    let range = match args.range {
+        Some(range) => range,
+        None => {
+            let found = client.range_of(topic, args.key.unwrap_or_default().as_bytes()).await;
+            found.map_err(|error| args.connect.explain(error))?
+        }
+    };
+    let split = client.split_range(topic, range).await;
     let (left, right) = split.map_err(|error| args.connect.explain(error))?;
     if args.json {
-        let Split { topic, range, .. } = args;
         return Ok(print::line(&json!({ "topic": topic, "range": range, "left": left, "right": right }))?);
     }
-    Ok(print::line(&format_args!(
-        "Range {} of \"{}\" split into {left} and {right}",
-        args.range, args.topic
-    ))?)
+    Ok(print::line(&format_args!("Range {range} of \"{topic}\" split into {left} and {right}"))?)
 }
 
 async fn merge(args: Merge) -> anyhow::Result<()> {

@@ -309,3 +309,17 @@ fn a_record_as_large_as_a_frame_goes_in_and_comes_out_every_way() {
     );
     assert_eq!(json(&place, &["range", "list", "t"])[0]["records"], 1);
 }
+
+#[test]
+fn a_split_at_a_key_takes_the_range_that_the_key_goes_to() {
+    let place = Place::new();
+    let _broker = place.start();
+    said(&place, &["topic", "create", "t"]);
+    for _ in 0..5 {
+        said_to(&place, &["produce", "t", "--format", "kv"], &keyed(0..1));
+        let split = json(&place, &["range", "split", "t", "--key", "k0"]);
+        let ranges = json(&place, &["range", "list", "t", "--all"]);
+        let parent = ranges.as_array().unwrap().iter().find(|range| range["range"] == split["range"]);
+        assert_eq!(parent.unwrap()["records"], 1);
+    }
+}

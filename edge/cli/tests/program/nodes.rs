@@ -47,7 +47,7 @@ fn a_drain_is_waited_for_and_a_drained_node_removed() {
         "draining \"n2\", which is a member of 3 vnode(s) (0, 1, 2), and of the cluster group, and has no segment\n\
          left: 2 vnode(s) and the cluster group\n\
          left: 1 vnode(s) and the cluster group\n\
-         drained \"n2\": it is a member of no group\n"
+         drained \"n2\": it is a member of no group and holds no copy\n"
     );
     let id = NodeId(2).to_string();
     let tried = said(&fake, &["cluster", "remove", &id, "--dry-run"]);

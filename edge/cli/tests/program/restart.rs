@@ -235,6 +235,35 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     found
 }
 
+#[test]
+fn an_adopted_log_directory_serves_none_of_the_old_records_and_keeps_them_all() {
+    let place = Place::new().with("MALACHI_ADOPT_ORPHANED_LOG_DIR", "true");
+    let live = |numbers, expected: &[&str]| {
+        let broker = place.start();
+        runtime().block_on(async {
+            let client = admin(&place).await;
+            let _ = client.create_topic("t", 0).await;
+            client.produce_batch("t", numbered(numbers)).await.unwrap();
+            assert_eq!(read_all(&client, topic("t")).await.0, expected);
+        });
+        assert!(broker.stop().success());
+    };
+    live(0..1, &["0"]);
+    live(1..2, &["0", "1"]);
+    let [raft, log] = ["old-raft", "old-log"].map(|name| place.dir.path().join(name));
+    std::fs::rename(place.raft_dir(), &raft).unwrap();
+    live(7..8, &["7"]);
+
+    // The Raft directory turns up again.
+    let mut found = std::fs::read_dir(place.log_dir()).unwrap().map(|entry| entry.unwrap().path());
+    std::fs::rename(found.find(|path| path.to_string_lossy().contains("/orphaned-")).unwrap(), &log).unwrap();
+    for (old, dir) in [(raft, place.raft_dir()), (log, place.log_dir())] {
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::fs::rename(old, dir).unwrap();
+    }
+    live(2..3, &["0", "1", "2"]);
+}
+
 /// One that was refused once must not have made the next start think that all is well.
 #[test]
 fn records_without_their_metadata_are_refused_at_every_start() {

@@ -10,7 +10,8 @@ use crate::process::wait_for;
 
 /// Requests with a stamp that a node has had from clients.
 fn had(node: &Node) -> u64 {
-    node.series(r#"malachi_requests_total{operation="produce_once"}"#).unwrap_or(0)
+    let of = |operation| node.series(&format!(r#"malachi_requests_total{{operation="{operation}"}}"#));
+    ["produce_once", "produce_after"].into_iter().filter_map(of).sum()
 }
 
 /// The primary of the topic's only range, if it takes records.
@@ -87,7 +88,11 @@ fn records_go_straight_to_their_broker_and_past_it_when_it_is_gone() {
     runtime.block_on(producer.flush()).unwrap();
     assert!(had(&nodes[front]) > at_front);
     assert_eq!(producer.progress().stored_in_front, next as u64 - 1);
+    are_in_order(&client, &runtime, next);
+}
 
+/// The topic holds the numbers below `next`, each once.
+fn are_in_order(client: &Client, runtime: &Runtime, next: usize) {
     let consumer = client.consumer("t").max(1000).wait(Duration::from_secs(1));
     let mut consumer = runtime.block_on(consumer.open()).unwrap();
     let mut values: Vec<usize> = Vec::new();
@@ -102,4 +107,31 @@ fn records_go_straight_to_their_broker_and_past_it_when_it_is_gone() {
         values.len() >= next
     });
     assert_eq!(values, (0..next).collect::<Vec<_>>());
+}
+
+#[test]
+fn requests_in_flight_keep_their_order_while_ranges_split_and_merge() {
+    let nodes = three();
+    let _brokers = started(&nodes);
+    let [a, b, c] = &nodes;
+    let runtime = runtime();
+    settled(&[a, b, c]);
+    create(a, "t", &runtime);
+    sees(b, "t", &runtime);
+    let (client, operator) = runtime.block_on(async { (a.admin().await, b.admin().await) });
+    let changes = runtime.spawn(async move {
+        let mut whole = 0;
+        for _ in 0..20 {
+            let (left, right) = operator.split_range("t", whole).await.unwrap();
+            whole = operator.merge_ranges("t", left, right).await.unwrap();
+        }
+    });
+    let (mut producer, mut next) = (client.producer("t", 8), 0);
+    while !changes.is_finished() {
+        send(&mut producer, &runtime, next);
+        next += 1;
+    }
+    runtime.block_on(changes).unwrap();
+    runtime.block_on(producer.flush()).unwrap();
+    are_in_order(&client, &runtime, next);
 }

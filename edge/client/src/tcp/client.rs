@@ -193,8 +193,15 @@ impl Client {
         if link::is_of_streams(request.api_key()) {
             return Err(Error::Misuse("a stream is opened by a subscription"));
         }
-        let exchange = async { settled(self.submit(request, self.session()).await?).await };
-        timeout(longest, exchange).await.unwrap_or(Err(Error::TimedOut))
+        let session = self.session();
+        let exchange = async { settled(self.submit(request, session).await?).await };
+        timeout(longest, exchange).await.unwrap_or_else(|_| {
+            // Answers come in order, so everything behind this one waits too: another broker may do better.
+            if !self.options.others.is_empty() && self.session() == session {
+                self.renew();
+            }
+            Err(Error::TimedOut)
+        })
     }
 
     /// The session that requests sent now belong to.
@@ -248,6 +255,11 @@ impl Client {
             && produce_bytes(produce) + CHECKSUM_BYTES + STAMP_BYTES <= self.frame_bytes_max()
     }
 
+    /// Whether requests of producers name those that they must not overtake.
+    pub(super) fn keeps_order(&self) -> bool {
+        self.options.idempotent && self.connection.has(features::ORDER)
+    }
+
     /// A name for a producer of a topic.
     pub(super) async fn new_producer(&self, topic: Str) -> Result<Identity, Error> {
         let Payload::Producer { id, now_ms } = self.call(Request::NewProducer { topic }).await? else {
@@ -284,7 +296,7 @@ pub(super) const PRODUCE_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
 /// Bytes more of one with a checksum: that and its flags.
 pub(super) const CHECKSUM_BYTES: usize = 1 + 4;
 /// Bytes more of one with a stamp.
-pub(super) const STAMP_BYTES: usize = 8 + 4 + 4 + 4 + 8;
+pub(super) const STAMP_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8;
 
 fn produce_bytes(produce: &Produce) -> usize {
     PRODUCE_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()

@@ -242,13 +242,13 @@ impl Consumer {
 
 /// How long something that does no harm when it happens twice has been failing.
 #[derive(Debug, Default)]
-pub(super) struct Trouble {
+pub struct Trouble {
     since: Option<Instant>,
 }
 
 impl Trouble {
     /// The pause before another try; `None` when the error is for the caller.
-    pub(super) fn pause_after(
+    pub fn pause_after(
         &mut self,
         error: &Error,
         reconnect_for: Duration,
@@ -259,7 +259,10 @@ impl Trouble {
             self.since = None;
             return Some(pause);
         }
-        if !error.lost_connection() {
+        // A failover shows as one of these until it is over.
+        let fails_over =
+            matches!(error.reason(), Some(Reason::Unavailable | Reason::NoQuorum | Reason::Timeout));
+        if !error.lost_connection() && !fails_over {
             return None;
         }
         let now = Instant::now();
@@ -268,7 +271,7 @@ impl Trouble {
     }
 
     /// It works again.
-    pub(super) fn over(&mut self) {
+    pub fn over(&mut self) {
         self.since = None;
     }
 }

@@ -21,7 +21,7 @@ mod transport;
 
 pub use admin::{GroupMove, GroupTarget};
 pub use client::Client;
-pub use consumer::{Consumer, ConsumerBuilder};
+pub use consumer::{Consumer, ConsumerBuilder, Trouble};
 pub use outbox::{Outbox, OutboxOptions, Receipt};
 pub use producer::Producer;
 pub use progress::Progress;

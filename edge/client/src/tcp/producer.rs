@@ -5,9 +5,9 @@
 //! - the broker applies one connection's produces to a topic in order, so while nothing is refused the topic
 //!   holds the records in the order they were sent;
 //! - after a refusal nothing new is sent until everything under way is settled; what may be sent again is
-//!   sent one request at a time, in order. Requests that were already behind the refused one may have been
-//!   stored before it: those are counted in [`Progress::overtaken`]. A producer with one request in flight
-//!   never sees that.
+//!   sent one request at a time, in order. Each request names the one before it in its range, and is refused
+//!   where that one is missing, so none overtakes another. Without stamps, or with an older broker, requests that were
+//!   already behind the refused one may be stored before it: those are counted in [`Progress::overtaken`].
 //! - Without stamps only what certainly was not stored is sent again. With them also what may have been, and what
 //!   was lost with its connection: the broker tells a repetition from a new request, or says that it cannot.
 //! - Records go straight to the brokers that take them, as far as those are known and can be reached (`routes`), and
@@ -83,6 +83,8 @@ struct Sent {
     batch: u64,
     /// Which of the ways it went.
     lane: usize,
+    /// Among which requests it keeps its place; see [`Part::slice`].
+    slice: Option<usize>,
     /// The same in all repetitions.
     stamp: Option<Stamp>,
     /// It may be stored already: a repetition must be one, and not a new request.
@@ -168,8 +170,14 @@ impl Producer {
     /// Whether another batch may be under way. Before records go other ways than they did, all have arrived: of two
     /// with one key the later might overtake the earlier.
     pub(super) fn has_room(&self) -> bool {
-        let stays = || self.is_idle() || !self.routes.is_other(self.ways.as_ref());
-        self.in_flight.len() < self.in_flight_max && stays()
+        let Some((oldest, newest)) = self.in_flight.front().zip(self.in_flight.back()) else { return true };
+        let batches = newest.sent.batch - oldest.sent.batch + 1;
+        // A request can only follow one that has a stamp, and whose range is known.
+        let can_follow = self.ways.is_some() && newest.sent.stamp.is_some();
+        batches < self.in_flight_max as u64
+            && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
+            && !self.routes.is_other(self.ways.as_ref())
+            && (can_follow || !self.client.keeps_order())
     }
 
     /// Whether nothing is under way.
@@ -185,13 +193,14 @@ impl Producer {
         }
         let parts = match &self.ways {
             Some(ways) => ways.table.split(batch, receipts),
-            None => vec![Part { way: 0, batch, receipts }],
+            None => vec![Part { way: 0, slice: Some(0), batch, receipts }],
         };
         let batch = self.counter.hand_over(parts.len());
         let until = Instant::now() + self.client.options().retry_for;
-        for Part { way: lane, batch: records, receipts } in parts {
+        for Part { way: lane, slice, batch: records, receipts } in parts {
             let produce = records.into_produce(Some(self.topic.clone()));
-            let mut sent = Sent { produce, batch, lane, stamp: None, doubtful: false, unsent: false, until };
+            let mut sent =
+                Sent { produce, batch, lane, slice, stamp: None, doubtful: false, unsent: false, until };
             let answer = self.submit(&mut sent).await;
             self.in_flight.push_back(InFlight { sent, receipts, answer });
         }
@@ -211,7 +220,7 @@ impl Producer {
 
     /// Sends a batch, stamped if that is wanted and possible.
     async fn submit(&mut self, sent: &mut Sent) -> Answer {
-        let stamped = self.stamp(sent).await;
+        let stamped = self.stamp(sent).await.and_then(|()| self.follow(sent));
         sent.unsent = stamped.is_err();
         if let Err(error) = stamped {
             return Answer::Known(Err(error));
@@ -227,6 +236,23 @@ impl Producer {
             Ok(pending) => Answer::Awaited { pending, until },
             Err(error) => Answer::Known(Err(error)),
         }
+    }
+
+    /// Has a request name the one under way before it in its range. If it cannot, it is held back like one that the broker
+    /// refused for that.
+    fn follow(&self, sent: &mut Sent) -> Result<(), Error> {
+        let mut earlier = self.in_flight.iter().rev().map(|other| &other.sent);
+        let before = earlier.find(|other| other.slice == sent.slice);
+        let before = before.filter(|_| sent.slice.is_some() && self.client.keeps_order());
+        match (&mut sent.stamp, before.map(|before| before.stamp)) {
+            (None, None) => {}
+            (Some(stamp), None) => stamp.after = None,
+            (Some(stamp), Some(Some(before))) if before.producer == stamp.producer => {
+                stamp.after = Some(before.first)
+            }
+            (_, Some(_)) => return Err(Error::Refused(Reason::OutOfOrder)),
+        }
+        Ok(())
     }
 
     /// Stamps a batch that has no stamp and that nobody can have stored.
@@ -310,7 +336,9 @@ impl Producer {
             let Some(InFlight { sent, receipts, answer }) = self.in_flight.pop_front() else { break };
             match answer.known().await {
                 Ok(count) => {
-                    self.counter.stored(sent.batch, count, true);
+                    let is_behind = |other: &Refused| other.sent.slice == sent.slice;
+                    let overtook = !self.client.keeps_order() && refused.iter().any(is_behind);
+                    self.counter.stored(sent.batch, count, overtook);
                     acknowledge(receipts, &Ok(()));
                 }
                 Err(error) => refused.push_back(Refused::new(sent, receipts, error)),
@@ -322,8 +350,13 @@ impl Producer {
             return Err(self.fail(refused, error));
         }
         self.leave_lanes(&mut refused);
+        self.routes.ask_soon();
+        let mut has_passed = false;
         while let Some(batch) = refused.pop_front() {
-            if let Err(batch) = self.send_again(batch).await {
+            // Once one was taken, whatever stood in the way of the others has passed.
+            let at_once =
+                std::mem::replace(&mut has_passed, true) || batch.error.reason() == Some(Reason::OutOfOrder);
+            if let Err(batch) = self.send_again(batch, at_once).await {
                 let error = batch.told();
                 refused.push_front(*batch);
                 return Err(self.fail(refused, error));
@@ -353,13 +386,19 @@ impl Producer {
     }
 
     /// Sends one batch until it is stored, or failed for good.
-    async fn send_again(&mut self, mut batch: Refused) -> Result<(), Box<Refused>> {
+    async fn send_again(&mut self, mut batch: Refused, mut at_once: bool) -> Result<(), Box<Refused>> {
         loop {
             let Some((reason, pause)) = batch.pause(&mut self.backoff) else {
                 return Err(Box::new(batch));
             };
-            (self.on_retry)(reason);
-            sleep(pause).await;
+            if !std::mem::take(&mut at_once) {
+                (self.on_retry)(reason);
+                sleep(pause).await;
+
+                if matches!(batch.error, Error::TimedOut) {
+                    self.client.renew();
+                }
+            }
             if batch.sent.stamp.is_some() || batch.sent.unsent {
                 self.prepare_again(&mut batch);
             }
@@ -375,11 +414,8 @@ impl Producer {
         }
     }
 
-    /// A batch is about to be sent again, over another connection if the last one was lost, or is of no use.
+    /// A batch is about to be sent again, over another connection if the last one was lost.
     fn prepare_again(&mut self, batch: &mut Refused) {
-        if matches!(batch.error, Error::TimedOut) {
-            self.client.renew();
-        }
         // Nothing is under way that it could overtake.
         self.lanes[0].session = self.client.session();
         if batch.error.reason() == Some(Reason::ProducerForgotten) {

@@ -15,7 +15,8 @@ pub struct Progress {
     pub unknown: u64,
     /// Records of failed requests that certainly were not.
     pub refused: u64,
-    /// Records that were stored before earlier ones, because those were refused at first.
+    /// Records that were stored before earlier ones, because those were refused at first. Only without stamps, or with
+    /// an older broker.
     pub overtaken: u64,
 }
 

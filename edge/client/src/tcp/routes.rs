@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use wire::{Payload, Request, features, response};
+use wire::{Payload, Reason, Request, features, response};
 
 use super::connection::Connection;
 use super::{Client, Options};
+use crate::Error;
 use crate::routes::Table;
 
 /// How long what is known is taken for good.
@@ -183,9 +184,21 @@ impl OfTopic {
 }
 
 impl Client {
+    /// The number of the range that holds a key now. [`Reason::Migrating`] when the ranges changed while they were listed.
+    pub async fn range_of(&self, topic: &str, key: &[u8]) -> Result<u64, Error> {
+        let asked = Request::Routes { topic: Some(Bytes::copy_from_slice(topic.as_bytes())) };
+        let Payload::Routes(routes) = self.call(asked).await? else { return Err(super::client::mismatch()) };
+        let position = Table::new(&routes, &[]).ok_or(Error::Refused(Reason::Unsupported))?.position(key);
+        let (_, ranges) = self.topic(topic).await?;
+        let mut present = ranges.iter().filter(|range| range.state != response::RangeState::Replaced);
+        let holder = present.find(|range| (range.key_start..range.key_end).contains(&position));
+        holder.map(|range| range.range).ok_or(Error::Refused(Reason::Migrating))
+    }
+
     /// Has it found out, now and then, where the records of a topic go.
     pub(super) fn look_for_routes(&self, of: &Arc<OfTopic>) {
-        if self.options().routes && self.connection().has(features::ROUTES) && of.is_due() {
+        let is_wanted = self.options().routes || self.keeps_order();
+        if is_wanted && self.connection().has(features::ROUTES) && of.is_due() {
             let (client, of) = (self.clone(), Arc::clone(of));
             tokio::spawn(async move {
                 let learned = client.ask_for_routes(&of.topic).await;
@@ -203,7 +216,7 @@ impl Client {
     /// The ways by those of the named brokers that can be reached.
     async fn ways(&self, routes: &response::Routes) -> Option<Ways> {
         let (mut others, mut ways) = (Vec::new(), Vec::new());
-        for address in &routes.brokers {
+        for address in routes.brokers.iter().filter(|_| self.options().routes) {
             let reached = self.routes().reach(address, self).await;
             ways.push(reached.map_or(0, |connection| {
                 others.push((address.clone(), connection));

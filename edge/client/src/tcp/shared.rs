@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::{OnceCell, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use wire::{BatchPage, Payload, Request, Response};
 
 use super::Options;
 use super::client::{mismatch, payload, settled};
 use super::connection::{Connection, Pending, Session, Streamed};
 use super::consumer::Trouble;
-use super::stream::{Arrived, CLOSING, Task, at};
+use super::stream::{Arrived, CLOSING, Task};
 use crate::backoff::Backoff;
 use crate::{Error, packing};
 
@@ -64,7 +64,8 @@ impl Task {
         let connection = self.connection.fetch_add(1, Ordering::AcqRel) + 1;
         let (mut sent_at, mut again_at) = (Instant::now(), None);
         loop {
-            let beat_at = self.heartbeat.map(|heartbeat| sent_at + heartbeat);
+            // Without a member too: only a question tells a quiet topic from a broker that hangs.
+            let beat_at = sent_at + self.heartbeat;
             let (is_free, mut is_due) = (open.sent.is_none(), false);
             tokio::select! {
                 // Why a stream ended comes before what that does to its acknowledgement.
@@ -94,7 +95,11 @@ impl Task {
                     // What it acknowledges is pushed again on this stream.
                     Some(_) => {}
                 },
-                () = at(again_at.or(beat_at)), if is_free => is_due = true,
+                () = sleep_until(again_at.unwrap_or(beat_at)), if is_free => is_due = true,
+                () = sleep_until(sent_at + self.options.request_timeout), if !is_free => {
+                    open.connection.renew();
+                    return Err(Error::TimedOut);
+                }
             }
             if is_due || (open.owed > 0 && open.sent.is_none() && again_at.is_none()) {
                 open.acknowledge().await?;

@@ -50,8 +50,8 @@ pub(super) struct Task {
     /// The connection it shares with others; `None` when it needs one of its own.
     pub(super) shared: Option<Arc<OnceCell<Connection>>>,
     pub(super) subscribe: Subscribe,
-    /// How often a member says that it is alive; `None` for a stream without a member.
-    pub(super) heartbeat: Option<Duration>,
+    /// How often it says that it is alive.
+    pub(super) heartbeat: Duration,
     pub(super) pages: mpsc::Sender<Result<Arrived, Error>>,
     pub(super) acks: mpsc::Receiver<Acked>,
     /// Number of the present connection, for whoever holds a page of an earlier one.
@@ -136,7 +136,7 @@ impl Task {
         let mut acks = Acks::default();
         let mut alive_at = Instant::now();
         loop {
-            let beat_at = self.heartbeat.map(|heartbeat| alive_at + heartbeat);
+            let beat_at = self.subscribe.member.is_some().then(|| alive_at + self.heartbeat);
             tokio::select! {
                 ack = self.acks.recv() => match ack {
                     None => {
@@ -257,7 +257,7 @@ fn failure(response: Response) -> Error {
 }
 
 /// Waits until a time, for ever when there is none.
-pub(super) async fn at(time: Option<Instant>) {
+async fn at(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,

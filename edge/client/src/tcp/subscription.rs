@@ -95,7 +95,7 @@ impl SubscriptionBuilder {
     #[must_use]
     pub fn open_with(self, hook: impl FnMut(&Error) + Send + 'static) -> Subscription {
         let Self { options, shared, topic, group, member, window, max, heartbeat } = self;
-        let heartbeat = member.is_some().then_some(heartbeat.max(Duration::from_millis(1)));
+        let heartbeat = heartbeat.max(Duration::from_millis(1));
         let subscribe = Subscribe { topic: Some(topic), group: Some(group), member, window, max };
         // A page has at least one record, so the window bounds pages as well.
         let window = subscribe.window_effective().min(limits::STREAM_WINDOW_MAX) as usize;

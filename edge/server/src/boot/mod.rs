@@ -12,6 +12,7 @@
 //! node 0123456789abcdef0123456789abcdef
 //! ```
 
+mod adoption;
 mod belonging;
 pub(crate) mod incarnation;
 mod small;
@@ -76,11 +77,17 @@ pub(crate) fn open(storage: &Storage, queues: &Queues) -> Result<Opened, Refusal
     let Storage { log_dir, raft_dir, .. } = storage;
     let fix = |error: std::io::Error| Refusal::Fix(error.to_string());
     // Opening makes what is missing, which a refusal must not.
-    judge(log_dir, raft_dir)?;
-    belonging::judge(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
+    let adopts = || Ok::<_, Refusal>(storage.adopts && adoption::is_needed(log_dir, raft_dir)?);
+    if !adopts()? {
+        judge(log_dir, raft_dir)?;
+        belonging::judge(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
+    }
     let options = disk::Options { drops_behind: storage.drops_behind, ..disk::Options::default() };
     let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
     let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &disk::Options::default()).map_err(fix)?;
+    if adopts()? {
+        adoption::adopt(log_dir, raft_dir)?;
+    }
     let node = identify(log_dir, raft_dir)?;
     // Again, because now nobody else changes them.
     let has_log = has_raft_log(raft_dir)?;

@@ -161,6 +161,7 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         raft_dir,
         segment_bytes: values.number("SEGMENT_MAX_BYTES"),
         prepares_segments: values.flag("SEGMENT_PREPARE"),
+        adopts: values.flag("ADOPT_ORPHANED_LOG_DIR"),
         balances: values.flag("SEGMENT_BALANCE"),
         drops_behind: values.flag("LOG_DROP_BEHIND"),
         segment_age: values.millis("SEGMENT_MAX_AGE_MS").min(SEGMENT_AGE_MAX),

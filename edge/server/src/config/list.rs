@@ -194,7 +194,7 @@ const STORAGE: &[Setting] = &[
     is("AUTO_SPLIT_TOPIC_RANGES_MAX", STRICT_FROM_1, "64", "ranges of a topic that take records, beyond which none is split by itself"),
     is("AUTO_SPLIT_CLUSTER_RANGES_MAX", STRICT_FROM_1, "10000", "the same over all topics"),
     never("DATA_SHARDS", FROM_1, "1", "a measurement mode that keeps nothing: there is none here"),
-    later("ADOPT_ORPHANED_LOG_DIR", On, "false", "starts over segment directories that the metadata does not know"),
+    is("ADOPT_ORPHANED_LOG_DIR", On, "false", "without a Raft log, starts as a new node and moves old segments to `orphaned-ID/`"),
 ];
 
 #[rustfmt::skip]

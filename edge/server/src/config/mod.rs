@@ -129,6 +129,8 @@ pub(crate) struct Storage {
     pub(crate) segment_bytes: u64,
     /// Whether the next segment is registered before one is full.
     pub(crate) prepares_segments: bool,
+    /// Whether a log directory whose metadata is lost is taken over.
+    pub(crate) adopts: bool,
     /// Whether sealed copies move to emptier nodes.
     pub(crate) balances: bool,
     /// Whether large writes leave the page cache once they are on the device.

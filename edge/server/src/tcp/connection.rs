@@ -45,6 +45,8 @@ const READ_BYTES_MAX: usize = 1024 * 1024;
 const READ_ROOM_MIN: usize = READ_BYTES_MIN / 4;
 /// Unread frames kept while requests are in work, so that a close is noticed.
 const AHEAD_BYTES_MAX: usize = limits::RECEIVE_FREE_BYTES;
+/// How long one connection decodes frames before the others on its thread go on.
+const TURN: std::time::Duration = std::time::Duration::from_millis(1);
 
 /// Serves a connection until it ends.
 pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: watch::Receiver<bool>) {
@@ -164,11 +166,13 @@ impl Connection<'_> {
         let mut stopped = pin!(stopped(stop));
         let mut quiet = pin!(tokio::time::sleep_until(quiet_since + self.shared.limits.recv_timeout));
         loop {
-            if !stopping && !self.revoked {
-                self.dispatch();
-            }
+            let has_more = !stopping && !self.revoked && self.dispatch();
             if !(self.flush().await && self.tell_core().await) {
                 return End::Lost;
+            }
+            if has_more {
+                tokio::task::yield_now().await;
+                continue;
             }
             let idle = self.in_work.is_empty();
             let over = idle || self.in_work.is_polling();
@@ -239,9 +243,12 @@ impl Connection<'_> {
     }
 
     /// Starts every request whose turn it is.
-    fn dispatch(&mut self) {
+    ///
+    /// `true` when it stopped only to give other connections their turn: a few packed bytes can be much work to check.
+    fn dispatch(&mut self) -> bool {
+        let began = Instant::now();
         while !self.in_work.is_opening() {
-            let Some(next) = self.next.take().or_else(|| self.decode()) else { return };
+            let Some(next) = self.next.take().or_else(|| self.decode()) else { break };
             match next {
                 Next::Ask(slot, mut request) if self.in_work.admits(&request) => {
                     if let (Request::Fetch(fetch), Input::Ended) = (&mut request, self.input) {
@@ -260,7 +267,11 @@ impl Connection<'_> {
                     break;
                 }
             }
+            if !self.buffer.is_empty() && began.elapsed() >= TURN {
+                return true;
+            }
         }
+        false
     }
 
     /// Hands a request to the core.

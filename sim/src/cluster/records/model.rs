@@ -7,8 +7,8 @@
 //! - A request that was answered ok is there, whole; one that was refused with nothing done is never read; of any other
 //!   each record may be there, and once it was read it stays.
 //! - Records of one key that were acknowledged lie in the order in which they were asked for: a client asks for the next
-//!   one when it heard of the last, or on the same connection. Not those of clients that repeat themselves: what is sent
-//!   again may come behind what was sent after it.
+//!   one when it heard of the last, or on the same connection. Of clients that repeat themselves only if they name
+//!   what a request is to follow: else what is sent again may come behind what was sent after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,10 @@ struct Sent {
     told: Option<Told>,
     /// What the refusal said.
     refusal: Option<wire::Reason>,
-    /// Its client repeats itself: it may have been sent after requests that it was asked for before.
+    /// Its client repeats itself.
     repeats: bool,
+    /// It must lie behind what its client asked for before.
+    is_ordered: bool,
 }
 
 /// See the module.
@@ -59,8 +61,18 @@ pub(super) struct Progress {
 }
 
 impl Model {
-    pub(super) fn send(&mut self, request: u64, topic: usize, records: Vec<Record>, repeats: bool) {
-        self.requests.insert(request, Sent { topic, records, told: None, refusal: None, repeats });
+    pub(super) fn send(
+        &mut self,
+        request: u64,
+        topic: usize,
+        records: Vec<Record>,
+        repeats: bool,
+        follows: bool,
+    ) {
+        self.requests.insert(
+            request,
+            Sent { topic, records, told: None, refusal: None, repeats, is_ordered: !repeats || follows },
+        );
     }
 
     pub(super) fn count(&self, request: u64) -> usize {
@@ -106,7 +118,7 @@ impl Model {
         sent.told = Some(told);
         sent.refusal = refusal;
         let names = (0..).zip(&sent.records).map(|(at, record)| ((request, at), record.key.clone()));
-        let repeats = sent.repeats;
+        let is_ordered = sent.is_ordered;
         let (names, topic): (Vec<(Name, Option<Bytes>)>, usize) = (names.collect(), sent.topic);
         for (name, key) in names {
             match told {
@@ -116,7 +128,7 @@ impl Model {
                 Told::Done if self.forfeit.contains(&name) => {}
                 Told::Done => {
                     self.due.entry(topic).or_default().insert(name);
-                    if let Some(key) = key.filter(|_| !repeats) {
+                    if let Some(key) = key.filter(|_| is_ordered) {
                         self.acknowledged.entry(key.clone()).or_default().insert(name);
                         self.judge_order(&key)?;
                     }

@@ -30,6 +30,8 @@ pub(super) struct Once {
     requests: BTreeMap<u64, Attempts>,
     /// A seldom kind of run: clients give up after so many attempts.
     tries_max: u32,
+    /// Every attempt names the request that it must not overtake.
+    pub(super) keeps_order: bool,
 }
 
 /// A name that a node gave.
@@ -65,6 +67,7 @@ impl Default for Once {
             names: BTreeMap::new(),
             requests: BTreeMap::new(),
             tries_max: 0,
+            keeps_order: false,
         }
     }
 }
@@ -77,7 +80,7 @@ impl Once {
         let names = (0..clients).filter(|_| some && rng.random_bool(0.6)).map(|client| (client, None));
         let names = names.collect();
         let tries_max = [4, 40][rng.random_range(0..2)];
-        Self { rng, names, requests: BTreeMap::new(), tries_max }
+        Self { rng, names, requests: BTreeMap::new(), tries_max, keeps_order: matches!(seed % 4, 1 | 2) }
     }
 
     /// Whether a client is one of these.
@@ -95,6 +98,13 @@ impl Once {
         mine.filter(|(_, attempts)| attempts.on_their_way == 0).map(|(request, _)| *request).next()
     }
 
+    /// The latest request of a client before that one which may still come to be stored, if order is kept.
+    fn before(&self, client: usize, request: u64) -> Option<Stamp> {
+        let mut earlier = self.requests.range(..request).rev().map(|(_, attempts)| attempts);
+        let open = earlier.find(|attempts| self.keeps_order && attempts.client == client && !attempts.stored);
+        open.map(|attempts| attempts.stamp)
+    }
+
     /// A stamp for a request of so many records; `None` without a name.
     fn stamp(&mut self, client: usize, count: u32, now: u64) -> Option<Stamp> {
         let name = self.names.get_mut(&client)?.as_mut()?;
@@ -105,7 +115,7 @@ impl Once {
         let open = mine.filter(|attempts| !attempts.stored && !attempts.is_over);
         let settled = open.map(|attempts| attempts.stamp.first).min().unwrap_or(first);
         let born = WallTime((ms + (now - at) / 1000).max(1));
-        Some(Stamp { producer: name.id, epoch: ProducerEpoch(0), first, settled, born })
+        Some(Stamp { after: None, producer: name.id, epoch: ProducerEpoch(0), first, settled, born })
     }
 }
 
@@ -124,8 +134,9 @@ impl World {
             self.attempt(id, request)?;
             return Ok(true);
         }
-        if name.is_some() {
-            return Ok(false);
+        if let Some(name) = name {
+            // A request of an earlier name cannot be named, and is waited for.
+            return Ok(once.before(client, u64::MAX).is_some_and(|open| open.producer != name.id));
         }
         let topic = Some(bytes(&self.records.topics[self.records.producers[client].topic()]));
         self.records.producers[client].sends(id);
@@ -156,10 +167,12 @@ impl World {
         let Some(attempts) = self.records.once.requests.get_mut(&request) else { return Ok(()) };
         attempts.on_their_way += 1;
         attempts.tries += 1;
-        let (client, produce) = (attempts.client, attempts.produce.clone());
+        let (client, stamp, mut produce) = (attempts.client, attempts.stamp, attempts.produce.clone());
         if attempts.tries > 1 {
             self.summary.repeated += 1;
         }
+        let after = self.records.once.before(client, request).map(|before| before.first);
+        produce.stamp = Some(Stamp { after, ..stamp });
         self.records.producers[client].sends(id);
         self.ask_for(id, Asked::Produce { producer: client, request }, 0, Request::Produce(produce))
     }

@@ -122,7 +122,13 @@ impl World {
         let topic = producer.topic;
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));
-        self.records.model.send(request, topic, records, self.records.once.is_of(at));
+        self.records.model.send(
+            request,
+            topic,
+            records,
+            self.records.once.is_of(at),
+            self.records.once.keeps_order,
+        );
         let compression = Compression::ALL[usize::try_from(request % 3).unwrap_or(0)];
         let (records, compression) = match compression::pack(compression, &encoded) {
             Some(packed) => (packed, compression),

@@ -135,3 +135,22 @@ fn of_copies_that_are_all_damaged_the_one_that_reads_furthest_is_the_segment() {
         matches!(stands, Some(Status::Here(extent)) if matches!(extent.state, State::Latched(_) | State::Sealed))
     );
 }
+
+/// Seed 3215 of the world `loss`.
+#[test]
+fn a_copy_that_is_sealed_and_removed_before_its_end_is_recorded_does_not_have_its_offsets_used_again() {
+    let mut bench = Bench::with(|config| config.segment_bytes = 1000);
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
+    bench.raft.hold = true;
+    assert_eq!(bench.ask(produce("t", &[&"b".repeat(1000)])), Reply::Stored(1));
+    bench.pass(Duration::from_secs(1));
+    let (segment, status) = bench.node.core.copies().next().unwrap();
+    assert!(matches!(status, Status::Here(extent) if extent.state == State::Sealed), "{status:?}");
+    bench.log.remove(&segment.to_string());
+    bench.raft.hold = false;
+    bench.restart();
+    bench.pass(Duration::from_secs(10));
+    let goes_on = bench.node.core.meta.of(segment.range.topic).range(segment.range).unwrap().sealed_end;
+    assert!(goes_on >= Offset(2), "{goes_on}");
+}

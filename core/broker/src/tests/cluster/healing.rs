@@ -124,7 +124,7 @@ fn a_copy_removed_under_a_node_that_runs_is_made_again_once_its_segment_ends() {
     let split = Request::Admin(Admin::SplitRange { topic: name("t"), range: 0 });
     assert!(matches!(cluster.ask(0, split), Reply::Split { .. }));
     cluster.until("it is whole again", |cluster| cluster.is_healed(0, "t", 3));
-    assert_eq!(cluster.nodes[poor].kept(), 1, "there is a directory again");
+    cluster.until("there is one directory again", |cluster| cluster.nodes[poor].kept() == 1);
     assert_eq!(cluster.read_all(poor, "t"), ["a", "b"]);
 }
 
@@ -188,6 +188,7 @@ fn damage_everywhere_is_kept() {
     let mut cluster = with_ended(3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
     for node in 0..3 {
+        cluster.nodes[node].log.flip("s0/00000000000000000000.log", 77);
         cluster.nodes[node].latch(segment, store::FailReason::Other);
     }
     cluster.pass(Duration::from_secs(30));
@@ -195,6 +196,18 @@ fn damage_everywhere_is_kept() {
         let extent = cluster.extent(node, segment).expect("it is kept");
         assert_eq!((extent.end, extent.state), (types::Offset(2), State::Latched(store::FailReason::Other)));
     }
+}
+
+#[test]
+fn copies_that_are_all_out_of_service_with_their_bytes_intact_heal_each_other() {
+    let mut cluster = with_ended(3, 3);
+    let (segment, _) = cluster.segments(0, "t")[0].clone();
+    for node in 0..3 {
+        cluster.nodes[node].latch(segment, store::FailReason::Other);
+    }
+    cluster.pass(Duration::from_secs(30));
+    assert!(cluster.is_healed(0, "t", 3));
+    assert_eq!(cluster.read_all(1, "t"), ["a", "b"]);
 }
 
 #[test]

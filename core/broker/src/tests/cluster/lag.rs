@@ -54,7 +54,7 @@ fn a_member_that_waits_elsewhere_is_told_of_with_where_and_since_when() {
     let member = told.facts.iter().find(|(name, _)| &name[..] == b"member");
     let member = String::from_utf8_lossy(&member.unwrap().1).into_owned();
     let told_ms: u64 = member.split(" for ").last().unwrap().split(' ').next().unwrap().parse().unwrap();
-    assert!(member.starts_with("a: 4 ranges, waits for records at "), "{member}");
+    assert!(member.starts_with("a: 4 ranges, has had a poll or stream open at "), "{member}");
     assert!((5000..=12_000).contains(&told_ms), "{member}");
     assert_eq!(&told.cause[..], b"caught_up");
 }

@@ -539,7 +539,7 @@ fn a_clock_that_is_ahead_moves_no_append_time_and_locks_nobody_out() {
     };
     let send = |cluster: &mut Cluster, (id, born): (ProducerId, WallTime)| {
         let Request::Produce(request) = produce("t", &["b"]) else { panic!() };
-        let stamp = Stamp { producer: id, epoch: ProducerEpoch(0), first: 0, settled: 0, born };
+        let stamp = Stamp { after: None, producer: id, epoch: ProducerEpoch(0), first: 0, settled: 0, born };
         cluster.ask(front, Request::Produce(Produce { stamp: Some(stamp), ..request }))
     };
     let first = named(&mut cluster);

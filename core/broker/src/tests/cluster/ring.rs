@@ -55,7 +55,11 @@ impl Cluster {
             if bench.is_quiet() && bench.vnodes() == to as usize {
                 return self.until("everybody has heard", |cluster| {
                     let there = |node: &Bench| node.is_quiet() && node.vnodes() == to as usize;
-                    cluster.nodes.iter().all(there)
+                    cluster
+                        .nodes
+                        .iter()
+                        .enumerate()
+                        .all(|(at, node)| there(node) || cluster.half_deaf == Some(at))
                 });
             }
             self.ask(leader, reshard(to, false));
@@ -322,4 +326,32 @@ fn nobody_is_refused_while_topics_move() {
         let here = cluster.nodes.iter().all(|node| node.node.core.meta.covers_ring());
         assert!(here, "the ring is covered again");
     }
+}
+
+/// Seed 3128 of the world `records`: it took the topics for deleted, and removed its copies.
+#[test]
+fn old_tables_of_a_vnode_that_once_had_a_topic_do_not_take_it_back_in_time() {
+    let mut cluster = Cluster::of(3);
+    cluster.reshard(2);
+    let late = cluster.join();
+    cluster.until("it serves", |cluster| cluster.nodes[late].ready);
+    for topic in TOPICS {
+        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+    }
+    cluster.all_spread(2);
+    cluster.half_deaf = Some(late);
+    cluster.pass(Duration::from_secs(10));
+    cluster.reshard(1);
+    for topic in TOPICS {
+        let split = Request::Admin(Admin::SplitRange { topic: name(topic), range: 0 });
+        assert_eq!(cluster.ask(0, split), Reply::Split { left: 1, right: 2 });
+    }
+    let ranges = |cluster: &Cluster| -> usize {
+        let topics = cluster.nodes[late].node.core.meta.all_topics();
+        topics.map(|(tables, topic, _)| tables.ranges_of(topic).count()).sum()
+    };
+    cluster.until("it knows of the splits", |cluster| ranges(cluster) == 3 * TOPICS.len());
+    cluster.reshard(2);
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(ranges(&cluster), 3 * TOPICS.len());
 }

@@ -177,8 +177,7 @@ impl Copy {
             return desk.reply(task.request, Reply::Failed(error));
         }
         self.trim(desk);
-        // It holds what the segment holds: what becomes of it is seen by its length.
-        desk.unmark(self.meta.segment);
+        desk.sealed(self.meta.segment);
         desk.reply(task.request, Reply::Sealed(self.extent()));
     }
 

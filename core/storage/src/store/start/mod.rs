@@ -174,7 +174,7 @@ impl Store {
                 // its files: what a later use loses must not look older than a copy.
                 self.start.home.sequence = self.start.home.sequence.max(meta.born);
                 if meta.sealed_at.is_some() {
-                    self.desk.unmark(segment);
+                    self.desk.sealed(segment);
                 }
                 let mut copy = Copy::new(meta);
                 copy.adopt(&mut self.desk, meta);

@@ -23,7 +23,7 @@ pub(super) async fn run(args: Add) -> anyhow::Result<()> {
         "  MALACHI_PEER_ADDRESS=...    where the other nodes reach it: host, or host:port",
         "  MALACHI_CLUSTER_SECRET=...  as on the other nodes, or certificates as they have them (MALACHI_DIST_TLS)",
         "",
-        "and start it with `malachi server`. It finds one of these nodes, joins, and gets its share of the vnodes:",
+        "and start it with `malachi server`. It finds one of these nodes and joins:",
         "`malachi cluster status` shows it as joining, then active.",
     ] {
         print::line(&line)?;

@@ -97,23 +97,25 @@ async fn wait(client: &Client, args: &One, node: &ClusterNode) -> anyhow::Result
             anyhow::bail!("\"{name}\" is {}: its drain was taken back", now.state.name());
         }
         let in_cluster_group = status.group.members.iter().any(|member| member.node == node.node);
-        if now.vnodes == 0 && !in_cluster_group {
-            break;
-        }
-        if told.replace((now.vnodes, in_cluster_group)) != Some((now.vnodes, in_cluster_group)) {
+        let left = if now.vnodes > 0 || in_cluster_group {
             let cluster = if in_cluster_group { " and the cluster group" } else { "" };
-            say(args, &format!("left: {} vnode(s){cluster}", now.vnodes))?;
+            format!("left: {} vnode(s){cluster}", now.vnodes)
+        } else {
+            match client.change_node(node.node, NodeChange::Drain, true).await.map_err(explain)?.segments {
+                0 => {
+                    return say(
+                        args,
+                        &format!("drained \"{name}\": it is a member of no group and holds no copy"),
+                    );
+                }
+                copies => format!("left: copies of {copies} segment(s)"),
+            }
+        };
+        if told.as_ref() != Some(&left) {
+            say(args, told.insert(left))?;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let left = client.change_node(node.node, NodeChange::Drain, true).await.map_err(explain)?.segments;
-    say(args, &format!("drained \"{name}\": it is a member of no group"))?;
-    if left > 0 {
-        print::note(&format_args!(
-            "{left} segment(s) still have a copy on it, and records do not move in this version: it cannot be removed yet"
-        ));
-    }
-    Ok(())
 }
 
 /// Progress is for people: what asked for JSON gets it on standard error.

@@ -68,7 +68,7 @@ pub(crate) struct One {
 pub(crate) struct Drain {
     #[command(flatten)]
     one: One,
-    /// Wait until it is a member of no group any more, and print every step
+    /// Wait until it is a member of no group and holds no copy, and print every step
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
 }

@@ -55,7 +55,7 @@ impl Work {
         let since = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let settled = self.under_way.first().map_or(first, |oldest| u32::try_from(*oldest).unwrap_or(first));
         let born = WallTime(now_ms.saturating_add(since).max(1));
-        Some(Stamp { producer, epoch: ProducerEpoch(0), first, settled, born })
+        Some(Stamp { after: None, producer, epoch: ProducerEpoch(0), first, settled, born })
     }
 
     pub(super) fn connection(&self) -> u32 {

@@ -164,7 +164,8 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::ROUTES
             | features::GROUP_LAG
             | features::COMPRESSION
-            | features::STREAMS,
+            | features::STREAMS
+            | features::ORDER,
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         fetch_records_max: limits::FETCH_RECORDS_MAX,
         fetch_wait_ms_max: limits::FETCH_WAIT_MS_MAX,
@@ -242,7 +243,7 @@ mod tests {
         {
             assert!(matches!(ask(admin_operation, b"garbage"), Ok(Ask::Refuse(Reason::MalformedRequest))));
         }
-        for none in [0, 6, 12, 13, 17, 39, 63, 73, 65535] {
+        for none in [0, 6, 12, 13, 17, 39, 63, 74, 65535] {
             assert_eq!(ask(none, b"garbage").unwrap_err(), Reason::UnknownApiKey, "{none}");
         }
         for list in [11, 33] {
@@ -283,7 +284,8 @@ mod tests {
         assert_eq!(asked(&packed).unwrap_err(), Reason::Unsupported);
 
         let (producer, epoch) = (types::ProducerId(1), types::ProducerEpoch(2));
-        let stamp = types::Stamp { producer, epoch, first: 3, settled: 2, born: types::WallTime(4) };
+        let stamp =
+            types::Stamp { after: None, producer, epoch, first: 3, settled: 2, born: types::WallTime(4) };
         let once = |batch| {
             ask(60, &payload(&wire::Request::ProduceOnce(wire::request::ProduceOnce { stamp, batch })))
         };
@@ -298,6 +300,6 @@ mod tests {
         let Ok(Ask::Answer(Response::Ok(Payload::Hello(hello)))) = ask(31, &payload(&hello)) else {
             panic!("answered here")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b1_1111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b11_1111_0111_1111_1111));
     }
 }

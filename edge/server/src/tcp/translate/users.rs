@@ -98,7 +98,8 @@ pub(super) fn administers(key: ApiKey) -> bool {
         | ApiKey::DeleteGroup
         | ApiKey::NewProducer
         | ApiKey::Routes
-        | ApiKey::ProduceOnce => false,
+        | ApiKey::ProduceOnce
+        | ApiKey::ProduceAfter => false,
     }
 }
 

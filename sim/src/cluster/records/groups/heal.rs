@@ -86,7 +86,9 @@ impl World {
     fn lagging(&self, began: u64) -> Option<String> {
         self.told_since(began, |at, id, info| {
             let group = &self.records.groups.groups[at];
-            if info.lag > 0 {
+            // A stream that passes only records of others is pushed nothing, so it has nothing to commit: the bound stays.
+            let is_pushed = self.records.groups.consumers.iter().any(|it| it.group == at && it.is_pushed);
+            if info.lag > 0 && (info.lag_exact || !is_pushed) {
                 return Some(format!("node {id} says that {} is {} behind", group.name, info.lag));
             }
             let consumers = self.records.groups.consumers.iter().filter(|consumer| consumer.group == at);
