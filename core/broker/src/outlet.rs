@@ -48,6 +48,8 @@ pub(crate) struct Outlets {
     waiting: BTreeSet<RangeId>,
     /// Number of the next part, in the order of acceptance.
     next: u64,
+    /// Parts that came back from ranges of this node.
+    returned: u64,
     look_at: Instant,
     /// When a primary told that the time this node tells producers is ahead of its own, and by how many milliseconds.
     ahead: Option<(Instant, u64)>,
@@ -125,6 +127,9 @@ impl Queued {
     }
 }
 
+/// Places of parts grow both ways from here.
+const MIDDLE: u64 = u64::MAX / 2;
+
 impl Outlets {
     /// Milliseconds by which the clock here is ahead of a primary's, as far as was found of late.
     pub(crate) fn clock_ahead(&self, now: Instant) -> u64 {
@@ -173,9 +178,18 @@ impl Outlets {
         (!self.waiting.is_empty()).then_some(self.look_at)
     }
 
+    /// The place of a part that is accepted now: behind all others.
     fn number(&mut self) -> u64 {
         self.next += 1;
-        self.next
+        MIDDLE + self.next
+    }
+
+    /// Places, in order, for so many parts that come back from a range of this node. They are before all others: whatever
+    /// of their keys is held here came when they were there already.
+    pub(crate) fn numbers_in_front(&mut self, count: usize) -> std::ops::Range<u64> {
+        let end = MIDDLE - self.returned;
+        self.returned += count as u64;
+        MIDDLE - self.returned..end
     }
 
     fn insert(&mut self, id: RangeId, queued: Queued) {
@@ -331,23 +345,37 @@ impl Node {
         self.outlets.of(id.topic).any(|other| other != id && !is_active(other))
     }
 
-    /// Takes a counted part for a range that is not this node's.
-    pub(crate) fn send_out(&mut self, id: RangeId, request: Waiting) {
-        let (number, until) = (self.outlets.number(), self.core.now.plus(WAIT));
+    /// Takes a counted part for a range that is not this node's; behind all others unless it has a `number`.
+    pub(crate) fn send_out(&mut self, id: RangeId, request: Waiting, number: Option<u64>) {
+        let is_last = number.is_none();
+        let (number, until) = (number.unwrap_or_else(|| self.outlets.number()), self.core.now.plus(WAIT));
         self.outlets.insert(id, Queued { number, until, request });
-        self.outlet_on(id);
+        // Nothing is sent before all that comes back with it has its place.
+        if is_last {
+            self.outlet_on(id);
+        }
+    }
+
+    /// Lets go on what waits for the ranges of a topic.
+    pub(crate) fn outlets_on(&mut self, topic: TopicId) {
+        for id in self.outlets.of(topic).collect::<Vec<_>>() {
+            self.outlet_on(id);
+        }
     }
 
     /// What waits here for a range that another node turned out to be primary of goes there.
     pub(crate) fn place_waiting_again(&mut self, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
-        for request in std::mem::take(&mut range.waiting) {
+        for (number, request) in
+            self.outlets.numbers_in_front(range.waiting.len()).zip(std::mem::take(&mut range.waiting))
+        {
             match request.asker {
-                Asker::Client(_) => self.send_out(id, request),
+                Asker::Client(_) => self.send_out(id, request, Some(number)),
                 // Whoever has placed it finds out for itself.
-                Asker::Peer { .. } => self.append_again(id, request),
+                Asker::Peer { .. } => self.append_again(id, request, number),
             }
         }
+        self.outlet_on(id);
     }
 
     /// Does what can be done about what waits for one range.
@@ -611,6 +639,18 @@ mod tests {
 
     fn numbers(queue: impl IntoIterator<Item = Queued>) -> Vec<u64> {
         queue.into_iter().map(|queued| queued.number).collect()
+    }
+
+    /// Seed 30240 of the world `loss`.
+    #[test]
+    fn what_comes_back_from_a_range_goes_before_what_was_held_for_it() {
+        let mut outlets = Outlets::default();
+        let held = outlets.number();
+        let back: Vec<u64> = outlets.numbers_in_front(2).collect();
+        for number in [held, back[0], back[1]] {
+            outlets.insert(id(), part(number));
+        }
+        assert_eq!(numbers(outlets.remove(id())), [back[0], back[1], held]);
     }
 
     #[test]

@@ -306,16 +306,16 @@ impl Node {
         let asker = Asker::Client(id);
         self.load.part(asker, count, parts.len());
         for part in parts {
-            self.append_part(asker, part);
+            self.append_part(asker, part, None);
         }
         Ok(())
     }
 
-    fn append_part(&mut self, asker: Asker, part: Part) {
+    fn append_part(&mut self, asker: Asker, part: Part, number: Option<u64>) {
         let Part { range, records } = part;
         let request = Waiting { asker, records };
         if self.goes_by_outlet(range) || self.primary_of(range) != Primary::Here {
-            return self.send_out(range, request);
+            return self.send_out(range, request, number);
         }
         self.know_range(range);
         if self.plant_held(range) {
@@ -325,7 +325,7 @@ impl Node {
     }
 
     /// Places a request again that waits for a range which takes no more records.
-    pub(crate) fn append_again(&mut self, placed: RangeId, request: Waiting) {
+    pub(crate) fn append_again(&mut self, placed: RangeId, request: Waiting, number: u64) {
         let Waiting { asker, records } = request;
         let (bytes, count) = (records.bytes(), records.count);
         if let Asker::Peer { .. } = asker {
@@ -336,7 +336,7 @@ impl Node {
             Ok(parts) => {
                 self.load.part(asker, count, parts.len());
                 for part in parts {
-                    self.append_part(asker, part);
+                    self.append_part(asker, part, Some(number));
                 }
             }
             Err(error) => self.produced(asker, bytes, Err(error.into())),

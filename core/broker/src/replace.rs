@@ -113,11 +113,16 @@ impl Node {
             self.blocked.remove(&id);
         }
         let Some(range) = self.ranges.get_mut(&id) else { return };
-        for request in std::mem::take(&mut range.waiting) {
+        let numbers = self.outlets.numbers_in_front(range.waiting.len());
+        let any = !numbers.is_empty();
+        for (number, request) in numbers.zip(std::mem::take(&mut range.waiting)) {
             if self.core.config.has_bug(Bug::ForgetWaiting) {
                 continue;
             }
-            self.append_again(id, request);
+            self.append_again(id, request, number);
+        }
+        if any {
+            self.outlets_on(id.topic);
         }
     }
 

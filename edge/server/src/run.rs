@@ -89,7 +89,7 @@ async fn serve(config: Config) -> Result<(), Refusal> {
     let metrics = Arc::new(Metrics::new());
     metrics.serves_tls(tls.is_some());
     let queues = Queues::new();
-    let opened = boot::open(&config.storage, &queues)?;
+    let opened = boot::open(&config, &queues)?;
     let ready = Readiness::default();
     let shared = http::Shared {
         ready: ready.clone(),

@@ -134,7 +134,7 @@ impl World {
         for id in self.ids() {
             for of_topic in [true, false] {
                 let (began, before) = (self.now, self.summary.acknowledged);
-                while self.summary.acknowledged == before {
+                while self.summary.acknowledged == before && self.nodes.contains_key(&id) {
                     ensure(self.now < began + 40_000_000, "LIVENESS", || {
                         format!("node {id} takes no changes: {}", self.describe())
                     })?;

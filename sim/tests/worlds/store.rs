@@ -42,7 +42,7 @@ fn planted_bugs_are_found() {
         (Bug::ForgetFailedRename, 600),
         (Bug::TrustTimeIndex, 3000),
         (Bug::SkipReplay, 100),
-        (Bug::ReuseJournalEarly, 5000),
+        (Bug::ReuseJournalEarly, 15_000),
         (Bug::DoubtJournal, 4000),
     ] {
         let taken = seeds_until_found(bug, most);

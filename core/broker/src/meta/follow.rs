@@ -102,6 +102,11 @@ impl Follows {
         Some((node, Follow { vnode: id, from, part, wait_ms: WAIT_MS }))
     }
 
+    /// The group that was asked about.
+    pub(super) fn group_of(&self, ask: AskId) -> Option<VnodeId> {
+        self.asks.get(&ask).map(|(group, _)| *group)
+    }
+
     /// Takes an answer, `None` when there is none.
     pub(super) fn answered(
         &mut self,

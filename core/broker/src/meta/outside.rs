@@ -246,11 +246,13 @@ impl Meta {
     }
 
     fn follow_answered(&mut self, ask: AskId, reply: Option<FollowReply>) {
-        let news = self.follows.answered(ask, reply, self.now);
         // The node became a replica while the answer was on its way: what the answer brings, the replica is about to
         // apply, and whoever waits for it would be told that it was there already.
         // Of a vnode that left the ring nothing is here any more that entries would continue.
-        match news.filter(|(group, _)| self.is_followed(*group) && !self.is_gone(*group)) {
+        // Such an answer is none: entries that counted as seen without being applied would be a gap later.
+        let is_wanted =
+            self.follows.group_of(ask).is_some_and(|group| self.is_followed(group) && !self.is_gone(group));
+        match self.follows.answered(ask, reply.filter(|_| is_wanted), self.now) {
             Some((group, News::Entries(first, entries))) => {
                 let gap = usize::from(entries.len() > 1 && self.planted.has(Bug::FollowPastGap));
                 for (index, (term, data)) in (first.0..).zip(entries).skip(gap) {

@@ -54,7 +54,7 @@ pub(crate) struct Args {
     /// Append one made-up record a second until interrupted
     #[arg(long, conflicts_with = "count")]
     continuous: bool,
-    /// Requests under way at once; with 1 a refusal cannot change the order of records
+    /// Requests under way at once
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     in_flight: u16,
     /// Bytes of records in one request

@@ -195,6 +195,9 @@ impl Task {
     async fn serve(&mut self, socket: &mut Socket) -> Result<(), Error> {
         let mut used = Instant::now();
         let mut wanted = true;
+        // A new one for each turn would miss what is told while another branch wins.
+        let renew = Arc::clone(&self.renew);
+        let mut renewed = pin!(renew.notified());
         // Kept over all turns: to ask for it anew each time costs a lock.
         let mut idle = pin!(sleep_until(used + IDLE));
         loop {
@@ -218,7 +221,7 @@ impl Task {
                     }
                     moved?;
                 },
-                () = self.renew.notified() => return Err(Error::TimedOut),
+                () = &mut renewed => return Err(Error::TimedOut),
                 () = &mut idle, if in_flight == 0 && self.streams.is_empty() => {
                     // It was set when it was used less lately.
                     if used + IDLE <= Instant::now() {

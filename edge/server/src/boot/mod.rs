@@ -27,7 +27,7 @@ use types::NodeId;
 
 pub(crate) use broker::forming::Belonging;
 
-use crate::config::Storage;
+use crate::config::{Config, Storage};
 use crate::disk;
 use crate::driver::{Disks, Queues};
 
@@ -73,7 +73,8 @@ pub(crate) struct Opened {
 }
 
 /// Opens, locks and identifies both data directories.
-pub(crate) fn open(storage: &Storage, queues: &Queues) -> Result<Opened, Refusal> {
+pub(crate) fn open(config: &Config, queues: &Queues) -> Result<Opened, Refusal> {
+    let storage = &config.storage;
     let Storage { log_dir, raft_dir, .. } = storage;
     let fix = |error: std::io::Error| Refusal::Fix(error.to_string());
     // Opening makes what is missing, which a refusal must not.
@@ -81,6 +82,8 @@ pub(crate) fn open(storage: &Storage, queues: &Queues) -> Result<Opened, Refusal
     if !adopts()? {
         judge(log_dir, raft_dir)?;
         belonging::judge(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
+    } else if config.cluster.meets && config.cluster.others.is_empty() {
+        return Err(Refusal::Data("adopted, this node would form a second cluster; name another node of its cluster in MALACHI_LOG_NODES".to_owned()));
     }
     let options = disk::Options { drops_behind: storage.drops_behind, ..disk::Options::default() };
     let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
@@ -167,6 +170,11 @@ fn judge(log_dir: &Path, raft_dir: &Path) -> Result<Whose, Refusal> {
     let (log_shown, raft_shown) = (log_dir.display(), raft_dir.display());
     let refuse = |why: String| Err(Refusal::Data(why));
     match (log.marker, raft.marker) {
+        (Some(log), Some(raft)) if log != raft && log_dir.join(format!("orphaned-{raft}")).exists() => {
+            refuse(format!(
+                "{log_shown} was adopted by node {log}; the log directory of {raft_shown} is orphaned-{raft} inside it"
+            ))
+        }
         (Some(log), Some(raft)) if log != raft => refuse(format!(
             "{log_shown} belongs to node {log} and {raft_shown} to node {raft}; start with two directories of \
              one node"

@@ -92,7 +92,7 @@ impl World {
         for id in self.ids() {
             for at in 0..self.records.producers.len() {
                 let began = self.now;
-                loop {
+                while self.nodes.contains_key(&id) {
                     let before = self.summary.records_acknowledged;
                     if self.records.producers[at].is_idle() {
                         self.produce_on(id, at)?;

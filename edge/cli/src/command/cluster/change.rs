@@ -58,6 +58,11 @@ async fn change(
     } else {
         print::line(&format_args!("{done} \"{name}\", which {}", holds(&changed)))?;
     }
+    let stay =
+        status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node.node);
+    if change == NodeChange::Drain && changed.refusal.is_none() && stay.count() == 2 {
+        print::note(&"two nodes stay: the cluster will stand still when either of them fails");
+    }
     match changed.refusal {
         None => Ok((client, node)),
         Some(token) => Err(explain(
