@@ -239,7 +239,8 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 fn an_adopted_log_directory_serves_none_of_the_old_records_and_keeps_them_all() {
     let place = Place::new().with("MALACHI_ADOPT_ORPHANED_LOG_DIR", "true");
     let live = |numbers, expected: &[&str]| {
-        let broker = place.start();
+        let mut broker = place.start();
+        broker.expect("boot::adoption");
         runtime().block_on(async {
             let client = admin(&place).await;
             let _ = client.create_topic("t", 0).await;
