@@ -241,6 +241,7 @@ fn an_adopted_log_directory_serves_none_of_the_old_records_and_keeps_them_all() 
     let live = |numbers, expected: &[&str]| {
         let mut broker = place.start();
         broker.expect("boot::adoption");
+        broker.expect("orphaned-");
         runtime().block_on(async {
             let client = admin(&place).await;
             let _ = client.create_topic("t", 0).await;
