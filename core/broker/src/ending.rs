@@ -469,6 +469,11 @@ impl Node {
     /// The segment is over, wherever that was decided: what lies below its end is stored, and nothing else is. `Err`
     /// when what lies below it may be stored or not.
     fn ended(&mut self, id: RangeId, stored: Result<Offset, Offset>) {
+        // An earlier process may have made a successor, of which this one knows nothing.
+        if let Some((ending, _)) = self.ending(id).filter(|(ending, _)| ending.next.is_none()) {
+            let segment = ending.segment;
+            self.drop_unneeded(segment);
+        }
         self.restart_done(id);
         let over = self.ending(id);
         let over = over.map(|(ending, _)| (std::mem::take(&mut ending.in_flight), ending.next.take()));

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use metadata::vnode::{RangeState as Listed, Topic, TopicState, Vnode};
+use std::collections::BTreeMap;
 use types::{GroupName, RangeId, RangeSeq, TopicId, limits};
 use wire::Reason;
 
@@ -26,16 +27,32 @@ impl Node {
     ) {
         let prefix = prefix.map(|prefix| &prefix[..]).unwrap_or_default();
         let after = after.map(|after| &after[..]).unwrap_or_default();
-        let wanted = |(_, topic): &(TopicId, &Topic)| {
-            let name = topic.name.as_str().as_bytes();
-            name > after && name.starts_with(prefix) && self.may_use(session, name)
-        };
-        let listed = self.core.meta.all_topics().filter(|(_, id, topic)| wanted(&(*id, *topic)));
-        let mut listed: Vec<_> = listed.collect();
-        listed.sort_unstable_by(|(_, _, one), (_, _, other)| one.name.cmp(&other.name));
-        listed.truncate(page(max) + 1);
+        // What is no text is no name; the text it begins with sorts before it.
+        let first = [prefix, after]
+            .into_iter()
+            .filter_map(|bytes| Some(bytes.utf8_chunks().next()?.valid()))
+            .max()
+            .unwrap_or_default();
+        // The lowest so far, one more than a page.
+        let mut listed = BTreeMap::new();
+        for of_vnode in self.core.meta.topics_from(first) {
+            for (vnode, id, topic) in of_vnode {
+                let name = topic.name.as_str().as_bytes();
+                if !name.starts_with(prefix) {
+                    break;
+                }
+                if name > after && self.may_use(session, name) {
+                    listed.insert((name, id), (vnode, id, topic));
+                }
+                if listed.len() > page(max) + 1
+                    && listed.pop_last().is_some_and(|(last, _)| last == (name, id))
+                {
+                    break;
+                }
+            }
+        }
         let mut topics: Vec<TopicSummary> =
-            listed.into_iter().map(|(vnode, id, topic)| summary(vnode, id, topic)).collect();
+            listed.into_values().map(|(vnode, id, topic)| summary(vnode, id, topic)).collect();
         let more = topics.len() > page(max);
         topics.truncate(page(max));
         self.core.reply(id, Reply::Topics(topics, more));

@@ -135,7 +135,8 @@ impl Node {
                     SegmentState::Sealed(sealed) => sealed.at,
                 }
             });
-        last.max().unwrap_or_default().max(known)
+        let removed = self.core.meta.of(id.topic).range(id).map(|listed| listed.removed_upto);
+        last.chain(removed).max().unwrap_or_default().max(known)
     }
 
     /// Exclusive end of what may be read of a range with an active segment; `None` when only its copy knows, or another

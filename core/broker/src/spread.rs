@@ -91,10 +91,16 @@ impl Core {
         avoided.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Whether this node takes no segments: another does, or it was removed and nobody would look for records on it.
+    /// Whether this node is being emptied, or was: its removal may be recorded already, and it switched off at any moment.
+    pub(crate) fn is_on_its_way_out(&self) -> bool {
+        let (tables, own) = (self.meta.cluster(), self.config.node);
+        tables.is_node_removed(own) || tables.node(own).is_some_and(|node| node.state == NodeState::Draining)
+    }
+
+    /// Whether this node takes no segments: another does, or soon nobody would look for records on it.
     pub(crate) fn gives_way(&self) -> bool {
         let (own, able) = (self.config.node, self.able_nodes());
-        self.meta.cluster().is_node_removed(own) || !able.is_empty() && !able.contains(&own)
+        self.is_on_its_way_out() || !able.is_empty() && !able.contains(&own)
     }
 
     /// The nodes that hold a segment of which this node is the primary; it comes first. Refused only where so many

@@ -324,11 +324,14 @@ impl Sealing {
     /// Chooses among copies that count. When nothing else is left, `is_last`, as many as can be made to hold the end do.
     fn choose(&mut self, counted: &[Held], is_last: bool) -> Vec<Ask> {
         // The first of those that reach furthest: the primary, when it is one of them.
-        let Some(source) = counted.iter().rev().max_by_key(|held| held.end).copied() else {
+        let Some(mut source) = counted.iter().rev().max_by_key(|held| held.end).copied() else {
             return self.give_up(0);
         };
+        if !is_last && !self.is_answering() {
+            source = self.furthest_that_can_be_held(counted).unwrap_or(source);
+        }
         let (end, bytes) = (source.end, source.bytes);
-        let is_whole = |held: &&Held| held.end == end;
+        let is_whole = |held: &&Held| held.end >= end;
         let whole: Vec<NodeId> = counted.iter().filter(is_whole).map(|held| held.node).collect();
         let short: Vec<Held> = counted.iter().filter(|held| held.end < end && held.takes).copied().collect();
         let can_hold = whole.len() + short.len();
@@ -351,6 +354,17 @@ impl Sealing {
         let round = self.fill_round;
         let fill = |held: &Held| Ask::Fill { from, to: held.node, at: held.end, end, epoch, round };
         short.iter().map(fill).collect()
+    }
+
+    /// Copies whose volumes were full take nothing more. What `R` sound copies lack was never acknowledged, so the end may
+    /// lie before that of the furthest.
+    fn furthest_that_can_be_held(&self, sound: &[Held]) -> Option<Held> {
+        let may_end_at = |at: &&Held| {
+            let hold = sound.iter().filter(|held| held.end >= at.end || held.takes).count();
+            let lack_the_rest = sound.iter().filter(|held| held.end <= at.end).count();
+            hold.min(lack_the_rest) >= self.needed()
+        };
+        sound.iter().rev().filter(may_end_at).max_by_key(|held| held.end).copied()
     }
 
     /// Records were carried to a copy, or not.

@@ -108,6 +108,12 @@ pub struct InvalidName;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
+impl std::borrow::Borrow<str> for TopicName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl TopicName {
     /// Checks and takes a name that came from outside.
     pub fn new(name: &[u8]) -> Result<Self, InvalidName> {

@@ -328,6 +328,11 @@ pub const REPLICA_HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
 pub const REPLICA_READ_BYTES: usize = 512 * 1024;
 /// Requests that may wait for one segment copy while it is busy with another.
 pub const COPY_QUEUE_MAX: usize = 4096;
+/// Bytes of their volume that records leave free, an eighth of it at the most: more than the Raft log goes round in.
+pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
+/// Bytes after which a flush takes no further frame. Were all that waits synced at once, every producer would be answered at
+/// once, and the device would rest until they have sent again.
+pub const FLUSH_BYTES: u64 = 2 * 1024 * 1024;
 /// Least and most zeros written ahead of a growing log at one time, bytes.
 pub const PREALLOCATE_BYTES: (u64, u64) = (64 * 1024, 1024 * 1024);
 /// A flush of at least this many bytes is not followed by zeros: writing as much again costs it what growing does.

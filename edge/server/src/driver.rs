@@ -8,7 +8,7 @@
 //!   own and come first, because only they free what requests wait for.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -193,6 +193,8 @@ pub(crate) struct Around {
     pub(crate) doors: Arc<Doors>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) others: Others,
+    /// Watched once the Raft log has failed.
+    pub(crate) raft_dir: Option<PathBuf>,
     /// To be told when its user was made.
     pub(crate) generated: Option<Generated>,
 }
@@ -407,6 +409,10 @@ impl Driver {
             Action::Notice(notice) => {
                 notices::log(&notice);
                 notices::count(&notice, &self.around.metrics);
+                let has_stopped = matches!(notice, broker::Notice::MetadataStopped { .. });
+                if let Some(dir) = self.around.raft_dir.take_if(|_| has_stopped) {
+                    crate::boot::anew::when_there_is_room(dir);
+                }
             }
         }
     }

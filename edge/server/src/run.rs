@@ -357,7 +357,14 @@ fn start_core(config: &Config, clients: &Clients, made_of: Core) -> Result<Runni
         descriptors,
         "starting"
     );
-    let around = Around { clock, doors: doors.clone(), metrics: metrics.clone(), others, generated };
+    let around = Around {
+        raft_dir: Some(config.storage.raft_dir.clone()),
+        clock,
+        doors: doors.clone(),
+        metrics: metrics.clone(),
+        others,
+        generated,
+    };
     driver::start(Node::new(node), opened.disks, queues, around)
         .map_err(|error| Refusal::Fix(format!("cannot start the core: {error}")))
 }

@@ -13,6 +13,7 @@ use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
 use super::detect::{Heard, first_incarnation};
 use super::network::carried;
+use super::records::platter::Memo;
 use super::world::{Happening, World};
 use crate::disk::{Faults, SimDisk};
 use crate::invariants::{Violation, ensure, inv_39, inv_50};
@@ -63,6 +64,7 @@ pub(super) struct Node {
     /// It lives as at the moment, as far as failure detection is concerned.
     pub(super) incarnation: Incarnation,
     pub(super) disks: [SimDisk; 2],
+    pub(super) memo: Memo,
     pub(super) process: Option<Process>,
     /// The process does nothing until then.
     pub(super) paused_until: u64,
@@ -93,6 +95,7 @@ impl World {
             life: 0,
             incarnation: Incarnation::ZERO,
             disks: [SimDisk::new(seed, Faults::none()), SimDisk::new(!seed, Faults::none())],
+            memo: Memo::default(),
             process: None,
             paused_until: 0,
             skew_ms: 0,

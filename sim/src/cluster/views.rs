@@ -8,7 +8,7 @@
 //! - who leads: one in each term; a replica's number is one node's;
 //! - `Ready` comes after a leader was there, and with everything that was acknowledged before the process began.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use broker::witness::{CLUSTER_GROUP, Effect};
 use metadata::cluster::Cluster;
@@ -70,10 +70,13 @@ impl World {
     pub(super) fn groups_of(&self, id: NodeId) -> Vec<VnodeId> {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
         let topology = process.and_then(|process| process.node.cluster_tables().topology());
-        let vnodes: Vec<VnodeId> = topology.map_or_else(Vec::new, |topology| {
-            topology.placements.keys().copied().chain(topology.coming().map(|(vnode, _)| vnode)).collect()
-        });
-        std::iter::once(CLUSTER_GROUP).chain(vnodes).collect()
+        let mut groups = Vec::with_capacity(16);
+        groups.push(CLUSTER_GROUP);
+        if let Some(topology) = topology {
+            groups
+                .extend(topology.placements.keys().copied().chain(topology.coming().map(|(vnode, _)| vnode)));
+        }
+        groups
     }
 
     /// How far a node's tables of a group are.
@@ -88,7 +91,10 @@ impl World {
     /// Looks at a node that has just done something.
     pub(super) fn look(&mut self, id: NodeId) -> Result<(), Violation> {
         // A node may have a group without knowing the ring.
-        let known: BTreeSet<VnodeId> = self.views.groups.keys().copied().chain(self.groups_of(id)).collect();
+        let mut known = self.groups_of(id);
+        known.extend(self.views.groups.keys());
+        known.sort_unstable();
+        known.dedup();
         for group in known {
             self.look_at_tables(id, group)?;
             self.look_at_replica(id, group)?;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker::witness::CLUSTER_GROUP;
 use metadata::cluster::NodeState;
 use raft::{Part, Role};
-use types::{NodeId, RaftIndex, VnodeId};
+use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::heal::cluster_members;
 use super::world::World;
@@ -16,6 +16,8 @@ use crate::invariants::{Violation, c_07};
 
 /// How long a leader may take a voter for there that is not, microseconds.
 const BELIEVED: u64 = 5_000_000;
+/// How often it is looked who can be reached while nothing is applied, microseconds.
+const LOOK_EVERY: u64 = 20_000;
 
 /// One group's members as a leader had them last.
 #[derive(Debug, Default)]
@@ -24,6 +26,10 @@ struct Seen {
     learners: BTreeSet<NodeId>,
     /// How far that leader had applied the group's log.
     applied: RaftIndex,
+    /// And the cluster's.
+    placed: RaftIndex,
+    term: Term,
+    at: u64,
     /// The voters that could be reached when the change that is under way began.
     began: Option<BTreeSet<NodeId>>,
     /// How many were wanted, and until when.
@@ -51,12 +57,18 @@ impl World {
     pub(super) fn look_at_voters(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         let Some(replica) = process.node.replica(group) else { return Ok(()) };
+        let (now, applied, term) = (self.now, replica.applied(), replica.term());
+        let placed = process.node.cluster_tables().applied();
+        if self.voters.groups.get(&group).is_some_and(|seen| {
+            (seen.applied, seen.placed) == (applied, placed) && now < seen.at + LOOK_EVERY
+        }) {
+            return Ok(());
+        }
         let with = |wanted: Part| {
             let parts = replica.members().iter().filter(move |(_, part)| *part == wanted);
             parts.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
         };
         let (voters, learners) = (with(Part::Voter), with(Part::Learner));
-        let (now, applied) = (self.now, replica.applied());
         // A learner that was there a moment ago is believed in as a voter.
         for node in voters.union(&learners).copied().collect::<Vec<_>>() {
             if self.reaches(id, node, group) {
@@ -91,7 +103,10 @@ impl World {
         // One that was taken off the list by force lost everything a moment ago.
         let tables = self.nodes[&id].process.as_ref().map(|process| process.node.cluster_tables());
         let left = left.iter().find(|node| tables.is_some_and(|tables| tables.node(**node).is_some()));
-        if let (Some(before), Some(left)) = (&began, left) {
+        // A new leader has no say in a step that it finds in its log, however long ago that was proposed.
+        if let (Some(before), Some(left)) = (&began, left)
+            && seen.term == term
+        {
             self.summary.voters_left += 1;
             // Whom a fault took away since is not missing by the change.
             let before = self.voters.of(group, before, now);
@@ -102,7 +117,10 @@ impl World {
         if learners.is_empty() && voters.len() == wanted {
             began = None;
         }
-        self.voters.groups.insert(group, Seen { voters, learners, applied, began, wanted: seen.wanted });
+        self.voters.groups.insert(
+            group,
+            Seen { voters, learners, applied, placed, term, at: now, began, wanted: seen.wanted },
+        );
         Ok(())
     }
 

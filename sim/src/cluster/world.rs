@@ -38,6 +38,8 @@ pub(super) enum Happening {
     Boot(NodeId),
     /// Somebody sees to a node that takes no more writes.
     Restart(Life),
+    /// Its disks have room and speed again, and nobody does anything else.
+    Calm(Life),
     Wake(Life, u64),
     /// A burst of events is over.
     Flush(Life),
@@ -86,7 +88,7 @@ pub(super) struct World {
     pub(super) pace: SmallRng,
     /// Microseconds since the beginning.
     pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), Box<Happening>>,
     happened: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) network: Network,
@@ -219,7 +221,7 @@ impl World {
 
     pub(super) fn at(&mut self, at: u64, happening: Happening) {
         let number = self.number();
-        self.queue.insert((at, number), happening);
+        self.queue.insert((at, number), Box::new(happening));
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
@@ -250,15 +252,12 @@ impl World {
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
-        while let Some((&(at, number), _)) = self.queue.first_key_value() {
-            if at > end {
-                break;
-            }
-            let happening = self.queue.remove(&(at, number)).expect("it was just seen");
+        while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
+            let ((at, _), happening) = next.remove_entry();
             self.now = at;
             self.happened += 1;
             ensure(self.happened < HAPPENINGS_MAX, "LIVENESS", || "the nodes never come to rest".to_owned())?;
-            self.happen(happening)?;
+            self.happen(*happening)?;
         }
         self.now = end;
         Ok(())
@@ -281,6 +280,10 @@ impl World {
         match happening {
             Happening::Boot(id) => self.boot(id),
             Happening::Restart((id, _)) => self.restart(id),
+            Happening::Calm((id, _)) => {
+                self.calm_disks(id);
+                Ok(())
+            }
             Happening::Wake((id, _), at) => self.wake(id, at),
             Happening::Flush((id, _)) => self.flush(id),
             Happening::DiskStep((id, _), volume) => self.disk_step(id, volume),
@@ -325,6 +328,7 @@ fn pace(seed: u64) -> SmallRng {
 fn of_process(happening: &Happening) -> Option<Life> {
     match happening {
         Happening::Restart(life)
+        | Happening::Calm(life)
         | Happening::Wake(life, _)
         | Happening::Flush(life)
         | Happening::DiskStep(life, _)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::names::{Node, Side};
+use super::trace::Trace;
 use super::{Counts, Faults, SimDisk};
 
 /// What a name stands for.
@@ -48,6 +49,17 @@ impl SimDisk {
         }
         left.machine.names = names;
         left
+    }
+
+    /// A digest of what the platter holds in a directory, of the files that are wanted: names and bytes.
+    #[must_use]
+    pub fn digest_of(&self, dir: &str, wanted: impl Fn(&str) -> bool) -> u64 {
+        let mut trace = Trace::default();
+        for (name, no) in self.machine.names.durable_in(dir).filter(|(name, _)| wanted(name)) {
+            trace.add_bytes(name.as_bytes());
+            trace.add_bytes(self.machine.files[&no].platter());
+        }
+        trace.digest()
     }
 
     /// Whether the process sees a directory of that name.

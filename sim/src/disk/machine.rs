@@ -244,11 +244,12 @@ impl Machine {
             let done = rng.random_range(0..=len);
             return Err((fail(kind, "injected failure of a write"), done));
         }
-        let full = fail(ErrorKind::Full, "no space left");
         let grow = (at + len).saturating_sub(end);
         if grow > 0 {
             let room = self.room();
             if grow > room {
+                let (_, path, _) = self.parts(file).map_err(|failure| (failure, 0))?;
+                let full = Failure::new(ErrorKind::Full, format!("{path} at {at}: no space left"));
                 return Err((full, (end + room).saturating_sub(at).min(len)));
             }
         }

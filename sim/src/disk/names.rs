@@ -301,6 +301,18 @@ impl Names {
         found
     }
 
+    /// The files of a directory on the platter.
+    pub(crate) fn durable_in(&self, dir: &str) -> impl Iterator<Item = (&str, FileNo)> {
+        let below = match self.table(ROOT, Side::Platter).get(dir) {
+            Some(Node::Dir(no)) => Some(self.table(*no, Side::Platter)),
+            Some(Node::File(_)) | None => None,
+        };
+        below.into_iter().flatten().filter_map(|(name, node)| match node {
+            Node::File(no) => Some((&**name, *no)),
+            Node::Dir(_) => None,
+        })
+    }
+
     /// The file a name of one side stands for.
     pub(crate) fn find(&self, path: &str, side: Side) -> Option<FileNo> {
         let (dir, name) = path.split_once('/').map_or((None, path), |(dir, name)| (Some(dir), name));

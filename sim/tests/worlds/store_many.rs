@@ -78,3 +78,16 @@ fn ten_thousand_copies_never_need_more_files_than_allowed() {
         assert!(store.gauges().open_files <= OPEN_COPIES_DEFAULT);
     }
 }
+
+#[test]
+fn what_waits_is_synced_in_pieces_and_all_of_it() {
+    let config = Config { flush_bytes: 2000, journal_bytes: 0, ..Config::default() };
+    let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
+    store.create(segment(0));
+    let before = store.disk.counts().syncs;
+    let replies = store.burst((0..40).map(|base| append(0, base, &[7; 1000])));
+    assert!(replies.iter().all(|reply| matches!(reply, Reply::Appended { .. })));
+    // Two frames in a flush, and two flushes may share a sync.
+    assert!((10..=20).contains(&(store.disk.counts().syncs - before)));
+    assert_eq!(store.after_power_loss().read_all(segment(0)).0.len(), 40);
+}

@@ -214,7 +214,14 @@ impl Node {
 
     /// The members of a vnode to come, the first to lead.
     fn founders(&self, vnode: VnodeId) -> Vec<NodeId> {
-        rank::rank(Item::Vnode(vnode), &self.members_of(vnode, &[], &self.living()))
+        let living = self.living();
+        let mut founders = rank::rank(Item::Vnode(vnode), &self.members_of(vnode, &[], &living));
+        // A group of two ends for good with the disk of either: one that is away for the moment makes it three.
+        if founders.len() == 2 && self.core.config.vnode_replicas > 2 {
+            let third = living.belonging.difference(&living.lost).find(|node| !founders.contains(node));
+            founders.extend(third);
+        }
+        founders
     }
 
     fn propose_act(&mut self, change: ChangeRing, kind: Kind) {

@@ -167,6 +167,7 @@ impl Node {
         let Some(segment) = look.segment(spot) else { return };
         let Some(info) = look.page.segments.get(spot.segment) else { return };
         let (ended, bytes, start) = (info.end.is_some(), info.bytes, info.start);
+        let has_others = info.copies.len() > 1;
         let is_to_verify = look.depth == Depth::Verify;
         let Some(copy) = look.copy(spot) else { return };
         match answer {
@@ -179,7 +180,12 @@ impl Node {
                     self.ask_copy(holder, Owner::Look { number, spot }, request);
                 }
             }
-            CopyAnswer::Store(store::Reply::Verified(report)) => verified(copy, start, &report),
+            CopyAnswer::Store(store::Reply::Verified(report)) => {
+                verified(copy, start, &report);
+                if report.damage.is_some() && ended && has_others {
+                    self.latch_copy(holder, segment);
+                }
+            }
             CopyAnswer::Store(store::Reply::Failed(error)) => failed(copy, &error),
             CopyAnswer::Store(_) => say(copy, CopyHealth::Unreachable, "an answer to another question"),
             CopyAnswer::Unreachable => say(copy, CopyHealth::Unreachable, "its node cannot be reached"),

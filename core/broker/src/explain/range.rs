@@ -396,8 +396,13 @@ impl Node {
                     "{reason}: {needed} of {copies} copies must say where it ends, and fewer did, {tries} times{gone}"
                 );
                 let ms = at.since(self.core.now).as_millis();
-                let next = format!("tried again in {ms} ms; bring back a node that has an intact copy");
-                Cause::stands("too_few_copies", text, next)
+                let next = format!(
+                    "tried again in {ms} ms; bring back a node that has an intact copy, or free space on one"
+                );
+                // With everybody there it is the disks, and those of the others may be as the one here.
+                self.trouble_here()
+                    .filter(|_| gone.is_empty())
+                    .unwrap_or_else(|| Cause::stands("too_few_copies", text, next))
             }
             None => {
                 Cause::waits("sealing_from_copies", format!("{reason}: it is about to be ended{gone}"), next)

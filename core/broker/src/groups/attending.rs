@@ -155,7 +155,14 @@ impl Attending {
 
     /// A member that this node coordinated until now. One that attends here already, because it came while its group
     /// was gathering, goes on waiting for what it waits for.
-    pub(super) fn adopt(&mut self, key: &Key, member: MemberName, was: &Member, held: Held, now: Instant) {
+    pub(super) fn adopt(
+        &mut self,
+        key: &Key,
+        member: MemberName,
+        was: &Member,
+        share: Option<Held>,
+        now: Instant,
+    ) {
         let Member { seen, waiting, parked, given, .. } = *was;
         if let Some(attendee) = self.get(key, &member) {
             attendee.seen = attendee.seen.max(seen);
@@ -164,7 +171,7 @@ impl Attending {
             attendee.given = attendee.given.max(given);
             return self.ask_by(key, &member, now);
         }
-        let attendee = Attendee { seen, waiting, parked, given, share: Some(held), ..Attendee::new(now) };
+        let attendee = Attendee { seen, waiting, parked, given, share, ..Attendee::new(now) };
         self.due.insert((now, key.clone(), member.clone()));
         self.groups.entry(key.clone()).or_default().members.insert(member, attendee);
     }
@@ -330,7 +337,7 @@ mod tests {
         attending.waiters += 1;
         let held = Held { generation: Generation(7), ranges: Vec::new(), until: Instant(50) };
         let was = Member { waiting: 1, ..Member::heard(Instant(3)) };
-        attending.adopt(&key, member.clone(), &was, held, Instant(4));
+        attending.adopt(&key, member.clone(), &was, Some(held), Instant(4));
         let attendee = attending.get(&key, &member).unwrap();
         assert_eq!((attendee.seen, attendee.waiting), (Instant(3), 1));
         let waits: Vec<RequestId> =

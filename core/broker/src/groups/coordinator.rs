@@ -186,13 +186,15 @@ impl Node {
         let Some(group) = self.forget_group(key) else { return };
         let mut by_member = group.assignment.by_member();
         let until = self.core.now.plus(Duration::from_millis(limits::MEMBER_SESSION_MS));
+        // While it waited for its members it gave none: its number is that of an assignment of before.
+        let has_assigned = !group.gathers();
         for (name, member) in group.members {
             if member.held.is_some() && member.waiting == 0 {
                 continue;
             }
             let ranges = by_member.remove(&name).unwrap_or_default();
             let held = super::attending::Held { generation: group.generation, ranges, until };
-            self.attending.adopt(key, name, &member, held, self.core.now);
+            self.attending.adopt(key, name, &member, has_assigned.then_some(held), self.core.now);
         }
     }
 

@@ -159,6 +159,13 @@ impl Node {
         others.iter().cycle().skip(skip).take(others.len().min(OTHERS_MAX)).copied().collect()
     }
 
+    /// Whether a copy was found whole by reading it, and others may leave on the strength of that.
+    #[cfg(feature = "planted")]
+    #[must_use]
+    pub fn has_read_through(&self, segment: SegmentId, node: NodeId) -> bool {
+        self.healing.mends.get(&segment).is_some_and(|job| job.read.contains(&node))
+    }
+
     fn mend_job(&mut self, (segment, number): (SegmentId, u64)) -> Option<&mut Job> {
         self.healing.mends.get_mut(&segment).filter(|job| job.number == number)
     }
@@ -398,9 +405,7 @@ impl Node {
                     job.read.insert(node);
                 } else {
                     job.found.insert(node, Found::Damaged);
-                    let reason = store::FailReason::Other;
-                    let request = store::Request::Latch { segment, reason };
-                    self.heal_ask(node, What::Latch { segment }, true, request);
+                    self.latch_copy(node, segment);
                 }
             }
             CopyAnswer::Store(_) | CopyAnswer::Unreachable | CopyAnswer::Unanswered => {

@@ -121,9 +121,14 @@ impl Node {
         };
         let damaged = self.scrub.damaged().map(|(segment, _)| segment).filter(has_others);
         for segment in damaged.take(AGAIN_MAX).collect::<Vec<_>>() {
-            let (own, reason) = (self.core.config.node, store::FailReason::Other);
-            self.heal_ask(own, What::Latch { segment }, true, store::Request::Latch { segment, reason });
+            self.latch_copy(self.core.config.node, segment);
         }
+    }
+
+    /// Takes a copy that was found damaged out of service; it is made anew from the others then.
+    pub(crate) fn latch_copy(&mut self, holder: NodeId, segment: SegmentId) {
+        let request = store::Request::Latch { segment, reason: store::FailReason::Other };
+        self.heal_ask(holder, What::Latch { segment }, true, request);
     }
 
     /// That it is damaged is known to the copy from now on.
@@ -145,7 +150,7 @@ impl Node {
         let own = self.core.config.node;
         let living = self.living();
         // Whoever is not listed yet does not leave.
-        if !self.core.meta.cluster().nodes().any(|(id, _)| id == own) {
+        if self.core.meta.cluster().node(own).is_none() && !self.core.is_on_its_way_out() {
             return;
         }
         let leaves = |segment: &Segment| {

@@ -64,6 +64,17 @@ impl Meta {
         })
     }
 
+    /// Of each vnode the topics from a name on, inclusive, in the order of their names.
+    pub(crate) fn topics_from(
+        &self,
+        first: &str,
+    ) -> impl Iterator<Item = impl Iterator<Item = (&Vnode, TopicId, &Topic)>> {
+        self.all_tables().map(move |(vnode, tables)| {
+            let here = tables.topics_from(first).filter(move |(topic, _)| self.home(*topic) == vnode);
+            here.map(move |(topic, row)| (tables, topic, row))
+        })
+    }
+
     /// Every active segment with the name of its topic.
     pub(crate) fn active_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment, &TopicName)> {
         self.all_tables().flat_map(move |(vnode, tables)| {
@@ -259,26 +270,33 @@ impl Meta {
             return self.decided.push(Decided::Vanished(topic));
         }
         self.topics.remove(&topic);
-        self.underway.insert(topic, Underway { tables, place, ring_version });
+        let underway = Underway { tables, place, ring_version };
+        // The tables of the other vnode may be so far ahead that nothing more comes of them.
+        if self.was_deleted(topic, &underway, &self.all_vnodes()) {
+            return self.decided.extend(self.ready.1.then_some(Decided::Vanished(topic)));
+        }
+        self.underway.insert(topic, underway);
     }
 
     /// What is on its way and not at the vnode that covers it by now was deleted there.
+    fn was_deleted(&self, topic: TopicId, underway: &Underway, vnodes: &[VnodeId]) -> bool {
+        vnodes.iter().any(|vnode| {
+            self.covers(*vnode, underway.place)
+                && self.tables_of(*vnode).topic(topic).is_none()
+                && self.tables_of(*vnode).ring_version() >= underway.ring_version
+        })
+    }
+
+    /// Forgets those.
     pub(super) fn look_for_underway(&mut self) {
         if self.underway.is_empty() {
             return;
         }
         let vnodes = self.all_vnodes();
-        let gone = |topic: TopicId, underway: &Underway| {
-            vnodes.iter().any(|vnode| {
-                self.covers(*vnode, underway.place)
-                    && self.tables_of(*vnode).topic(topic).is_none()
-                    && self.tables_of(*vnode).ring_version() >= underway.ring_version
-            })
-        };
         let gone: Vec<TopicId> = self
             .underway
             .iter()
-            .filter(|(topic, underway)| gone(**topic, underway))
+            .filter(|(topic, underway)| self.was_deleted(**topic, underway, &vnodes))
             .map(|(topic, _)| *topic)
             .collect();
         for topic in gone {

@@ -285,3 +285,17 @@ fn a_request_is_appended_behind_the_one_it_follows_or_not_at_all() {
     assert_eq!(bench.ask(follows.send(1, &["b"])), Reply::Stored(1));
     assert_eq!(bench.page(fetch("t")).values, ["a", "b"]);
 }
+
+#[test]
+fn the_time_of_what_expired_outlives_it() {
+    let mut bench = Bench::with(|config| config.segment_bytes = 1);
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    let producer = Producer::new(&mut bench);
+    assert_eq!(bench.ask(producer.send(0, &["a"])), Reply::Stored(1));
+    let topic = bench.node.topic(&Bytes::from_static(b"t")).unwrap();
+    let (segment, _) = bench.node.core.meta.of(topic).segments().next().unwrap();
+    bench.decide(&Command::DeleteSegment { segment });
+    bench.wall.0 -= 100;
+    bench.restart();
+    assert_eq!(bench.ask(producer.send(0, &["a"])), failed(Reason::ProducerForgotten));
+}

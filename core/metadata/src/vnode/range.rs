@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId};
+use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
 /// A contiguous slice of a topic's keyspace with its own order of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct Range {
     pub next_segment_seq: SegmentSeq,
     /// Exclusive end of the last sealed segment; survives its removal.
     pub sealed_end: Offset,
+    /// When the latest of its segments was sealed that were removed since; 0 when none was. No record that is gone is later.
+    pub removed_upto: WallTime,
     /// How many splits that led here were asked for by nobody: so many merges may undo them the same way.
     pub load_splits: u8,
     /// The segment that is to follow the active one; `None` without an active one.
@@ -65,6 +67,7 @@ impl Range {
             parents,
             next_segment_seq: SegmentSeq(0),
             sealed_end: Offset::ZERO,
+            removed_upto: WallTime(0),
             load_splits: 0,
             prepared: None,
         }

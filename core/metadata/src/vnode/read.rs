@@ -46,6 +46,11 @@ impl Vnode {
         self.tables.topics.by_name()
     }
 
+    /// The same from a name on, inclusive, without a look at those before it.
+    pub fn topics_from(&self, first: &str) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
+        self.tables.topics.by_name_from(first)
+    }
+
     /// Number of topics; at most [`types::limits::TOPICS_MAX`].
     #[must_use]
     pub fn topic_count(&self) -> usize {

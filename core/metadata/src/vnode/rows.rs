@@ -4,7 +4,7 @@
 //! topic    = id:u128 name:blob bits:u8 hash:u8 state:u8 next range:u64
 //!            policy(opt_blob) arrived by(00 | 01 u128)
 //! range    = id span state:u8 parents(count:u32 u64*) next segment:u64 sealed end:u64 load splits:u8
-//!            prepared(00 | 01 segment:u64 replicas(count:u32 u128*))
+//!            has:u8 [bit 1: removed upto:u64] [bit 0: prepared segment:u64 replicas(count:u32 u128*)]
 //! segment  = id start:u64 replicas(count:u32 u128*) opened:u64 state:u8 [length:u64 bytes:u64 at:u64]
 //! position = topic:u128 group:blob committed:u64 tiles(count:u32 tile*)
 //! ```
@@ -84,7 +84,11 @@ pub(super) fn put_range(out: &mut BytesMut, id: RangeId, range: &Range) {
     out.put_u64(range.next_segment_seq.0);
     out.put_u64(range.sealed_end.0);
     out.put_u8(range.load_splits);
-    out.put_bool(range.prepared.is_some());
+    let has_removed = range.removed_upto > WallTime(0);
+    out.put_u8(u8::from(range.prepared.is_some()) | u8::from(has_removed) << 1);
+    if has_removed {
+        out.put_u64(range.removed_upto.0);
+    }
     if let Some(prepared) = &range.prepared {
         out.put_u64(prepared.seq.0);
         put_nodes(out, &prepared.replicas);
@@ -105,11 +109,19 @@ pub(super) fn range(reader: &mut Reader) -> Result<(RangeId, Range), Error> {
     let next_segment_seq = SegmentSeq(reader.u64()?);
     let sealed_end = Offset(reader.u64()?);
     let load_splits = reader.u8()?;
-    let prepared = if reader.bool()? { Some(Box::new(prepared(reader)?)) } else { None };
+    let has = reader.u8()?;
+    let removed_upto = WallTime(if has & 2 != 0 { reader.u64()? } else { 0 });
+    if has >> 1 != u8::from(removed_upto > WallTime(0)) {
+        return Err(Error::Inconsistent("what a range has"));
+    }
+    let prepared = if has & 1 != 0 { Some(Box::new(prepared(reader)?)) } else { None };
     if prepared.as_ref().is_some_and(|prepared| prepared.seq.0.checked_add(1) != Some(next_segment_seq.0)) {
         return Err(Error::Inconsistent("a prepared segment is not the last of its range"));
     }
-    Ok((id, Range { span, state, parents, next_segment_seq, sealed_end, load_splits, prepared }))
+    Ok((
+        id,
+        Range { span, state, parents, next_segment_seq, sealed_end, removed_upto, load_splits, prepared },
+    ))
 }
 
 fn prepared(reader: &mut Reader) -> Result<Prepared, Error> {

@@ -339,6 +339,9 @@ impl Tables {
             return Err(Refusal::SegmentNotOldest);
         }
         let segment = self.segments.remove(id).expect("looked up above");
+        if let (SegmentState::Sealed(sealed), Some(range)) = (segment.state, self.ranges.get_mut(id.range)) {
+            range.removed_upto = range.removed_upto.max(sealed.at);
+        }
         Ok(Reply::SegmentDeleted(Removed { segment: id, replicas: segment.replicas }))
     }
 

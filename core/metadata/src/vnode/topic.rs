@@ -1,6 +1,7 @@
 //! Topics: their names, their lives, their keyspaces.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use types::keyspace::KeyHash;
@@ -76,6 +77,12 @@ impl Topics {
     /// In the byte order of names.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (TopicId, &Topic)> {
         self.by_name.values().map(|id| (*id, &self.by_id[id]))
+    }
+
+    /// The same from a name on, inclusive.
+    pub(super) fn by_name_from(&self, first: &str) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
+        let ids = self.by_name.range::<str, _>((Bound::Included(first), Bound::Unbounded));
+        ids.map(|(_, id)| (*id, &self.by_id[id]))
     }
 
     pub(super) fn len(&self) -> usize {

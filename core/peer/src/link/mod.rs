@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use types::{Instant, NodeId, limits};
+use types::{ControlPlaneId, Instant, NodeId, limits};
 
 pub use calls::CallId;
 pub use inbox::Parcel;
@@ -161,6 +161,7 @@ enum State {
 /// One end of one connection.
 #[derive(Debug)]
 pub struct Link {
+    claimed: Option<ControlPlaneId>,
     state: State,
     incoming: BytesMut,
     out: Rope,
@@ -197,12 +198,14 @@ impl Link {
 
     fn begin(setup: Setup, role: Role, dialled: Option<NodeId>, now: Instant) -> Self {
         let deadline = now.plus(Duration::from_millis(limits::PEER_HANDSHAKE_MS));
+        let claimed = setup.claim.control_plane;
         let (handshake, first) = Handshake::begin(setup, role, dialled, deadline);
         let mut out = Rope::new();
         if let Some(first) = first {
             first.put(out.fields());
         }
         Self {
+            claimed,
             state: State::Handshake(Box::new(handshake)),
             incoming: BytesMut::new(),
             out,
@@ -217,6 +220,12 @@ impl Link {
             pinged: (now, 0),
             looked: now,
         }
+    }
+
+    /// The cluster that this end said it belongs to.
+    #[must_use]
+    pub fn claimed(&self) -> Option<ControlPlaneId> {
+        self.claimed
     }
 
     /// Where received bytes are to be added. After each addition call [`receive`](Self::receive) until it gives

@@ -200,6 +200,13 @@ fn what_cannot_be_filled_does_not_count_for_a_higher_end() {
     assert_eq!(end_of(&after(3, &[fenced(8, Health::Stopped), at(8)])), Some(8));
 }
 
+#[test]
+fn beside_two_full_volumes_the_end_is_what_may_have_been_acknowledged() {
+    let full = |end| fenced(end, Health::Stopped);
+    assert_eq!(end_of(&after(3, &[at(8), full(5), full(5)])), Some(5));
+    assert_eq!(end_of(&after(3, &[at(8), full(4), full(6)])), Some(6));
+}
+
 /// One node's copy, as its disk has it.
 #[derive(Clone, Copy, Debug)]
 struct Disk {

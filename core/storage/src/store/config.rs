@@ -15,6 +15,8 @@ pub struct Config {
     pub tail_cache_bytes: usize,
     /// Requests that may wait for one copy while it is busy with another.
     pub queue_max: usize,
+    /// Bytes after which a flush takes no further frame, and a flight no further copy.
+    pub flush_bytes: u64,
     /// Least and most bytes of zeros written ahead of a growing log in one go; both 0 switches it off.
     pub preallocate_bytes: (u64, u64),
     /// A flush of at least this many bytes is not followed by zeros: they would cost it what growing does.
@@ -48,6 +50,7 @@ impl Default for Config {
             open_copies_max: limits::OPEN_COPIES_DEFAULT,
             tail_cache_bytes: limits::TAIL_CACHE_BYTES_DEFAULT,
             queue_max: limits::COPY_QUEUE_MAX,
+            flush_bytes: limits::FLUSH_BYTES,
             preallocate_bytes: limits::PREALLOCATE_BYTES,
             preallocate_below_bytes: limits::PREALLOCATE_BELOW_BYTES,
             recycled_files_max: limits::RECYCLED_FILES_MAX,

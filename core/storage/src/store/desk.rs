@@ -29,6 +29,8 @@ pub(super) enum Owner {
     Journal { flight: u64, spot: Spot, covered: Vec<(SegmentId, Mark)> },
     /// The journal's files are being made.
     MakeJournal([FileId; 2]),
+    /// The removal of what a creation left.
+    Unmake(SegmentId),
     /// Zeros ahead of need.
     Piece(Piece),
     /// A read of a copy's log.

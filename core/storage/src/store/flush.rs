@@ -74,8 +74,16 @@ impl Store {
     /// then, so that a node with thousands of busy copies needs neither thousands of descriptors nor patience.
     fn flush_to_files(&mut self, flight: u64, mut segments: Vec<SegmentId>) {
         let most = (self.desk.config.open_copies_max / FLIGHT_SHARE).max(1);
-        if segments.len() > most {
+        let unsent = |segment: &SegmentId| self.copies.get(segment).map_or(0, |copy| copy.unsent_bytes());
+        let mut room = self.desk.config.flush_bytes.max(1);
+        if segments.len() > most || segments.iter().map(unsent).sum::<u64>() > room {
             rotate(&mut segments, self.desk.flushed_last);
+            let has_room = |segment: &&SegmentId| {
+                let has_room = room > 0;
+                room = room.saturating_sub(unsent(segment));
+                has_room
+            };
+            let most = segments.iter().take(most).take_while(has_room).count();
             self.desk.dirty.extend(segments.split_off(most));
             self.desk.flushed_last = segments.last().copied();
         }

@@ -108,7 +108,8 @@ impl Store {
                     self.brought_home(segment);
                 }
             }
-            Some(Owner::Nobody) | None => {}
+            Some(Owner::Unmake(segment)) if result.is_ok() => drop(self.desk.half_created.remove(&segment)),
+            Some(Owner::Nobody | Owner::Unmake(_)) | None => {}
         }
         self.settle(out);
     }

@@ -26,6 +26,8 @@ use crate::disk::{self, FileId, Name, Output, Path, Step};
 const FILLING_SHARE: u64 = 4;
 /// How long after a large flush nothing is written ahead.
 const AFTER_LARGE: Duration = Duration::from_millis(100);
+/// How long after the volume was full no file is kept for later.
+const AFTER_FULL: Duration = Duration::from_secs(600);
 /// Growing copies that are looked at with each tick.
 const GROWING_PER_TICK: usize = 8;
 
@@ -43,6 +45,8 @@ pub(super) struct Spares {
     looked_at: Option<SegmentId>,
     /// Nothing is tried before: something failed, or the device has enough to do.
     rest_until: Option<Instant>,
+    /// When an append found the volume full last.
+    full_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -67,6 +71,18 @@ impl Desk {
     pub(super) fn take_file(&mut self) -> Option<Name> {
         self.spares.wanted = true;
         self.recycled.pop().or_else(|| self.spares.ready.pop())
+    }
+
+    /// An append found the volume full: the files that were kept for later give their space back.
+    pub(super) fn ran_out_of_space(&mut self) {
+        self.spares.full_at = Some(self.now);
+        for name in [std::mem::take(&mut self.recycled), std::mem::take(&mut self.spares.ready)].concat() {
+            self.run(Owner::Nobody, vec![Step::Remove(Path { dir: Some(self.recycle_dir()), name })]);
+        }
+    }
+
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.spares.full_at.is_some_and(|at| self.now.since(at) < AFTER_FULL)
     }
 
     /// Takes note that so many bytes go to a copy's file at once.
@@ -120,7 +136,11 @@ impl Store {
     fn make_spare(&mut self) {
         let desk = &mut self.desk;
         let kept = desk.recycled.len() + desk.spares.ready.len();
-        if !desk.spares.wanted || kept >= desk.config.spare_files_max || desk.config.spare_bytes == 0 {
+        if !desk.spares.wanted
+            || desk.is_short_of_space()
+            || kept >= desk.config.spare_files_max
+            || desk.config.spare_bytes == 0
+        {
             return;
         }
         let mut steps = Vec::with_capacity(4);

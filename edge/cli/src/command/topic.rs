@@ -13,6 +13,7 @@ use crate::print::{self, Table};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List topics
+    #[command(visible_alias = "ls")]
     List(List),
     /// Show a topic and its ranges in numbers
     Describe(One),

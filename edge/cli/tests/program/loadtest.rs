@@ -42,7 +42,11 @@ fn appends_are_counted_and_read_back() {
         let latency = &report["latency_ms"];
         assert!(latency["min"].as_f64() <= latency["p50"].as_f64(), "{report:#}");
         assert!(latency["p50"].as_f64() <= latency["p99"].as_f64(), "{report:#}");
-        assert!(latency["samples"].as_u64() <= report["operations"].as_u64(), "{report:#}");
+        // The last request of each connection is timed, and not counted.
+        assert!(
+            latency["samples"].as_u64() <= report["operations"].as_u64().map(|count| count + 4),
+            "{report:#}"
+        );
     }
 }
 
@@ -203,6 +207,7 @@ fn errors_are_told_and_fail_only_when_asked() {
     assert_eq!((status, &report["operations"]), (Some(0), &0.into()), "{report:#}");
     assert!(report["errors_by_reason"]["rate_limited"].as_u64().unwrap() > 10, "{report:#}");
     assert_eq!(report["latency_ms"], Value::Null);
+    assert_eq!(report["warning"], "no request succeeded");
     let (status, _) = loadtest(&script(), &["--max-errors", "10"]);
     assert_eq!(status, Some(1));
 }

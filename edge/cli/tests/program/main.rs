@@ -46,3 +46,5 @@ mod streaming;
 mod streams;
 #[cfg(feature = "server")]
 mod users;
+#[cfg(feature = "server")]
+mod volumes;

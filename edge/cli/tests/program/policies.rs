@@ -3,7 +3,7 @@
 use crate::process::Place;
 
 /// Standard output, or the first line of the error.
-fn malachi(place: &Place, user: &str, args: &[&str]) -> Result<String, String> {
+pub(crate) fn malachi(place: &Place, user: &str, args: &[&str]) -> Result<String, String> {
     let mut command = place.command_of(args);
     command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", place.port.to_string());
     let output =

@@ -4,6 +4,7 @@
 //! reader costs the metadata one commit for each round trip, and an older cursor never overtakes a newer one.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OnceCell, mpsc};
@@ -17,6 +18,12 @@ use super::consumer::Trouble;
 use super::stream::{Arrived, CLOSING, Task};
 use crate::backoff::Backoff;
 use crate::{Error, packing};
+
+/// Least time between acknowledgements while the stream has credit to spare: each costs the brokers a sync, on the device
+/// that the records wait for.
+const ACK_EVERY: Duration = Duration::from_millis(20);
+/// So large a part of the window is given back at once.
+const WINDOW_SHARE: u32 = 4;
 
 /// A stream that the broker has opened.
 struct Open<'a> {
@@ -65,7 +72,7 @@ impl Task {
         let (mut sent_at, mut again_at) = (Instant::now(), None);
         loop {
             // Without a member too: only a question tells a quiet topic from a broker that hangs.
-            let beat_at = sent_at + self.heartbeat;
+            let beat_at = sent_at + if open.owed > 0 { ACK_EVERY } else { self.heartbeat };
             let (is_free, mut is_due) = (open.sent.is_none(), false);
             tokio::select! {
                 // Why a stream ended comes before what that does to its acknowledgement.
@@ -101,7 +108,8 @@ impl Task {
                     return Err(Error::TimedOut);
                 }
             }
-            if is_due || (open.owed > 0 && open.sent.is_none() && again_at.is_none()) {
+            let is_much = open.owed > self.subscribe.window_effective() / WINDOW_SHARE;
+            if is_due || (is_much && open.sent.is_none() && again_at.is_none()) {
                 open.acknowledge().await?;
                 (sent_at, again_at) = (Instant::now(), None);
             }

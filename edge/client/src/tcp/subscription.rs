@@ -147,7 +147,8 @@ impl Subscription {
         }
     }
 
-    /// Says now that the records given last have been dealt with: commits them and asks for more.
+    /// Says now that the records given last have been dealt with: commits them, with what follows within 20 ms, and
+    /// asks for more.
     pub async fn ack(&mut self) -> Result<(), Error> {
         let Some(ack) = self.given.take() else { return Ok(()) };
         if self.acks.send(ack).await.is_err() {

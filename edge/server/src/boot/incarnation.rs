@@ -25,7 +25,10 @@ pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, Refusal> {
 
 /// Records a ceiling; durable when it returns.
 pub(crate) fn raise(log_dir: &Path, ceiling: Incarnation) -> std::io::Result<()> {
-    small::replace(log_dir, FILE_NAME, &incarnation::encode(ceiling))
+    small::replace(log_dir, FILE_NAME, &incarnation::encode(ceiling))?;
+    // A node on a full volume must start: only then can anything be read, or deleted.
+    small::keep_room(log_dir, FILE_NAME);
+    Ok(())
 }
 
 /// The file, for people.

@@ -13,6 +13,7 @@
 //! ```
 
 mod adoption;
+pub(crate) mod anew;
 mod belonging;
 pub(crate) mod incarnation;
 mod small;
@@ -85,7 +86,11 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<Opened, Refusal> 
     } else if config.cluster.meets && config.cluster.others.is_empty() {
         return Err(Refusal::Data("adopted, this node would form a second cluster; name another node of its cluster in MALACHI_LOG_NODES".to_owned()));
     }
-    let options = disk::Options { drops_behind: storage.drops_behind, ..disk::Options::default() };
+    let options = disk::Options {
+        drops_behind: storage.drops_behind,
+        headroom_bytes: types::limits::HEADROOM_BYTES,
+        ..disk::Options::default()
+    };
     let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
     let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &disk::Options::default()).map_err(fix)?;
     if adopts()? {

@@ -24,11 +24,17 @@ pub(super) fn read(path: &Path) -> std::io::Result<Option<Vec<u8>>> {
 /// Puts a file in the place of the one of that name: written aside, synced, renamed, and the directory synced.
 pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     let aside = dir.join(format!("{name}.new"));
-    let mut file = File::create(&aside)?;
+    let mut file = File::options().write(true).create(true).truncate(false).open(&aside)?;
     file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
     file.sync_all()?;
     std::fs::rename(&aside, dir.join(name))?;
     File::open(dir)?.sync_all()
+}
+
+/// Takes the block that the next [`replace`] writes to, so that it succeeds on a full volume; if there is one to be had.
+pub(super) fn keep_room(dir: &Path, name: &str) {
+    drop(std::fs::write(dir.join(format!("{name}.new")), [0]));
 }
 
 #[cfg(test)]

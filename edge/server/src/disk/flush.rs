@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::disk::{Completion, Error, FileId, Job, JobId, Output, Step};
+use types::limits;
 
 use super::abreast;
 use super::failure::Failure;
@@ -29,7 +30,13 @@ use super::volume::Volume;
 /// Runs the next job of `waiting`, with all behind it that can share its syncs or run beside it. `waiting` is not
 /// empty.
 pub(super) fn run_next(volume: &mut Volume, waiting: &mut VecDeque<Job>, complete: &dyn Fn(Completion)) {
-    let able = waiting.iter().take_while(|job| can_share(job)).count();
+    let mut bytes = 0;
+    let shares = |job: &&Job| {
+        let has_room = bytes < limits::FLUSH_BYTES;
+        bytes += written_by(job);
+        has_room && can_share(job)
+    };
+    let able = waiting.iter().take_while(shares).count();
     if able > 0 {
         Flush::new(waiting.drain(..able)).run(volume, complete);
         return;
@@ -40,6 +47,14 @@ pub(super) fn run_next(volume: &mut Volume, waiting: &mut VecDeque<Job>, complet
     } else if let Some(job) = waiting.pop_front() {
         complete(run_alone(volume, &job));
     }
+}
+
+fn written_by(job: &Job) -> u64 {
+    let writes = job
+        .steps
+        .iter()
+        .filter_map(|step| if let Step::Write { data, .. } = step { Some(data) } else { None });
+    writes.flatten().map(|slice| slice.len() as u64).sum()
 }
 
 fn is_write(step: &Step) -> bool {
@@ -205,7 +220,7 @@ impl Flush {
         let file = volume.shared.file(id)?;
         file.check_writable()?;
         let len = data.iter().map(|slice| slice.len() as u64).sum();
-        file.check_extent(place, len).inspect_err(|_| file.poison())?;
+        volume.admit(&file, place, len).inspect_err(|_| file.poison())?;
         let new = || Run { file, at: place, end: place, slices: Vec::new(), parts: Vec::new() };
         let run = self.runs.entry(id).or_insert_with(new);
         run.end += len;
@@ -242,7 +257,7 @@ impl Flush {
     /// Writes what is gathered for one file, and fails the jobs whose bytes are not in place.
     fn write_run(&mut self, volume: &Volume, file: FileId) {
         let Some(run) = self.runs.remove(&file) else { return };
-        let write = if volume.drops_behind { OpenFile::write_past_cache } else { OpenFile::write };
+        let write = volume.writer();
         let Err(unwritten) = write(&run.file, run.at, &run.slices, &volume.shared.counters) else { return };
         run.file.poison();
         let mut failure = unwritten.failure;

@@ -22,6 +22,7 @@ mod counters;
 mod failure;
 mod file;
 mod flush;
+mod headroom;
 mod queue;
 mod root;
 mod syncers;
@@ -51,11 +52,13 @@ pub struct Options {
     pub sync_helpers: usize,
     /// Whether large writes start for the device at once, and leave the page cache when they are there.
     pub drops_behind: bool,
+    /// Bytes of the volume that logs of copies leave free; an eighth of it at the most.
+    pub headroom_bytes: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15, drops_behind: false }
+        Self { readers: 4, sync_helpers: 15, drops_behind: false, headroom_bytes: 0 }
     }
 }
 
@@ -125,6 +128,7 @@ impl RealDisk {
         let jobs = self.jobs.clone();
         let mut volume = Volume::new(self.shared.clone());
         volume.drops_behind = options.drops_behind;
+        volume.headroom = headroom::Headroom::new(options.headroom_bytes);
         let syncers = volume.syncers.clone();
         self.spawn("storage".to_owned(), move || {
             let mut waiting = std::collections::VecDeque::new();

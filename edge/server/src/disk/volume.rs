@@ -13,7 +13,8 @@ use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output
 
 use super::counters::Counters;
 use super::failure::Failure;
-use super::file::OpenFile;
+use super::file::{OpenFile, Unwritten};
+use super::headroom::Headroom;
 use super::root::{LOCK_NAME, Root};
 use super::syncers::{self, Synced, Syncers, Target};
 
@@ -126,6 +127,7 @@ pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
 pub(super) struct Volume {
     /// See [`Options`](super::Options).
     pub(super) drops_behind: bool,
+    pub(super) headroom: Headroom,
     pub(super) shared: Arc<Shared>,
     pub(super) syncers: Arc<Syncers>,
     dirs: BTreeMap<Name, Arc<OwnedFd>>,
@@ -135,9 +137,21 @@ pub(super) struct Volume {
 }
 
 impl Volume {
+    /// Whether `[at, at + len)` of a file may be written.
+    pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
+        file.check_extent(at, len)?;
+        self.headroom.admit(file, at, len)
+    }
+
+    /// How files are written here.
+    pub(super) fn writer(&self) -> fn(&OpenFile, u64, &[bytes::Bytes], &Counters) -> Result<(), Unwritten> {
+        if self.drops_behind { OpenFile::write_past_cache } else { OpenFile::write }
+    }
+
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
             drops_behind: false,
+            headroom: Headroom::default(),
             shared,
             syncers: Arc::default(),
             dirs: BTreeMap::new(),
@@ -150,11 +164,11 @@ impl Volume {
         match step {
             Step::Write { file, at, data } => self.change(*file, |file, counters| {
                 let data: Vec<_> = data.iter().filter(|slice| !slice.is_empty()).cloned().collect();
-                file.check_extent(*at, data.iter().map(|slice| slice.len() as u64).sum())?;
-                file.write(*at, &data, counters).map_err(|unwritten| unwritten.failure)
+                self.admit(file, *at, data.iter().map(|slice| slice.len() as u64).sum())?;
+                self.writer()(file, *at, &data, counters).map_err(|unwritten| unwritten.failure)
             }),
             Step::Zero { file, at, len } => self.change(*file, |file, counters| {
-                file.check_extent(*at, *len)?;
+                self.admit(file, *at, *len)?;
                 file.zero(*at, *len, counters).map_err(|unwritten| unwritten.failure)
             }),
             Step::Truncate { file, len } => self.change(*file, |file, _| file.truncate(*len)),

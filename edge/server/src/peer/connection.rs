@@ -263,6 +263,10 @@ impl Connection {
                 self.before = replaced.map(|entry| entry.told);
                 tracing::info!(%node, name = peer.claim.name, build = peer.claim.build, "peer connected");
                 self.pending.push_back((PeerEvent::Up { node, peer }, None));
+                // This node came to its cluster during the handshake, when there was nothing in the table to renew.
+                if self.link.claimed() != self.shared.claim().control_plane {
+                    return Err(self.link.refuse(Refusal::Closing, "it is made anew".to_owned()).into());
+                }
                 Ok(())
             }
             Err(refusal) => {

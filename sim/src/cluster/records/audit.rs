@@ -10,6 +10,7 @@
 //! A disk that was damaged on purpose is excused for the copies that were damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
@@ -20,20 +21,18 @@ use types::{Epoch, NodeId, SegmentId, TopicName, VnodeId};
 use super::model::{Name, shown};
 use super::platter::{self, Held};
 use crate::cluster::world::World;
-use crate::disk::SimDisk;
 use crate::invariants::inv_15::Fenced;
 use crate::invariants::{
     Violation, inv_01, inv_08, inv_15, inv_19, inv_29, inv_30, inv_31, inv_32, inv_33, inv_34, inv_35,
 };
 
 /// What every node's disk holds.
-pub(super) type Disks = BTreeMap<NodeId, BTreeMap<SegmentId, Held>>;
+pub(super) type Disks = BTreeMap<NodeId, BTreeMap<SegmentId, Rc<Held>>>;
 
 impl World {
     /// What would be left if all power went now.
     pub(super) fn disks(&self) -> Result<Disks, Violation> {
-        let held = |(id, disk): (NodeId, &SimDisk)| Ok((id, platter::held(disk)?));
-        self.nodes.iter().map(|(id, node)| held((*id, &node.disks[0]))).collect()
+        self.nodes.iter().map(|(id, node)| Ok((*id, platter::held(node)?))).collect()
     }
 
     /// The tables of the vnode that owns a topic, of whoever is furthest there.
@@ -77,7 +76,7 @@ impl World {
         alike(&disks)?;
         self.forgive(&disks);
         self.look_for_losses(&disks)?;
-        let held = holders(&disks)?;
+        let held = holders(&disks, request);
         let nobody = BTreeMap::new();
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
         for index in 0..count {
@@ -106,11 +105,12 @@ impl World {
     fn forgive(&mut self, disks: &Disks) {
         let known = &self.records.known;
         self.records.harmed.retain(|(id, segment)| {
-            let held = disks.get(id).and_then(|disk| disk.get(segment));
+            let held = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
             let end = known.end_of(*segment);
             let is_whole = |held: &Held| held.is_intact() && end == Some(held.extent.end);
             !held.is_some_and(is_whole)
         });
+        self.records.harmed_late.retain(|copy| self.records.harmed.contains(copy));
     }
 
     /// Whatever was whole when the disks were looked at last, and is listed, still is.
@@ -133,7 +133,7 @@ impl World {
                 nodes.difference(now).filter(|id| listed.contains(id) && !self.is_excused(**id, *segment));
             for id in lost {
                 // What a device or a bit took out of service is not given up by anybody yet.
-                let held = disks.get(id).and_then(|disk| disk.get(segment));
+                let held = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
                 if held.is_some_and(|held| !held.is_intact() && !held.extent.rebuilding) {
                     continue;
                 }
@@ -163,9 +163,9 @@ impl World {
         let needed = seal_count(all);
         let (mut whole, mut sound, mut fenced, mut by_primary, mut past) = (0, 0, 0, false, false);
         for (at, id) in listed.replicas.iter().enumerate() {
-            let disk = self.nodes.get(id).map(|node| platter::held_of(&node.disks[0], segment));
+            let disk = self.nodes.get(id).map(|node| platter::held_of(node, segment));
             let held = disk.transpose()?.flatten();
-            let held = held.as_ref();
+            let held = held.as_deref();
             let is_excused = self.is_excused(*id, segment);
             let is_intact = held.is_some_and(Held::is_intact);
             let is_ended = |held: &Held| held.extent.epoch > Epoch(1) || held.extent.state == State::Sealed;
@@ -197,8 +197,8 @@ impl World {
         let Some(end) = listed.end() else { return Ok(()) };
         for id in joined {
             let Some(node) = self.nodes.get(id) else { continue };
-            let held = platter::held_of(&node.disks[0], segment)?;
-            let held = held.as_ref();
+            let held = platter::held_of(node, segment)?;
+            let held = held.as_deref();
             let is_whole = held.is_some_and(|held| held.is_intact() && held.extent.end == end);
             if self.is_excused(*id, segment) {
                 continue;
@@ -218,16 +218,33 @@ impl World {
         before: &[NodeId],
     ) -> Result<(), Violation> {
         let Some(end) = listed.end().filter(|_| self.records.is_on()) else { return Ok(()) };
-        let whole = |ids: &[NodeId]| {
+        let whole = |ids: &[NodeId], stays: bool| {
             let mut whole = 0;
             for node in ids.iter().filter_map(|id| self.nodes.get(id)) {
-                let held = platter::held_of(&node.disks[0], segment)?;
-                let is_whole = |held: &Held| held.is_intact() && held.extent.end >= end;
-                whole += usize::from(held.as_ref().is_some_and(is_whole));
+                let held = platter::held_of(node, segment)?;
+                self.say(|| {
+                    format!(
+                        "the platter of {} holds of {segment} {:?}",
+                        node.name,
+                        held.as_ref().map(|held| (held.extent, held.is_damaged))
+                    )
+                });
+                // One that a failed read took out of service after the healer had asked still gives its records.
+                let is_whole = |held: &Held| {
+                    (held.is_intact() || (stays && !held.is_damaged && !held.extent.rebuilding))
+                        && held.extent.end >= end
+                };
+                whole += usize::from(held.as_deref().is_some_and(is_whole));
             }
             Ok(whole)
         };
-        inv_31::not_fewer(segment, whole(before)?.min(listed.replicas.len()), whole(&listed.replicas)?)
+        let late =
+            listed.replicas.iter().filter(|id| self.records.harmed_late.contains(&(**id, segment))).count();
+        inv_31::not_fewer(
+            segment,
+            whole(before, false)?.min(listed.replicas.len()),
+            whole(&listed.replicas, true)? + late,
+        )
     }
 
     /// What is wrong with the copies of sealed segments, `None` when nothing is.
@@ -279,18 +296,18 @@ impl World {
     }
 }
 
-/// Who holds which record, in which segments.
-fn holders(disks: &Disks) -> Result<BTreeMap<Name, BTreeMap<SegmentId, BTreeSet<NodeId>>>, Violation> {
+/// Who holds which record of a request, in which segments.
+fn holders(disks: &Disks, request: u64) -> BTreeMap<Name, BTreeMap<SegmentId, BTreeSet<NodeId>>> {
     let mut all: BTreeMap<Name, BTreeMap<SegmentId, BTreeSet<NodeId>>> = BTreeMap::new();
     for (id, disk) in disks {
         // What is being made anew does not count, whatever it holds.
         for (segment, held) in disk.iter().filter(|(_, held)| !held.extent.rebuilding) {
-            for name in held.names()? {
+            for name in held.names.iter().copied().filter(|name| name.0 == request) {
                 all.entry(name).or_default().entry(*segment).or_default().insert(*id);
             }
         }
     }
-    Ok(all)
+    all
 }
 
 /// Judges all copies against each other.

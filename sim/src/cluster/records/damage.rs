@@ -40,17 +40,23 @@ impl World {
         }
         let id = ids[self.records.rng.random_range(0..ids.len())];
         if self.records.rng.random_bool(0.5) {
-            self.break_data_disk(id);
+            let kind = self.records.rng.random_range(0..6);
+            self.break_data_disk(id, kind);
+            // Volumes of one size fill together.
+            for other in ids.into_iter().filter(|other| kind == 0 && *other != id) {
+                if self.records.rng.random_bool(0.5) {
+                    self.break_data_disk(other, kind);
+                }
+            }
             return Ok(());
         }
         if self.records.loss.ruins { self.ruin_something() } else { self.harm_copy(id) }
     }
 
-    /// The volume of records is full, slow, or fails, until somebody restarts the node.
-    fn break_data_disk(&mut self, id: NodeId) {
+    /// The volume of records is full or slow for a while, or fails until somebody restarts the node.
+    fn break_data_disk(&mut self, id: NodeId, kind: i32) {
         let life = self.nodes[&id].life;
         let rng = &mut self.records.rng;
-        let kind = rng.random_range(0..6);
         let room = rng.random_range(0..6000);
         let skip = rng.random_range(0..20);
         let classes = [Class::Write, Class::Sync, Class::SyncDir, Class::Name, Class::Open, Class::Read];
@@ -58,7 +64,10 @@ impl World {
         let slow = std::time::Duration::from_millis([60, 400, 2000][rng.random_range(0..3)]);
         let delay = rng.random_range(500_000..10_000_000);
         self.say(|| format!("the volume of records of node {id} fails: {kind} {class:?} {slow:?}"));
-        self.operator.faulty.insert(id, life);
+        let passes = matches!(kind, 0 | 3 | 4) && self.process(id).ready;
+        if !passes {
+            self.operator.faulty.insert(id, life);
+        }
         let disk = &mut self.node(id).disks[0];
         match kind {
             0 => {
@@ -77,7 +86,7 @@ impl World {
             }
             _ => disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }
-        self.later(delay, Happening::Restart((id, life)));
+        self.later(delay, if passes { Happening::Calm((id, life)) } else { Happening::Restart((id, life)) });
     }
 
     /// A node stops, one of its copies is harmed, and it starts again.
@@ -102,6 +111,10 @@ impl World {
             return Ok(());
         }
         let (segment, harm) = may[self.records.rng.random_range(0..may.len())];
+        let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        if processes.any(|process| process.node.has_read_through(segment, id)) {
+            self.records.harmed_late.insert((id, segment));
+        }
         let with_power = self.records.rng.random_bool(0.5);
         self.end(id, with_power);
         self.harm(id, segment, harm);

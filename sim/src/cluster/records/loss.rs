@@ -73,9 +73,11 @@ impl World {
     fn names_in(&self, segment: SegmentId, end: Option<Offset>) -> Result<BTreeSet<Name>, Violation> {
         let mut names = BTreeSet::new();
         for node in self.nodes.values() {
-            if let Some(mut held) = platter::held_of(&node.disks[0], segment)? {
-                held.batches.retain(|batch| end.is_none_or(|end| batch.header.base_offset < end));
-                names.extend(held.names()?);
+            if let Some(held) = platter::held_of(node, segment)? {
+                let placed = (held.extent.base.0..).zip(&held.names);
+                names.extend(
+                    placed.filter(|(at, _)| end.is_none_or(|end| *at < end.0)).map(|(_, name)| *name),
+                );
             }
         }
         Ok(names)

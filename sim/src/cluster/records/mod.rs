@@ -17,7 +17,7 @@ mod heal;
 mod loss;
 mod model;
 mod once;
-mod platter;
+pub(super) mod platter;
 pub(super) mod plot;
 mod produce;
 pub mod stories;
@@ -61,6 +61,7 @@ struct Mix {
     segment_age: Option<Duration>,
     tail_cache_bytes: usize,
     journal_bytes: u64,
+    flush_bytes: u64,
     open_copies_max: usize,
     /// One acknowledgement in so many is looked up on the disks.
     audits: u32,
@@ -101,6 +102,8 @@ pub(super) struct Records {
     known: Known,
     /// Copies that were damaged on purpose and not found whole since.
     harmed: BTreeSet<(NodeId, SegmentId)>,
+    /// Those of them that a healer had read through just before, to go by that.
+    harmed_late: BTreeSet<(NodeId, SegmentId)>,
     /// Which copies of sealed segments were whole when all disks were looked at last, and whose was the first.
     whole: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
     /// Nothing new is written any more.
@@ -125,6 +128,7 @@ impl Default for Records {
             waiting: BTreeMap::new(),
             known: Known::default(),
             harmed: BTreeSet::new(),
+            harmed_late: BTreeSet::new(),
             whole: BTreeMap::new(),
             is_over: false,
             is_closed: false,
@@ -139,12 +143,13 @@ impl Records {
             factor: [1, 2, 3, 3, 3, 3, 5][rng.random_range(0..7)],
             segment_bytes: [400, 1500, 6000, 20_000][rng.random_range(0..4)],
             // Nothing is drawn for it: seeds of before go on as they were.
-            prepares_segments: seed % 4 == 1,
+            prepares_segments: seed % 4 == 1 || seed % 7 < 4,
             segment_age: rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(2..15))),
             tail_cache_bytes: [0, 600, 1 << 20][rng.random_range(0..3)],
             journal_bytes: [0, 8000, 100_000][rng.random_range(0..3)],
             open_copies_max: rng.random_range(2..8),
             // Nothing is drawn for these: seeds of before go on as they were.
+            flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
             audits: if seed.is_multiple_of(5) { 12 } else { 30 },
             much: [Some(2), None, Some(6), None][(seed % 4) as usize],
         };
@@ -182,6 +187,7 @@ impl Records {
         config.segment_age = mix.segment_age;
         config.store.tail_cache_bytes = mix.tail_cache_bytes;
         config.store.journal_bytes = mix.journal_bytes;
+        config.store.flush_bytes = mix.flush_bytes;
         config.store.journal_copies_min = 1;
         config.store.journal_part_bytes_max = 2000;
         config.store.open_copies_max = mix.open_copies_max;

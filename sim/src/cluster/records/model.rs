@@ -130,7 +130,7 @@ impl Model {
                     self.due.entry(topic).or_default().insert(name);
                     if let Some(key) = key.filter(|_| is_ordered) {
                         self.acknowledged.entry(key.clone()).or_default().insert(name);
-                        self.judge_order(&key)?;
+                        self.judge_order(&key, name)?;
                     }
                 }
             }
@@ -219,15 +219,16 @@ impl Model {
         }
         self.places.insert(name, order.len());
         order.push(name);
-        self.judge_order(&key)
+        self.judge_order(&key, name)
     }
 
     /// Whether the acknowledged records of a key that were read come in the order in which they were asked for, and
-    /// none was left out.
-    fn judge_order(&self, key: &Bytes) -> Result<(), Violation> {
+    /// none was left out. It was so before `name` was acknowledged or read, so only its neighbours can differ.
+    fn judge_order(&self, key: &Bytes, name: Name) -> Result<(), Violation> {
         let Some(acknowledged) = self.acknowledged.get(key) else { return Ok(()) };
         let (mut last, mut missing) = (None, None);
-        for name in acknowledged {
+        let before = acknowledged.range(..name).next_back();
+        for name in before.into_iter().chain(acknowledged.range(name..).take(2)) {
             let Some(place) = self.places.get(name) else {
                 missing = missing.or(Some(name));
                 continue;
@@ -243,8 +244,16 @@ impl Model {
 }
 
 /// How a record is spoken of.
-pub(super) fn shown(name: Name) -> String {
-    format!("record {}/{}", name.0, name.1)
+pub(super) fn shown(name: Name) -> impl std::fmt::Display {
+    Shown(name)
+}
+
+struct Shown(Name);
+
+impl std::fmt::Display for Shown {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "record {}/{}", self.0.0, self.0.1)
+    }
 }
 
 /// The value of a record begins with its name.

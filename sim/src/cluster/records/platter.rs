@@ -3,16 +3,19 @@
 //! A new disk is made of the platter's bytes alone, and a store is started over it: what it then reads is what the
 //! next process would. The disk that is looked at does not notice.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use storage::disk::Disk;
 use storage::format::batch::Batch;
 use storage::segment::layout;
-use storage::store::{Action, Config, Extent, Reply, Request, RequestId, Status, Store};
+use storage::store::{Action, Config, Extent, Reply, Request, RequestId, State, Status, Store};
 use types::{Instant, SegmentId};
 
 use super::consume::decoded;
 use super::model::{Name, name_in};
+use crate::cluster::node::Node;
 use crate::disk::SimDisk;
 use crate::invariants::{Violation, ensure, inv_30};
 
@@ -25,6 +28,8 @@ pub(super) struct Held {
     pub(super) extent: Extent,
     /// In order from its base, as far as they can be read.
     pub(super) batches: Vec<Batch>,
+    /// The records in them, in order from the base.
+    pub(super) names: Vec<Name>,
     /// Not all of it could be read.
     pub(super) is_damaged: bool,
 }
@@ -33,19 +38,6 @@ impl Held {
     /// Whether it may answer for what it holds.
     pub(super) fn is_intact(&self) -> bool {
         !self.is_damaged && inv_30::answers(&self.extent)
-    }
-
-    /// The records in it, by name.
-    pub(super) fn names(&self) -> Result<Vec<Name>, Violation> {
-        let mut names = Vec::new();
-        for batch in &self.batches {
-            names.extend(
-                decoded(batch.header.flags.compression(), &batch.payload)?
-                    .iter()
-                    .filter_map(|record| name_in(&record.value)),
-            );
-        }
-        Ok(names)
     }
 }
 
@@ -57,18 +49,48 @@ struct Look {
     next: u64,
 }
 
-/// What a disk would hold, copies whose `copy.meta` explains nothing left out.
-pub(super) fn held(disk: &SimDisk) -> Result<BTreeMap<SegmentId, Held>, Violation> {
-    look(disk.remains(|_| true))
+/// The sealed copies that were found intact on one disk, by their directories. One is read again only when a byte of it
+/// has changed.
+#[derive(Default)]
+pub(in crate::cluster) struct Memo(RefCell<BTreeMap<String, Remembered>>);
+
+struct Remembered {
+    segment: SegmentId,
+    digest: u64,
+    held: Rc<Held>,
 }
 
-/// What a disk would hold of one segment: the same, without a look at the others.
-pub(super) fn held_of(disk: &SimDisk, segment: SegmentId) -> Result<Option<Held>, Violation> {
-    let left = disk.remains(|name| layout::parse_dir(name).is_none_or(|other| other == segment));
-    Ok(look(left)?.remove(&segment))
+/// Indexes are made anew by whoever misses them.
+fn digest(disk: &SimDisk, dir: &str) -> u64 {
+    disk.digest_of(dir, |name| !layout::is_index(name))
 }
 
-fn look(left: SimDisk) -> Result<BTreeMap<SegmentId, Held>, Violation> {
+/// What a node's disk would hold, copies whose `copy.meta` explains nothing left out.
+pub(super) fn held(node: &Node) -> Result<BTreeMap<SegmentId, Rc<Held>>, Violation> {
+    let (disk, mut memo) = (&node.disks[0], node.memo.0.borrow_mut());
+    memo.retain(|dir, known| known.digest == digest(disk, dir));
+    let mut all = look(disk, disk.remains(|name| !memo.contains_key(name)), &mut memo)?;
+    all.extend(memo.values().map(|known| (known.segment, known.held.clone())));
+    Ok(all)
+}
+
+/// What it would hold of one segment: the same, without a look at the others.
+pub(super) fn held_of(node: &Node, segment: SegmentId) -> Result<Option<Rc<Held>>, Violation> {
+    let (disk, mut memo, dir) = (&node.disks[0], node.memo.0.borrow_mut(), layout::dir(segment));
+    if let Some(known) = memo.get(dir.as_str()).filter(|known| known.digest == digest(disk, dir.as_str())) {
+        return Ok(Some(known.held.clone()));
+    }
+    // Copies and their marks end with the segment's name.
+    let left =
+        disk.remains(|name| name.ends_with(dir.as_str()) || !(name.contains("-r") && name.contains("-s")));
+    Ok(look(disk, left, &mut memo)?.remove(&segment))
+}
+
+fn look(
+    disk: &SimDisk,
+    left: SimDisk,
+    memo: &mut BTreeMap<String, Remembered>,
+) -> Result<BTreeMap<SegmentId, Rc<Held>>, Violation> {
     let config = Config { preallocate_bytes: (0, 0), spare_files_max: 0, ..Config::default() };
     let mut look =
         Look { disk: left, store: Store::new(config), replies: BTreeMap::new(), has_started: false, next: 0 };
@@ -78,9 +100,16 @@ fn look(left: SimDisk) -> Result<BTreeMap<SegmentId, Held>, Violation> {
         look.store.copies().filter(|(_, status)| is_here(status)).map(|(segment, _)| segment).collect();
     let mut all = BTreeMap::new();
     for segment in segments {
-        if let Some(held) = look.read(segment)? {
-            all.insert(segment, held);
+        let Some(held) = look.read(segment)?.map(Rc::new) else { continue };
+        if held.is_intact() && held.extent.state == State::Sealed {
+            let dir = layout::dir(segment).as_str().to_owned();
+            let found = digest(disk, &dir);
+            // Not one that the journal had to make whole: it depends on more than its own files.
+            if found == digest(&look.disk, &dir) {
+                memo.insert(dir, Remembered { segment, digest: found, held: held.clone() });
+            }
         }
+        all.insert(segment, held);
     }
     Ok(all)
 }
@@ -100,7 +129,7 @@ impl Look {
 
     fn read(&mut self, segment: SegmentId) -> Result<Option<Held>, Violation> {
         let Reply::Inspected(extent) = self.call(Request::Inspect { segment })? else { return Ok(None) };
-        let mut held = Held { extent, batches: Vec::new(), is_damaged: false };
+        let mut held = Held { extent, batches: Vec::new(), names: Vec::new(), is_damaged: false };
         let mut from = extent.base;
         while from < extent.end {
             match self.call(Request::Read { segment, from, bytes_max: READ_BYTES })? {
@@ -114,6 +143,10 @@ impl Look {
                     break;
                 }
             }
+        }
+        for batch in &held.batches {
+            let records = decoded(batch.header.flags.compression(), &batch.payload)?;
+            held.names.extend(records.iter().filter_map(|record| name_in(&record.value)));
         }
         Ok(Some(held))
     }

@@ -194,7 +194,7 @@ impl World {
         if !may || parts.lags.is_none() || self.nodes.get(&victim).is_none_or(|node| node.process.is_none()) {
             return Ok((Scene::Heard, 1));
         }
-        let held = platter::held_of(&self.nodes[&victim].disks[0], segment)?;
+        let held = platter::held_of(&self.nodes[&victim], segment)?;
         let batches = held.map_or(0, |held| held.batches.len());
         let kind = self.records.plot.rng.random_range(0..3);
         self.say(|| format!("plot: the copy of {segment} on node {victim} is harmed: {kind}"));

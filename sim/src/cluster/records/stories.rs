@@ -134,9 +134,9 @@ pub fn one_lags_one_is_rotten(seed: u64, options: Options) -> Result<Summary, Fa
         let (segment, [primary, rotten]) = world.one_lags()?;
         world.end(rotten, true);
         let inside = format!("{}/", layout::dir(segment).as_str());
+        let held = platter::held_of(&world.nodes[&rotten], segment)?;
         let disk = &mut world.node(rotten).disks[0];
-        let held = platter::held_of(disk, segment)?;
-        let behind = held.into_iter().flat_map(|held| held.batches).take(LAGS_AT + 2);
+        let behind = held.iter().flat_map(|held| &held.batches).take(LAGS_AT + 2);
         let at: u64 = behind.map(|batch| batch.payload.len() as u64 + HEADER).sum();
         for (path, _) in disk.list(Side::Platter) {
             if path.strip_prefix(&inside).is_some_and(layout::is_log) {
@@ -276,6 +276,6 @@ impl World {
     fn is_made_anew(&self, id: NodeId, segment: SegmentId, dir: &str) -> Result<bool, Violation> {
         let disk = &self.nodes[&id].disks[0];
         let is_named = disk.list(Side::Platter).keys().any(|path| path.starts_with(dir));
-        Ok(is_named && platter::held(disk)?.contains_key(&segment))
+        Ok(is_named && platter::held(&self.nodes[&id])?.contains_key(&segment))
     }
 }

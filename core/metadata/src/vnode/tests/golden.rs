@@ -95,6 +95,13 @@ fn the_snapshot_is_the_golden_one() {
 }
 
 #[test]
+fn a_snapshot_from_before_ranges_kept_the_time_of_what_was_removed_is_read() {
+    let text = include_str!("../golden/snapshot-1-early.hex").trim();
+    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap());
+    assert_eq!(hex(&Vnode::decode_snapshot(bytes.collect()).unwrap().encode_snapshot()), text);
+}
+
+#[test]
 fn the_commands_are_the_golden_ones() {
     let kinds: BTreeSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
     assert_eq!(kinds, (1..=21).collect(), "every kind has a golden entry");

@@ -63,7 +63,8 @@ impl Copy {
             && self.log.as_ref().is_some_and(|log| log.may_journal())
     }
 
-    /// Sends everything that is not in the file to the file, and syncs it. False when there is nothing to send.
+    /// Sends what is not in the file to the file, as much as one flush takes, and syncs it.
+    /// False when there is nothing to send.
     pub(in crate::store) fn flush(&mut self, desk: &mut Desk, flight: u64) -> bool {
         let segment = self.meta.segment;
         if matches!(self.task.as_deref(), Some(Task::Open(_))) {
@@ -76,16 +77,23 @@ impl Copy {
             return false;
         }
         let from = log.file_submitted.position;
+        // Never less than went to the journal: marks do not go back.
+        let enough = log.submitted.position.saturating_add(desk.config.flush_bytes);
+        let last = log.held.get(log.held.partition_point(|held| held.mark.position < enough));
+        let mark = last.map_or(log.appended, |held| held.mark);
         let data: Vec<Bytes> = log
             .held
             .iter()
             .filter(|held| held.mark.position > from)
+            .take_while(|held| held.mark.position <= mark.position)
             .flat_map(|held| [held.header.clone(), held.batch.payload.clone()])
             .collect();
         if data.is_empty() {
             return false;
         }
-        let mark = log.appended;
+        if mark.position < log.appended.position {
+            desk.wants_flush(segment);
+        }
         let bytes = mark.position - from;
         desk.flushes(bytes);
         let mut steps = Vec::with_capacity(4);
@@ -204,6 +212,9 @@ impl Copy {
     fn flush_failed(&mut self, desk: &mut Desk, error: &disk::Error) {
         let segment = self.meta.segment;
         let reason = reason_of(error);
+        if reason == FailReason::Enospc {
+            desk.ran_out_of_space();
+        }
         let Some(log) = &mut self.log else { return };
         if log.stopped.is_none() {
             desk.notice(Notice::Stopped { segment, reason, detail: format!("failed in storage: {error}") });

@@ -151,16 +151,31 @@ impl Copy {
                     return self.make(desk, Create { stage: Making::Files, ..task });
                 }
                 self.not_created(desk, &task, Error::Exists);
+                let is_ours =
+                    |name: &str| layout::is_log(name) || layout::is_index(name) || name == layout::META_ASIDE;
+                if self.meta.rebuilding
+                    && self.queue.is_empty()
+                    && entries.iter().all(|entry| is_ours(&entry.name))
+                {
+                    // A copy belongs here, so this is one that lost its `copy.meta`: it is mended like one whose is damaged.
+                    *self = Self::unreadable(segment);
+                }
             }
             (Making::Waits { .. }, Ok(_)) => unreachable!("nothing was asked of the disk"),
             (Making::Look, Ok(Output::Done | Output::Length(_) | Output::Data(_))) => {
                 self.not_created(desk, &task, Error::Exists);
             }
             (Making::Waits { .. } | Making::All | Making::Look | Making::Files, Err(error)) => {
-                if task.stage != Making::Look {
-                    desk.half_created.insert(segment, self.meta.base);
-                }
+                let is_full = error.kind == ErrorKind::Full;
+                let made_nothing =
+                    task.stage == Making::Look || (is_full && task.stage == Making::All && error.step == 0);
                 self.not_created(desk, &task, Error::Storage(error));
+                if !made_nothing {
+                    desk.half_created.insert(segment, self.meta.base);
+                    if is_full {
+                        self.unmake(desk);
+                    }
+                }
             }
         }
     }
@@ -180,6 +195,19 @@ impl Copy {
         log.set_file(desk, segment, task.file);
         self.log = Some(Box::new(log));
         desk.reply(task.request, Reply::Created);
+    }
+
+    /// Removes what a creation left on a full volume: the node goes on, and no start comes that would.
+    fn unmake(&self, desk: &mut Desk) {
+        let (segment, dir) = (self.meta.segment, layout::dir(self.meta.segment));
+        // Any of them may not be there.
+        desk.run(Owner::Nobody, vec![Step::Remove(layout::log(segment, self.meta.base))]);
+        desk.run(Owner::Nobody, vec![Step::Remove(layout::meta_aside(segment))]);
+        desk.run(Owner::Nobody, vec![Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))]);
+        desk.run(
+            Owner::Unmake(segment),
+            vec![Step::SyncDir(Some(dir.clone())), Step::RemoveDir(dir), Step::SyncDir(None)],
+        );
     }
 
     fn not_created(&mut self, desk: &mut Desk, task: &Create, error: Error) {
@@ -250,7 +278,7 @@ impl Copy {
         }
         desk.journal.forget(segment);
         desk.run(Owner::Nobody, vec![Step::Remove(layout::index(segment, self.meta.base))]);
-        let room = desk.recycled.len() < desk.config.recycled_files_max;
+        let room = desk.recycled.len() < desk.config.recycled_files_max && !desk.is_short_of_space();
         if !sound || !room || allocated < desk.config.recycled_bytes_min {
             return self.unlink_log(desk, request);
         }

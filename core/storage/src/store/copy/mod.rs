@@ -167,6 +167,11 @@ impl Copy {
         if self.queue.len() >= desk.config.queue_max {
             return desk.reply(id, Reply::Failed(Error::Overloaded));
         }
+        if matches!(request, Request::Verify { .. }) && self.meta.sealed_at.is_some() && self.queue.is_empty()
+        {
+            // It is opened by its name again: a file that was removed still reads well while it is open.
+            self.close(desk);
+        }
         self.queue.push_back((id, request));
         if self.is_unread() {
             return self.read_again(desk);

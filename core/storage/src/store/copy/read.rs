@@ -132,7 +132,11 @@ impl Copy {
     ) {
         self.reads -= 1;
         match result {
-            Err(error) => desk.reply(op.request, Reply::Failed(Error::Storage(error))),
+            Err(error) => {
+                // A log that is missing was never opened.
+                let missing = self.damage.filter(|_| error.kind == disk::ErrorKind::NotOpen);
+                desk.reply(op.request, Reply::Failed(missing.map_or(Error::Storage(error), Error::Damaged)));
+            }
             Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => {
                 desk.reply(op.request, Reply::Failed(Error::Overloaded));
             }

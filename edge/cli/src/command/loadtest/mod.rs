@@ -33,6 +33,9 @@ use self::work::Work;
 use crate::connect::{self, Connect};
 use crate::print;
 
+/// A year.
+const SECONDS_MAX: u64 = 365 * 86_400;
+
 /// What a run does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Scenario {
@@ -64,10 +67,10 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
     /// Seconds measured
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     duration: u64,
     /// Seconds of load before that
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
     warmup: u64,
     /// Without --rate: requests that each connection has under way
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
@@ -221,6 +224,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if args.scenario == Scenario::Tail && args.record_size < mark::BYTES {
         anyhow::bail!("--scenario tail needs a --record-size of {} or more", mark::BYTES);
     }
+    anyhow::ensure!(
+        args.scenario != Scenario::Tail || args.connections > 1,
+        "--scenario tail needs two --connections or more: one appends, one reads"
+    );
+    anyhow::ensure!(
+        args.scenario != Scenario::Stream || args.rate == 0,
+        "--scenario stream sends no requests, and takes no --rate"
+    );
     let mut progress = print::Progress::start(!args.json);
     let baseline = match &args.baseline_dir {
         None => None,
@@ -229,7 +240,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(baseline::measure(dir, args.block_bytes(), args.connections).await?)
         }
     };
-    let options = Options { compression: args.compression, ..args.connect.options(connect::APP)? };
+    // Splitting is for administrators.
+    let login = if args.ranges > 1 { connect::ADMIN } else { connect::APP };
+    let options = Options { compression: args.compression, ..args.connect.options(login)? };
     let client = args.connect.open_with(options.clone()).await?;
     let mut run = prepare(args, options, &client).await?;
     progress.say(&"writing records in advance");

@@ -44,12 +44,27 @@ impl Report<'_> {
         if broken || errors { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }
 
+    /// Why the figures are not those of the load that was asked for, if they are not.
+    fn warning(&self) -> Option<String> {
+        match (self.tally.operations, self.tally.lost) {
+            (0, _) => Some("no request succeeded".to_owned()),
+            (_, lost @ 1..) => {
+                Some(format!("{lost} connections ended before the run, and sent nothing after that"))
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn print(&self) -> std::io::Result<()> {
-        if self.run.args.json { print::line(&self.json()) } else { self.text() }
+        if self.run.args.json {
+            return print::line(&self.json());
+        }
+        self.text()?;
+        self.warning().map_or(Ok(()), |why| print::line(&format_args!("warning: {why}")))
     }
 
     fn per_s(&self, count: u64) -> f64 {
-        count as f64 / self.run.args.duration as f64
+        count as f64 / (self.run.args.duration as f64 + self.tally.overtime.as_secs_f64())
     }
 
     fn json(&self) -> Value {
@@ -74,6 +89,7 @@ impl Report<'_> {
             "compression": args.compression.name(),
             "in_flight": (!open && self.mode() != "stream").then_some(args.in_flight),
             "target_rate_per_s": open.then_some(args.rate),
+            "warning": self.warning(),
             "saturated": open.then(|| self.run.saturated.load(Ordering::Relaxed)),
             "operations": self.tally.operations,
             "ops_per_s": self.per_s(self.tally.operations),

@@ -20,6 +20,10 @@ pub(super) struct Tally {
     pub(super) records: u64,
     /// Bytes of their values.
     pub(super) bytes: u64,
+    /// Connections that ended before the run did.
+    pub(super) lost: u64,
+    /// How long after the run the last answer came that is counted.
+    pub(super) overtime: Duration,
     /// Failures by what was said.
     pub(super) errors: BTreeMap<String, u64>,
 }
@@ -29,6 +33,8 @@ impl Tally {
         self.operations += other.operations;
         self.records += other.records;
         self.bytes += other.bytes;
+        self.lost += other.lost;
+        self.overtime = self.overtime.max(other.overtime);
         for (error, count) in other.errors {
             *self.errors.entry(error).or_default() += count;
         }

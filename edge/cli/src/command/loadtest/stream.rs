@@ -16,6 +16,7 @@ use super::{Run, Scenario};
 pub(super) async fn run(run: Arc<Run>, work: Work, until: Instant) -> (Work, Tally) {
     let mut tally = Tally::default();
     if let Err(error) = receive(&run, work.connection(), until, &mut tally).await {
+        tally.lost += 1;
         tally.fail(error.to_string());
     }
     (work, tally)

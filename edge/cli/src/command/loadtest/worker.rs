@@ -28,7 +28,7 @@ pub(super) async fn connect_all(run: &Run, works: &[Work]) -> Result<Vec<Option<
 }
 
 /// Keeps so many requests under way, and sends another for each answer. Answers that come after the time are not
-/// counted, but what they acknowledge is.
+/// counted, but how long they took is, and what they acknowledge.
 pub(super) async fn closed_loop(
     run: Arc<Run>,
     mut work: Work,
@@ -53,6 +53,7 @@ pub(super) async fn closed_loop(
         let mut answer = match timeout(LAST_ANSWERS, exchange).await.unwrap_or(Err(Error::TimedOut)) {
             Ok(answer) => Some(answer),
             Err(error) => {
+                tally.lost += 1;
                 tally.fail(error.to_string());
                 break;
             }
@@ -64,7 +65,7 @@ pub(super) async fn closed_loop(
             if let Some(ticket) = ticket {
                 let counted = if end <= until { &mut tally } else { &mut late };
                 let succeeded = work.settle(ticket, response, counted);
-                if succeeded && end <= until && run.times_answers() {
+                if succeeded && run.times_answers() {
                     recorder.add(end - ticket.at);
                 }
                 ok &= succeeded;
@@ -72,6 +73,7 @@ pub(super) async fn closed_loop(
             answer = match wire.ready() {
                 Ok(answer) => answer,
                 Err(error) => {
+                    tally.lost += 1;
                     tally.fail(error.to_string());
                     return (work, tally);
                 }
@@ -123,9 +125,14 @@ pub(super) async fn open_loop(
     };
     let failed = match failed {
         Some(error) => Some(error),
-        None => last_answers(&run, &mut work, &mut wire, &mut tally, &mut recorder).await.err(),
+        None => {
+            let failed = last_answers(&run, &mut work, &mut wire, &mut tally, &mut recorder).await.err();
+            tally.overtime = until.elapsed();
+            failed
+        }
     };
     if let Some(error) = failed {
+        tally.lost += 1;
         for _ in 0..wire.in_flight().max(1) {
             tally.fail(error.to_string());
         }

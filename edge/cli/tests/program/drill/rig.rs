@@ -239,7 +239,7 @@ impl Rig {
 }
 
 /// A small file system of its own over a directory.
-struct Volume {
+pub(crate) struct Volume {
     at: PathBuf,
 }
 
@@ -247,7 +247,7 @@ impl Volume {
     /// All that is made on the machine is named so, with the process that made it.
     const PREFIX: &str = "malachi-volume-";
 
-    fn new(at: &Path, mib: u32) -> Self {
+    pub(crate) fn new(at: &Path, mib: u32) -> Self {
         Self::sweep();
         std::fs::create_dir_all(at).unwrap();
         let (name, size) = (format!("{}{}", Self::PREFIX, std::process::id()), format!("size={mib}m"));
