@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::cell::Shape;
+use crate::logs::{self, Log};
 use crate::payload::{Ledger, Records};
 use crate::session::{Role, Session, Sink};
 use crate::socket::Socket;
@@ -17,9 +18,9 @@ use crate::socket::Socket;
 /// Longest latency that is told from longer ones.
 const LATENCY_NANOS_MAX: u64 = 120_000_000_000;
 /// Longest wait, after the sending ended, for what is under way.
-const LAST_ANSWERS: Duration = Duration::from_secs(60);
+pub(crate) const LAST_ANSWERS: Duration = Duration::from_secs(60);
 /// Longest silence of a server that has records to give.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// A server that listens, and how one speaks to it.
 pub(crate) trait Target: Sync {
@@ -49,17 +50,23 @@ pub(crate) struct Appended {
 }
 
 /// Opens the connections of a load, one after the other.
-pub(crate) async fn connect(target: &dyn Target, shape: Shape) -> anyhow::Result<Vec<Socket>> {
+pub(crate) async fn connect(target: &dyn Target, shape: Shape, role: Role) -> anyhow::Result<Vec<Socket>> {
     let mut sockets = Vec::new();
     for connection in 0..shape.connections {
-        let session = target.session(Role::Append, u64::from(connection) + 1);
+        let session = target.session(role, u64::from(connection) + 1);
         sockets.push(Socket::open(target.address(), session).await?);
     }
     Ok(sockets)
 }
 
-/// Appends on all connections at once, each sending another batch for each that is acknowledged.
-pub(crate) async fn append(sockets: Vec<Socket>, shape: Shape, until: Until) -> anyhow::Result<Appended> {
+/// Appends on all connections at once, each sending another batch for each that is acknowledged. Each has sent
+/// `sent` records before.
+pub(crate) async fn append(
+    sockets: Vec<Socket>,
+    shape: Shape,
+    sent: u64,
+    until: Until,
+) -> anyhow::Result<Appended> {
     let begin = Instant::now();
     let (limit, from, end) = match until {
         Until::Time { warm_up, measured } => (u64::MAX, begin + warm_up, begin + warm_up + measured),
@@ -68,7 +75,7 @@ pub(crate) async fn append(sockets: Vec<Socket>, shape: Shape, until: Until) -> 
     let mut tasks = JoinSet::new();
     for (connection, socket) in (0..).zip(sockets) {
         let books = Books::new(from, end);
-        let appender = Appender { socket, shape, connection, sent: 0, books, limit };
+        let appender = Appender { socket, shape, connection, sent, books, limit };
         tasks.spawn(timeout(end - begin + LAST_ANSWERS, appender.run()));
     }
     let mut all = Appended { sent: vec![0; shape.connections as usize], records: 0, latencies: histogram() };
@@ -81,7 +88,19 @@ pub(crate) async fn append(sockets: Vec<Socket>, shape: Shape, until: Until) -> 
     Ok(all)
 }
 
-fn histogram() -> Histogram<u64> {
+/// Writes a batch to each of many logs, since a server may put off making one until then. Gives the records that each
+/// connection has sent.
+pub(crate) async fn prime(target: &dyn Target, shape: Shape) -> anyhow::Result<u64> {
+    if shape.logs == 1 {
+        return Ok(0);
+    }
+    let records = u64::from(shape.logs.div_ceil(shape.connections) * shape.batch_records);
+    append(connect(target, shape, Role::Append).await?, shape, 0, Until::Records(records)).await?;
+    Ok(records)
+}
+
+/// For latencies in nanoseconds.
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1_000, LATENCY_NANOS_MAX, 3).expect("the bounds are far apart")
 }
 
@@ -115,7 +134,7 @@ impl Appender {
                 return;
             }
             let records = Records { connection: self.connection, first: self.sent, count, bytes };
-            self.socket.session.append(&records);
+            self.socket.session.append(Log::of(self.shape, self.connection, self.sent), &records);
             self.sent += u64::from(count);
             self.books.under_way.push_back(Some(now));
         }
@@ -183,7 +202,7 @@ impl Sink for Ledger {
     }
 }
 
-/// A connection that reads the log from its beginning, as often as it is asked to.
+/// A connection that reads the logs from their beginning, as often as it is asked to.
 pub(crate) struct Reading {
     socket: Socket,
 }
@@ -197,18 +216,39 @@ impl Reading {
     /// Reads everything; an error when anything is missing, damaged or there twice. Gives the time it took.
     pub(crate) async fn read(&mut self, appended: &Appended, shape: Shape) -> anyhow::Result<Duration> {
         let mut ledger = Ledger::new(&appended.sent, shape.record_bytes);
+        let filled = logs::filled(shape, &appended.sent);
         let begin = Instant::now();
-        self.socket.session.read();
-        while ledger.taken() < ledger.wanted() {
-            let exchange = timeout(SILENCE_MAX, self.socket.exchange(&mut ledger)).await;
-            let Ok(exchanged) = exchange else { break };
-            exchanged?;
+        for (log, records) in filled {
+            if !self.take(log, records, &mut ledger).await? {
+                break;
+            }
         }
         let elapsed = begin.elapsed();
-        let complaint = ledger.complaint();
-        ensure!(complaint.is_none(), "void: {}", complaint.unwrap_or_default());
+        prove(&ledger)?;
         Ok(elapsed)
     }
+
+    /// Reads a log; whether it gave so many records. Empty pages are silence too.
+    async fn take(&mut self, log: Log, records: u64, ledger: &mut Ledger) -> anyhow::Result<bool> {
+        let wanted = ledger.taken() + records;
+        self.socket.session.read(log);
+        while ledger.taken() < wanted {
+            let (taken, end) = (ledger.taken(), Instant::now() + SILENCE_MAX);
+            while ledger.taken() == taken {
+                if !self.socket.exchange_by(end, ledger).await? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// An error when anything is missing, damaged or there twice.
+pub(crate) fn prove(ledger: &Ledger) -> anyhow::Result<()> {
+    let complaint = ledger.complaint();
+    ensure!(complaint.is_none(), "void: {}", complaint.unwrap_or_default());
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,17 +1,20 @@
 //! `malachi-compare`: puts the broker and others of its kind under the same loads, and writes what came of it.
 //!
 //! Exit statuses: 0 measured; 1 a cell is void, or the machine failed; 2 wrong flags. A server that is not installed
-//! leaves its cells empty, and one that is faster than malachi is a figure like any other.
+//! leaves its cells empty, one that does not make the logs of a cell is said not to, and one that is faster than malachi
+//! is a figure like any other.
 
 mod cell;
 mod host;
 mod load;
+mod logs;
 mod payload;
 mod plan;
 mod raw;
 mod report;
 mod session;
 mod socket;
+mod tail;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;

@@ -92,25 +92,26 @@ impl Ledger {
         Self { bytes, sent: sent.to_vec(), seen, found: 0, damaged: 0, repeated: 0 }
     }
 
-    /// Takes a value in.
-    pub(crate) fn see(&mut self, value: &[u8]) {
+    /// Takes a value in; gives its sequence when it is whole and new.
+    pub(crate) fn see(&mut self, value: &[u8]) -> Option<u64> {
         let mark = check(value, self.bytes);
         let known = mark.filter(|(connection, sequence)| {
             self.sent.get(*connection as usize).is_some_and(|sent| sequence < sent)
         });
         let Some((connection, sequence)) = known else {
             self.damaged += 1;
-            return;
+            return None;
         };
         let word = usize::try_from(sequence / 64).expect("as many fit memory");
         let bit = 1 << (sequence % 64);
         let word = &mut self.seen[connection as usize][word];
         if *word & bit != 0 {
             self.repeated += 1;
-            return;
+            return None;
         }
         *word |= bit;
         self.found += 1;
+        Some(sequence)
     }
 
     /// All that were written.
@@ -168,7 +169,7 @@ mod tests {
             (102, "102 missing, 0 damaged, 0 repeated".into())
         );
         let marks = (0..2).map(|at| (0, at)).chain((0..100).map(|at| (1, at)));
-        marks.for_each(|(connection, at)| ledger.see(&value(connection, at)));
+        marks.for_each(|(connection, at)| assert_eq!(ledger.see(&value(connection, at)), Some(at)));
         assert_eq!((ledger.found, ledger.complaint()), (102, None));
         ledger.see(&value(1, 64));
         ledger.see(&value(1, 100));

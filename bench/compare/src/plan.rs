@@ -5,11 +5,13 @@
 //! - Cells are in another order in each round, and servers in each cell: what the machine does besides falls on all.
 //! - Nothing counts that was not read back.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use hdrhistogram::Histogram;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -17,7 +19,10 @@ use rand::seq::SliceRandom;
 use crate::cell::{Cell, LOG_RECORDS};
 use crate::host::{Running, Server};
 use crate::load::{self, Reading, Until};
+use crate::logs::{self, Unmade};
 use crate::raw::{self, Raw};
+use crate::session::Role;
+use crate::tail;
 
 /// What is to be done.
 #[derive(Clone, Debug)]
@@ -39,7 +44,8 @@ pub(crate) struct Figures {
     pub(crate) records_per_s: f64,
     /// 10^6 bytes of values a second.
     pub(crate) mb_per_s: f64,
-    /// Milliseconds from sending a batch to its acknowledgement; none of what is read.
+    /// Milliseconds from sending a batch to its acknowledgement, or from when a record was due to its arrival at a
+    /// follower; none of catching up.
     pub(crate) latency: Option<Latency>,
 }
 
@@ -70,26 +76,37 @@ pub(crate) struct Counted {
 }
 
 /// All of it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Found {
     /// One of each round.
     pub(crate) raw: Vec<Raw>,
     pub(crate) measured: Vec<Measured>,
     pub(crate) counted: Vec<Counted>,
+    /// Who did not make the logs of a cell, and in which round; it was not tried again.
+    pub(crate) unmade: BTreeMap<(Cell, Server), (usize, Unmade)>,
 }
 
 /// Does it, telling what it is at.
 pub(crate) async fn run(plan: &Plan, note: &mut dyn FnMut(&str)) -> anyhow::Result<Found> {
     let mut random = StdRng::seed_from_u64(plan.seed);
-    let mut found = Found { raw: Vec::new(), measured: Vec::new(), counted: Vec::new() };
+    let mut found = Found::default();
     for round in 0..plan.rounds {
         found.raw.push(raw_limits(plan).await?);
         for (cell, servers) in order(plan, &mut random) {
             for server in servers {
+                if found.unmade.contains_key(&(cell, server)) {
+                    continue;
+                }
+                let begin = Instant::now();
                 let counts = round == 0 && is_counted(cell, server);
                 let (figures, counted) = one(plan, cell, server, counts).await;
+                let unmade = figures.as_ref().err().and_then(|error| error.downcast_ref::<Unmade>()).cloned();
                 let figures = figures.map_err(|error| format!("{error:#}"));
-                note(&line(round, cell, server, &figures));
+                note(&format!("{} (took {:.1?})", line(round, cell, server, &figures), begin.elapsed()));
+                if let Some(unmade) = unmade {
+                    found.unmade.insert((cell, server), (round, unmade));
+                    continue;
+                }
                 if let Some(per_record) = counted {
                     let per_record = per_record.map_err(|error| format!("{error:#}"));
                     found.counted.push(Counted { cell, server, per_record });
@@ -106,7 +123,7 @@ fn order(plan: &Plan, random: &mut StdRng) -> Vec<(Cell, Vec<Server>)> {
     let mut cells = plan.cells.clone();
     cells.shuffle(random);
     let servers = |cell: Cell| {
-        let has_cell = |server: &Server| *server != Server::Echo || cell != Cell::CatchUp;
+        let has_cell = |server: &Server| *server != Server::Echo || !cell.is_of_reading();
         let installed = |server: &Server| server.program().is_some();
         let mut servers = plan.servers.clone();
         servers.retain(|server| has_cell(server) && installed(server));
@@ -118,7 +135,7 @@ fn order(plan: &Plan, random: &mut StdRng) -> Vec<(Cell, Vec<Server>)> {
 }
 
 fn is_counted(cell: Cell, server: Server) -> bool {
-    cell != Cell::CatchUp && server != Server::Echo && server != Server::MalachiAgain
+    !cell.is_of_reading() && server != Server::Echo && server != Server::MalachiAgain
 }
 
 async fn raw_limits(plan: &Plan) -> anyhow::Result<Raw> {
@@ -170,14 +187,24 @@ async fn one(
 async fn measure(plan: &Plan, cell: Cell, running: &Running) -> anyhow::Result<Figures> {
     let server = running.server();
     let shape = cell.shape();
+    logs::make(running, shape).await?;
+    let primed = load::prime(running, shape).await?;
     let until = match cell {
+        Cell::Tail => {
+            let tail::Followed { latencies, took } =
+                tail::run(running, shape, [plan.warm_up, plan.measured]).await?;
+            return Ok(Figures {
+                latency: Some(latency(&latencies)),
+                ..rates(latencies.len(), took, shape.record_bytes)
+            });
+        }
         Cell::CatchUp => Until::Records(LOG_RECORDS / u64::from(shape.connections)),
-        Cell::Single | Cell::Many | Cell::Batches | Cell::Large => {
+        Cell::Single | Cell::Many | Cell::Batches | Cell::Large | Cell::Spread => {
             Until::Time { warm_up: plan.warm_up, measured: plan.measured }
         }
     };
-    let sockets = load::connect(running, shape).await?;
-    let appended = load::append(sockets, shape, until).await?;
+    let sockets = load::connect(running, shape, Role::Append).await?;
+    let appended = load::append(sockets, shape, primed, until).await?;
     if server == Server::Echo {
         return Ok(appending(&appended, plan.measured, shape.record_bytes));
     }
@@ -196,10 +223,12 @@ async fn measure(plan: &Plan, cell: Cell, running: &Running) -> anyhow::Result<F
 }
 
 fn appending(appended: &load::Appended, time: Duration, record_bytes: usize) -> Figures {
-    let at = |quantile: f64| milliseconds(appended.latencies.value_at_quantile(quantile));
-    let max_ms = milliseconds(appended.latencies.max());
-    let latency = Some(Latency { p50_ms: at(0.5), p99_ms: at(0.99), max_ms });
-    Figures { latency, ..rates(appended.records, time, record_bytes) }
+    Figures { latency: Some(latency(&appended.latencies)), ..rates(appended.records, time, record_bytes) }
+}
+
+fn latency(nanos: &Histogram<u64>) -> Latency {
+    let at = |quantile: f64| milliseconds(nanos.value_at_quantile(quantile));
+    Latency { p50_ms: at(0.5), p99_ms: at(0.99), max_ms: milliseconds(nanos.max()) }
 }
 
 // All of these are far below what an f64 holds exactly.
@@ -217,10 +246,10 @@ fn milliseconds(nanos: u64) -> f64 {
 /// Syncs for each record acknowledged.
 async fn count(plan: &Plan, cell: Cell, running: &Running) -> anyhow::Result<f64> {
     let shape = cell.shape();
-    let sockets = load::connect(running, shape).await?;
+    let sockets = load::connect(running, shape, Role::Append).await?;
     let counting = running.count_syncs().await?;
     let until = Until::Time { warm_up: Duration::ZERO, measured: plan.measured.min(Duration::from_secs(1)) };
-    let appended = load::append(sockets, shape, until).await?;
+    let appended = load::append(sockets, shape, 0, until).await?;
     let (syncs, records) = (counting.end().await?, appended.sent.iter().sum::<u64>());
     // Far below what an f64 holds exactly.
     #[allow(clippy::cast_precision_loss)]
@@ -259,7 +288,7 @@ mod tests {
         cells.sort_unstable();
         assert_eq!(cells, Cell::ALL);
         for (cell, servers) in first {
-            let wanted = if cell == Cell::CatchUp { vec![] } else { vec![Server::Echo] };
+            let wanted = if cell.is_of_reading() { vec![] } else { vec![Server::Echo] };
             assert_eq!(servers, wanted, "{cell}");
         }
     }

@@ -62,8 +62,12 @@ impl Report<'_> {
         put(
             out,
             "- In each round the loads come in another order, and the servers of each load too. Each time a server is started anew on an empty directory, on the same disk, once everything written before has reached it.\n\
-             - All servers are spoken to by their own protocols over loopback, by the same loop around the same sockets; batches are sent closed loop, as many under way as the load says. Client and server share the machine.\n\
+             - All servers are spoken to by their own protocols over loopback, by the same loop around the same sockets; except in C1, batches are sent closed loop, as many under way as the load says. Client and server share the machine.\n\
              - What was acknowledged is read back, each record once and every byte compared; else the cell is void and says so.\n\
+             - P5: the logs are created before the load, one at a time on each of 8 connections. A server that refuses them, or needs more than 10 s, is said to and is not tried again. Each log is given one batch before the warm-up, since a server may put work off until the first write. Batches go to the logs in turn, and every log is read back.\n\
+             - C1 is open loop: a batch is sent when it is due, and a record's latency runs from then until the consumer (long poll, `XREAD BLOCK`, push consumer, `basic.consume`) has compared it. Less than 10,000 records/s means that the last ones came late.\n\
+             - To keep a run short, only C1's consumer waits at the end of a log (in C2 and in reading back, malachi's fetch returns at once, as `XRANGE` does), and servers are killed and their files removed by many threads before the next one starts. No server is used for two cells, however slowly it starts.\n\
+             - C3, R1 and M1 are measured for malachi alone: `docs/speed.md`, `docs/scale.md`.\n\
              - *Durable* servers acknowledge what was synced. *Relaxed* ones acknowledge before; what the last moments before a power loss held is gone. Malachi knows no such mode: its durable figures stand in those tables for comparison.\n\
              - *Of malachi* is a server's records a second, divided by malachi's of the same round: below 1 malachi is faster, above 1 slower. *Malachi again* is the same program in the same shuffle: how far it lies from 1 is what to take for noise.\n\
              - Syncs are counted by the kernel (`perf stat`) in a second of the same load after the first round's, which is not timed: `fsync`, `fdatasync`, `sync_file_range`, `syncfs`, `sync`, `msync`, for each record acknowledged.\n",
@@ -128,7 +132,10 @@ impl Report<'_> {
             Cell::CatchUp => {
                 "| server | records/s | least to most | MB/s | of malachi |\n|---|---:|---:|---:|---:|"
             }
-            Cell::Single | Cell::Many | Cell::Batches | Cell::Large => {
+            Cell::Tail => {
+                "| server | records/s | least to most | MB/s | end to end p50, p99, max ms |\n|---|---:|---:|---:|---:|"
+            }
+            Cell::Single | Cell::Many | Cell::Batches | Cell::Large | Cell::Spread => {
                 "| server | records/s | least to most | MB/s | p50, p99, max ms | of malachi | syncs a record |\n|---|---:|---:|---:|---:|---:|---:|"
             }
         };
@@ -137,7 +144,7 @@ impl Report<'_> {
         for (title, is_in) in [("Durable", true), ("Relaxed", false)] {
             let listed = all().filter(|server| is_malachi(server) || server.is_durable() == is_in);
             let listed: Vec<Server> =
-                listed.filter(|server| *server != Server::Echo || cell != Cell::CatchUp).collect();
+                listed.filter(|server| *server != Server::Echo || !cell.is_of_reading()).collect();
             // Those of malachi alone stand in the first table.
             if listed.is_empty() || (listed.iter().all(is_malachi) && !is_in) {
                 continue;
@@ -151,7 +158,7 @@ impl Report<'_> {
     fn row(&self, cell: Cell, server: Server, is_beside_relaxed: bool) -> String {
         let is_malachi = matches!(server, Server::Malachi | Server::MalachiAgain);
         let kind = if is_beside_relaxed && is_malachi { " (durable)" } else { "" };
-        let columns = if cell == Cell::CatchUp { 3 } else { 5 };
+        let columns = if cell.is_of_reading() { 3 } else { 5 };
         let note = |text: &str| format!("| {}{kind} | {text} |{}", server.name(), " |".repeat(columns));
         if self.servers.iter().any(|(listed, version)| *listed == server && version.is_empty()) {
             return note("not installed");
@@ -177,8 +184,10 @@ impl Report<'_> {
             // Writing to a string does not fail.
             let _ = write!(row, " | {}", latency.unwrap_or_default());
         }
-        let _ = write!(row, " | {}", self.ratio(cell, server, &figures));
-        if cell != Cell::CatchUp {
+        if cell != Cell::Tail {
+            let _ = write!(row, " | {}", self.ratio(cell, server, &figures));
+        }
+        if !cell.is_of_reading() {
             let _ = write!(row, " | {}", self.syncs(cell, server));
         }
         row + " |"
@@ -186,6 +195,9 @@ impl Report<'_> {
 
     /// Of every round; or what went wrong, when anything did.
     fn figures(&self, cell: Cell, server: Server) -> Result<Vec<Figures>, String> {
+        if let Some((round, why)) = self.found.unmade.get(&(cell, server)) {
+            return Err(format!("{why} (round {}, not tried again)", round + 1));
+        }
         let measured = self.found.measured.iter();
         let mut of = measured.filter(|one| one.cell == cell && one.server == server).collect::<Vec<_>>();
         of.sort_by_key(|one| one.round);

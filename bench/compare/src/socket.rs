@@ -1,12 +1,12 @@
 //! A session's bytes on their way: the same loop for every server, so that no driver is stronger than another.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use crate::session::{Session, Sink};
 
@@ -38,12 +38,24 @@ impl Socket {
             stream.set_nodelay(true)?;
             let mut socket = Self { stream, session };
             socket.session.open();
-            while !socket.session.is_open() {
-                socket.exchange(&mut Nothing).await?;
-            }
+            socket.ready().await?;
             Ok(socket)
         };
         timeout(OPEN_MAX, opening).await.context("the server does not let us in")?
+    }
+
+    /// Goes on until the session is open.
+    pub(crate) async fn ready(&mut self) -> anyhow::Result<()> {
+        while !self.session.is_open() {
+            self.exchange(&mut Nothing).await?;
+        }
+        Ok(())
+    }
+
+    /// One exchange; whether there was one before `end`.
+    pub(crate) async fn exchange_by(&mut self, end: Instant, sink: &mut dyn Sink) -> anyhow::Result<bool> {
+        let Ok(exchanged) = timeout_at(end.into(), self.exchange(sink)).await else { return Ok(false) };
+        exchanged.map(|()| Instant::now() < end)
     }
 
     /// Sends some bytes or takes some in, whichever can be done first.

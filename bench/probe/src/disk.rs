@@ -1,7 +1,8 @@
 //! What the device does without a broker, where the load test's own baseline does not say.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,55 @@ pub(crate) fn read(dir: &Path) -> f64 {
     each_file(dir, &read).expect("the files are ours") as f64 / 1e6 / began.elapsed().as_secs_f64()
 }
 
+/// Starts what was written for the device, and lets go of what has arrived there.
+fn pass_on(mut file: &File) -> io::Result<()> {
+    let whole_pages = NonZeroU64::new(file.stream_position()? >> 16 << 16);
+    Ok(rustix::fs::fadvise(file, 0, whole_pages, rustix::fs::Advice::DontNeed)?)
+}
+
+/// MB/s at which a new file grows in the fastest way found: pieces sent ahead, a sync for every four, no page kept.
+pub(crate) fn streamed(dir: &Path, seconds: u64) -> io::Result<f64> {
+    let path = dir.join(format!("malachi-streamed-{}", std::process::id()));
+    let (mut file, piece, began) = (File::create(&path)?, vec![0xa5; 512 * 1024], Instant::now());
+    while began.elapsed().as_secs() < seconds {
+        (0..4).try_for_each(|_| file.write_all(&piece).and_then(|()| pass_on(&file)))?;
+        file.sync_data()?;
+    }
+    let rate = file.stream_position()? as f64 / 1e6 / began.elapsed().as_secs_f64();
+    std::fs::remove_file(path)?;
+    Ok(rate)
+}
+
+/// MB/s at which so many files grow in turn, by a block and a sync each, sixteen at a time.
+pub(crate) fn scattered(dir: &Path, files: usize, block_bytes: usize, seconds: u64) -> io::Result<f64> {
+    const THREADS: usize = 16;
+    let dir = dir.join(format!("malachi-scattered-{}", std::process::id()));
+    std::fs::create_dir(&dir)?;
+    let create = |number: usize| {
+        // A directory for each, as copies have: where a file lies decides what its sync writes.
+        let own = dir.join(number.to_string());
+        let file = std::fs::create_dir(&own).and_then(|()| File::create(own.join("log")))?;
+        file.sync_all().map(|()| file)
+    };
+    let all = (0..files).map(create).collect::<io::Result<Vec<File>>>()?;
+    let (block, began) = (vec![0xa5; block_bytes], Instant::now());
+    let grow = |files: &[File]| {
+        let mut turns = files.iter().cycle().take_while(|_| began.elapsed().as_secs() < seconds);
+        turns.try_for_each(|mut file| {
+            file.write_all(&block).and_then(|()| file.sync_data()).and_then(|()| pass_on(file))
+        })
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            all.chunks(files.div_ceil(THREADS)).map(|files| scope.spawn(|| grow(files))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
+    })?;
+    let took = began.elapsed().as_secs_f64();
+    let bytes = all.iter().map(|mut file| file.stream_position()).sum::<io::Result<u64>>()?;
+    std::fs::remove_dir_all(dir)?;
+    Ok(bytes as f64 / 1e6 / took)
+}
+
 /// The least that any durable log does at a fixed rate: blocks appended when they are due, all that are due under one sync.
 /// Gives p99 and p99.9 from due to synced, milliseconds.
 pub(crate) fn paced(dir: &Path, block_bytes: usize, per_second: u32, seconds: u32) -> io::Result<[f64; 2]> {
@@ -50,6 +100,7 @@ pub(crate) fn paced(dir: &Path, block_bytes: usize, per_second: u32, seconds: u3
             file.write_all(&block)?;
             next += 1;
         }
+        pass_on(&file)?;
         file.sync_data()?;
         times.extend((first..next).map(|number| due(number).elapsed()));
     }

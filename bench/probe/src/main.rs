@@ -3,6 +3,7 @@
 //! `broker` and `cluster` start them, `probe` looks at a process, `load` runs the product's own load test, `disk` says what
 //! the device does alone. Whatever is written is read back, and a measurement that finds something missing fails.
 
+mod bare;
 mod broker;
 mod cluster;
 mod copies;

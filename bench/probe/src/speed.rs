@@ -3,7 +3,7 @@
 //! Each load has a new broker, and its limit is measured just before it. Prints the median of `ROUNDS` rounds, with the
 //! least and the most. `ONLY` is one of `small`, `large`, `catch-up` and `replicated`.
 
-use std::path::Path;
+use std::io::Write;
 use std::time::Instant;
 
 use client::{Client, Error, Fetch};
@@ -12,7 +12,7 @@ use crate::broker::Broker;
 use crate::cluster::Cluster;
 use crate::load::{self, Report};
 use crate::probe::{Probe, say};
-use crate::{copies, disk, setting};
+use crate::{bare, copies, disk, setting};
 
 const P1: &str = "--connections 1 --record-size 1000";
 const P2: &str = "--connections 64 --record-size 100";
@@ -22,8 +22,9 @@ const TAIL: &str = "--scenario tail --connections 2 --batch 100 --record-size 10
 /// Records of 1,000 bytes that a reader catches up on.
 const CATCH_UP_RECORDS: u32 = 2_000_000;
 
+const BARE: &str = "a bare durable server";
+
 type Settings = &'static [(&'static str, &'static str)];
-const DROP_BEHIND: Settings = &[("MALACHI_LOG_DROP_BEHIND", "true")];
 /// A log that has reached its retention writes over its own old files.
 const RECYCLING: Settings =
     &[("MALACHI_RETENTION_MAX_BYTES", "268435456"), ("MALACHI_RETENTION_INTERVAL_MS", "200")];
@@ -34,6 +35,8 @@ struct Table(Vec<(String, &'static str, Vec<[f64; 2]>)>);
 
 impl Table {
     fn add(&mut self, what: &str, figure: f64, against: &'static str, limit: f64) {
+        // Rounds take minutes.
+        drop(writeln!(std::io::stderr(), "{what}: {figure:.2}; {against}: {limit:.2}"));
         match self.0.iter_mut().find(|row| row.0 == what && row.1 == against) {
             Some(row) => row.2.push([figure, limit]),
             None => self.0.push((what.to_owned(), against, vec![[figure, limit]])),
@@ -81,25 +84,35 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn with_baseline(load: &str, dir: &Path) -> String {
-    format!("{load} --warmup 2 --baseline-dir {}", dir.display())
+fn with_baseline(load: &str) -> String {
+    format!("{load} --baseline-dir {}", std::env::temp_dir().display())
 }
 
 async fn alone(program: &str, settings: Settings, load: &str) -> Report {
     let mut broker = Broker::new(program);
     broker.settings = settings.to_vec();
     broker.start().await;
-    load::run(program, broker.port(), &with_baseline(load, &broker.dir))
+    load::run(program, broker.port(), &format!("{load} --warmup 2"))
+}
+
+fn bare(connections: usize, block_bytes: usize, followers: usize) -> bare::Reached {
+    bare::measure(&std::env::temp_dir(), connections, block_bytes, followers).expect("the volume has room")
+}
+
+fn streamed() -> f64 {
+    disk::streamed(&std::env::temp_dir(), 2).expect("the volume has room")
 }
 
 async fn small(program: &str, table: &mut Table) {
-    let told = alone(program, &[], P1).await;
-    for share in ["p50", "p99"] {
+    let told = alone(program, &[], &with_baseline(P1)).await;
+    for (share, least) in ["p50", "p99"].into_iter().zip(bare(1, 1000, 0).latency) {
         let [ms, sync] =
             ["/latency_ms", "/baseline/disk_sync_ms"].map(|path| told.number(&format!("{path}/{share}")));
         table.add(&format!("P1 {share}, ms"), ms, "a write and its sync", sync);
+        table.add(&format!("P1 {share}, ms"), ms, BARE, least);
     }
-    let told = alone(program, &[], P2).await;
+    let told = alone(program, &[], &with_baseline(P2)).await;
+    table.add("P2, acks/s", told.number("/ops_per_s"), BARE, bare(64, 100, 0).per_second);
     table.add(
         "P2, acks/s",
         told.number("/ops_per_s"),
@@ -111,33 +124,26 @@ async fn small(program: &str, table: &mut Table) {
 /// Gives what P3 reached.
 async fn large(program: &str, table: &mut Table) -> f64 {
     let mut reached = Vec::new();
-    for (name, load, settings) in [
-        ("P3", P3, &[][..]),
-        ("P3, drop behind", P3, DROP_BEHIND),
-        ("P4", P4, &[]),
-        ("P4, drop behind", P4, DROP_BEHIND),
-    ] {
-        let told = alone(program, settings, load).await;
+    for (name, load) in [("P3", P3), ("P4", P4)] {
+        let told = alone(program, &[], &with_baseline(load)).await;
         let (what, mb_per_s) = (format!("{name}, MB/s"), told.number("/mb_per_s"));
-        table.add(&what, mb_per_s, "1 MiB syncs, a growing file", told.number("/baseline/grow_mb_per_s"));
+        table.add(&what, mb_per_s, "a new file, streamed", streamed());
         table.add(&what, mb_per_s, "1 MiB syncs, written over", told.number("/baseline/disk_mb_per_s"));
         reached.push(mb_per_s);
-    }
-    for (name, load) in [("P3", P3), ("P4", P4)] {
-        let told = alone(program, RECYCLING, &format!("{load} --no-verify")).await;
+        let recycling = alone(program, RECYCLING, &format!("{load} --no-verify")).await.number("/mb_per_s");
         let what = format!("{name} at its retention (not read back), MB/s");
-        table.add(
-            &what,
-            told.number("/mb_per_s"),
-            "1 MiB syncs, written over",
-            told.number("/baseline/disk_mb_per_s"),
-        );
+        table.add(&what, recycling, "1 MiB syncs, written over", told.number("/baseline/disk_mb_per_s"));
     }
     for (name, more) in
         [("P5", "--topics 1000"), ("P3, lz4", "--compression lz4"), ("P3, zstd", "--compression zstd")]
     {
         let told = alone(program, &[], &format!("{P3} {more}")).await;
         table.add(&format!("{name}, MB/s"), told.number("/mb_per_s"), "P3", reached[0]);
+        if name == "P5" {
+            let limit =
+                disk::scattered(&std::env::temp_dir(), 1000, 100_000, 2).expect("the volume has room");
+            table.add("P5, MB/s", told.number("/mb_per_s"), "1,000 files, appended to and synced", limit);
+        }
     }
     let mut broker = Broker::new(program);
     broker.start().await;
@@ -190,7 +196,9 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
     let load = format!(
         "--scenario fetch --topic old --connections 2 --max 1000 --record-size 1000 --prepopulate {CATCH_UP_RECORDS}"
     );
-    let two = load::run(program, broker.port(), &load).number("/mb_per_s");
+    load::run(program, broker.port(), &load);
+    // Appends leave the page cache.
+    disk::read(&broker.dir);
     let cached = disk::read(&broker.dir);
     table.add(
         "C2 cached, one reader with checksums, MB/s",
@@ -198,7 +206,6 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
         "its files read",
         cached,
     );
-    table.add("C2 cached, two readers, MB/s", two, "its files read", cached);
     disk::evict(&broker.dir);
     let cold = disk::read(&broker.dir);
     disk::evict(&broker.dir);
@@ -223,9 +230,10 @@ async fn replicated(program: &str, table: &mut Table) {
     cluster.start().await;
     let at_primary = async |topic: &str, load: &str| {
         let port = cluster.client_port(copies::topic(&cluster, topic).await[0]);
-        load::run(program, port, &with_baseline(&format!("{load} --topic {topic}"), &std::env::temp_dir()))
+        load::run(program, port, &format!("{load} --topic {topic} --warmup 2"))
     };
-    let told = at_primary("small", P2).await;
+    let told = at_primary("small", &with_baseline(P2)).await;
+    table.add("R1 as P2, acks/s", told.number("/ops_per_s"), BARE, bare(64, 100, 2).per_second);
     table.add(
         "R1 as P2, acks/s",
         told.number("/ops_per_s"),
@@ -236,7 +244,7 @@ async fn replicated(program: &str, table: &mut Table) {
     table.add(
         "R1 as P3, MB/s",
         told.number("/mb_per_s"),
-        "a third of a growing file",
-        told.number("/baseline/grow_mb_per_s") / 3.0,
+        "a third of a new file, streamed",
+        streamed() / 3.0,
     );
 }

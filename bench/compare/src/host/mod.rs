@@ -3,6 +3,7 @@
 //! - Each runs on a directory and ports of its own, and both are removed with it.
 //! - Each is a process group of its own, so that what it starts ends with it, and nothing else does.
 
+mod removal;
 mod servers;
 mod syncs;
 
@@ -171,6 +172,6 @@ impl Drop for Running {
         while let Some(group) = self.groups.pop() {
             drop(group);
         }
-        drop(std::fs::remove_dir_all(&self.place.dir));
+        removal::remove(&self.place.dir);
     }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::logs::Unmade;
 use crate::plan::{Counted, Measured};
 use crate::raw::Raw;
 
@@ -29,6 +30,12 @@ fn document() -> String {
         let void =
             if round == 1 { Err("reading back: void: 1 missing".to_owned()) } else { Ok(figures(1.0)) };
         measured.push(Measured { round, cell: Cell::Many, server: Server::RabbitQuorum, figures: void });
+        measured.push(Measured {
+            round,
+            cell: Cell::Tail,
+            server: Server::Malachi,
+            figures: Ok(figures(1e4)),
+        });
         let read = Figures { latency: None, ..figures(1_234_567.0) };
         measured.push(Measured { round, cell: Cell::CatchUp, server: Server::Malachi, figures: Ok(read) });
     }
@@ -36,7 +43,8 @@ fn document() -> String {
     measured.reverse();
     let raw = [0.1, 0.3, 0.2].map(|sync_ms| Raw { sync_ms, sync_p99_ms: 1.0, mb_per_s: 900.0 }).to_vec();
     let counted = vec![Counted { cell: Cell::Many, server: Server::RedisAlways, per_record: Ok(0.25) }];
-    let found = Found { raw, measured, counted };
+    let unmade = [((Cell::Spread, Server::RabbitStream), (0, Unmade::Slow { made: 80 }))].into();
+    let found = Found { raw, measured, counted, unmade };
     let version = |server| (server, if server == Server::Nats { String::new() } else { "1.2".to_owned() });
     let servers: Vec<_> = Server::ALL.into_iter().map(version).collect();
     let report = Report {
@@ -45,7 +53,7 @@ fn document() -> String {
         rounds: 3,
         seconds: [2.0, 0.5],
         seed: 7,
-        cells: &[Cell::Many, Cell::CatchUp],
+        cells: &[Cell::Many, Cell::Spread, Cell::Tail, Cell::CatchUp],
         servers: &servers,
         minutes: 1.0,
     };
@@ -61,13 +69,14 @@ fn figures_are_medians_and_ratios_are_of_rounds() {
         "| malachi | 10,000 | 8,000 to 12,000 | 10.0 | 0.10, 1.00, 1.00 | 1 |  |",
         "| redis always | 5,000 | 2,000 to 18,000 | 5.00 | 0.20, 2.00, 1.00 | 0.50 (0.25 to 1.50) | 0.25 |",
         "| malachi (durable) | 10,000 |",
+        "| malachi | 10,000 | 10,000 to 10,000 | 10.0 | 0.10, 1.00, 1.00 |\n",
         "| echo | 50,000 | 50,000 to 50,000 |",
         "| malachi | 1,234,567 | 1,234,567 to 1,234,567 | 1,235 | 1 |",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
     }
     assert!(!text.contains("mean little"), "three rounds are enough");
-    assert_eq!(text.matches("Durable:").count(), 2, "one in each load");
+    assert_eq!(text.matches("Durable:").count(), 4, "one in each load");
 }
 
 #[test]
@@ -79,6 +88,7 @@ fn what_was_not_measured_says_why() {
     );
     assert!(text.contains("| nats jetstream | not installed | | | | | |"), "{text}");
     assert!(text.contains("| nats jetstream | not installed | before a sync |"), "{text}");
+    assert!(text.contains("| rabbitmq stream | created only 80 of the logs in 10 s (round 1, not"), "{text}");
     assert!(text.contains("| malachi again | not run | | | | | |"), "{text}");
 }
 

@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Buffers, Error, Role, Session, Sink};
+use crate::logs::Log;
 use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest batch.
@@ -40,13 +41,15 @@ impl Session for Echo {
         self.is_open
     }
 
-    fn append(&mut self, records: &Records) {
+    fn make(&mut self, _log: Log) {}
+
+    fn append(&mut self, _log: Log, records: &Records) {
         let bytes = records.bytes * records.count as usize;
         self.buffers.outgoing.put_u32(u32::try_from(bytes).expect("a batch is small"));
         (0..records.count).for_each(|index| records.put(index, &mut self.buffers.outgoing));
     }
 
-    fn read(&mut self) {}
+    fn read(&mut self, _log: Log) {}
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
         let mut count = self.buffers.incoming.split().len() as u64;
@@ -110,8 +113,8 @@ mod tests {
         let mut session = Echo::new(Role::Append);
         session.open();
         let records = Records { connection: 0, first: 0, count: 3, bytes: 100 };
-        session.append(&records);
-        session.append(&records);
+        session.append(Log::FIRST, &records);
+        session.append(Log::FIRST, &records);
         let sent = session.buffers().0.split();
         let mut arrived = BytesMut::from(&sent[..sent.len() - 1]);
         assert_eq!((take_batches(&mut arrived), arrived.len()), (Some(2), 303));

@@ -9,15 +9,16 @@ use client::{Batch, Fetch, Payload, ProduceBatch, ProduceOnce, Reason, Request, 
 use types::record::Walk;
 use types::{ProducerEpoch, ProducerId, Stamp, WallTime, limits};
 
-use super::{Error, LOG, Role, Session, Sink};
+use super::{Error, Role, Session, Sink};
+use crate::logs::Log;
 use crate::payload::Records;
 
 /// Who may do everything with a broker that was started for development.
 const USER: [&str; 2] = ["admin", "admin123"];
 /// Bytes of a record besides its value, at the most.
 const RECORD_BYTES: usize = 64;
-/// How long an empty page may wait for records.
-const WAIT_MS: u32 = 100;
+/// How long a follower lets an empty page wait for records.
+const WAIT_MS: u32 = 1000;
 
 /// A connection to Malachi.
 #[derive(Debug)]
@@ -35,6 +36,8 @@ pub(crate) struct Malachi {
     is_asked: bool,
     /// Once it is there, reading begins anew.
     begins_anew: bool,
+    /// The one that is read.
+    log: Log,
     cursor: Option<Bytes>,
 }
 
@@ -51,6 +54,10 @@ fn text(text: &str) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text.as_bytes()))
 }
 
+fn topic(log: Log) -> Option<Bytes> {
+    Some(log.to_string().into())
+}
+
 impl Malachi {
     pub(crate) fn new(role: Role) -> Self {
         Self {
@@ -63,30 +70,30 @@ impl Malachi {
             value: BytesMut::new(),
             is_asked: false,
             begins_anew: false,
+            log: Log::FIRST,
             cursor: None,
         }
     }
 
     fn ask(&mut self) {
-        let Role::Read(max) = self.role else { return };
-        let fetch = Fetch {
-            topic: text(LOG),
-            cursor: self.cursor.clone(),
-            max,
-            wait_ms: WAIT_MS,
-            ..Fetch::default()
+        let (max, wait_ms) = match self.role {
+            Role::Read(max) => (max, 0),
+            Role::Follow(max) => (max, WAIT_MS),
+            Role::Make | Role::Append => return,
         };
+        let fetch =
+            Fetch { topic: topic(self.log), cursor: self.cursor.clone(), max, wait_ms, ..Fetch::default() };
         self.link.send(&Request::Fetch(fetch), Ticket::Page);
         self.is_asked = true;
     }
 
     fn logged_in(&mut self) {
         match self.role {
-            Role::Make => {
-                self.link.send(&Request::CreateTopic { topic: text(LOG), keyspace_bits: 0 }, Ticket::Made)
+            Role::Make => self.make(Log::FIRST),
+            Role::Append => {
+                self.link.send(&Request::NewProducer { topic: topic(Log::FIRST) }, Ticket::Producer)
             }
-            Role::Append => self.link.send(&Request::NewProducer { topic: text(LOG) }, Ticket::Producer),
-            Role::Read(_) => self.is_open = true,
+            Role::Read(_) | Role::Follow(_) => self.is_open = true,
         }
     }
 
@@ -115,7 +122,7 @@ impl Malachi {
                 self.is_asked = false;
                 // What is asked for now arrives while these are looked at.
                 if std::mem::take(&mut self.begins_anew) {
-                    self.read();
+                    self.read(self.log);
                 } else {
                     self.ask();
                 }
@@ -155,7 +162,12 @@ impl Session for Malachi {
         self.is_open
     }
 
-    fn append(&mut self, records: &Records) {
+    fn make(&mut self, log: Log) {
+        self.is_open = false;
+        self.link.send(&Request::CreateTopic { topic: topic(log), keyspace_bits: 0 }, Ticket::Made);
+    }
+
+    fn append(&mut self, log: Log, records: &Records) {
         let mut batch = Batch::with_capacity((records.bytes + RECORD_BYTES) * records.count as usize);
         let now = wall_ms();
         for index in 0..records.count {
@@ -176,13 +188,14 @@ impl Session for Malachi {
             settled,
             born: WallTime(born.max(1)),
         };
-        let batch = ProduceBatch::of(batch.into_produce(text(LOG)));
+        let batch = ProduceBatch::of(batch.into_produce(topic(log)));
         let ticket = Ticket::Batch { number: self.batches, first };
         self.link.send(&Request::ProduceOnce(ProduceOnce { stamp, batch }), ticket);
         self.batches += 1;
     }
 
-    fn read(&mut self) {
+    fn read(&mut self, log: Log) {
+        self.log = log;
         if self.is_asked {
             self.begins_anew = true;
             return;

@@ -18,20 +18,20 @@ pub(crate) use malachi::Malachi;
 pub(crate) use nats::Nats;
 pub(crate) use redis::Redis;
 
+use crate::logs::Log;
 use crate::payload::Records;
-
-/// Name of the one log of each run: a topic, a stream or a queue, as the server calls it.
-pub(crate) const LOG: &str = "log";
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Makes the log while it opens, and does nothing else.
+    /// Makes the first log while it opens, and others when it is told to.
     Make,
     /// Appends.
     Append,
     /// Reads, so many records at a time or under way, 2 or more.
     Read(u32),
+    /// The same, and waits at the end of the log for more.
+    Follow(u32),
 }
 
 /// Why a connection is of no use any more.
@@ -64,10 +64,12 @@ pub(crate) trait Session: Send {
     fn open(&mut self);
     /// Whether it is ready for what its role is.
     fn is_open(&self) -> bool;
+    /// Makes a log, and is not open until that is there.
+    fn make(&mut self, log: Log);
     /// Appends a batch.
-    fn append(&mut self, records: &Records);
-    /// Reads the log from its beginning; again, when it was read to its end.
-    fn read(&mut self);
+    fn append(&mut self, log: Log, records: &Records);
+    /// Reads a log from its beginning; the same or another, when that was read to its end.
+    fn read(&mut self, log: Log);
     /// Takes in what has arrived. After an error the connection is given up.
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error>;
 }

@@ -4,7 +4,8 @@
 use bytes::{Buf, BytesMut};
 
 use super::outstanding::Outstanding;
-use super::{Buffers, Error, LOG, Role, Session, Sink};
+use super::{Buffers, Error, Role, Session, Sink};
+use crate::logs::Log;
 use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest line.
@@ -64,11 +65,7 @@ impl Nats {
         self.say(&format!("SUB {inbox}.* {ANSWERS}\r\n"));
         self.state = State::Open;
         if self.role == Role::Make {
-            self.state = State::Making;
-            let stream = format!(
-                r#"{{"name":"{LOG}","subjects":["{LOG}"],"storage":"file","num_replicas":1,"retention":"limits","discard":"new"}}"#
-            );
-            self.publish(&format!("$JS.API.STREAM.CREATE.{LOG}"), &format!("{inbox}.made"), &stream);
+            self.make(Log::FIRST);
         }
     }
 
@@ -151,10 +148,18 @@ impl Session for Nats {
         self.state == State::Open
     }
 
-    fn append(&mut self, records: &Records) {
-        let out = &mut self.buffers.outgoing;
+    fn make(&mut self, log: Log) {
+        self.state = State::Making;
+        let stream = format!(
+            r#"{{"name":"{log}","subjects":["{log}"],"storage":"file","num_replicas":1,"retention":"limits","discard":"new"}}"#
+        );
+        self.publish(&format!("$JS.API.STREAM.CREATE.{log}"), &format!("{}.made", self.inbox), &stream);
+    }
+
+    fn append(&mut self, log: Log, records: &Records) {
+        let (out, log) = (&mut self.buffers.outgoing, log.to_string());
         for (index, number) in (0..records.count).zip(self.outstanding.sent()..) {
-            let head = format!("PUB {LOG} {}.{number} {}\r\n", self.inbox, records.bytes);
+            let head = format!("PUB {log} {}.{number} {}\r\n", self.inbox, records.bytes);
             out.extend_from_slice(head.as_bytes());
             records.put(index, out);
             out.extend_from_slice(b"\r\n");
@@ -162,7 +167,7 @@ impl Session for Nats {
         self.outstanding.send(records.count);
     }
 
-    fn read(&mut self) {
+    fn read(&mut self, log: Log) {
         if self.readings > 0 {
             self.say(&format!("UNSUB {}\r\n", self.records_sid()));
         }
@@ -171,9 +176,9 @@ impl Session for Nats {
         let deliver = format!("{inbox}.read.{sid}");
         self.say(&format!("SUB {deliver} {sid}\r\n"));
         let consumer = format!(
-            r#"{{"stream_name":"{LOG}","config":{{"deliver_subject":"{deliver}","deliver_policy":"all","ack_policy":"none","replay_policy":"instant","flow_control":true,"idle_heartbeat":5000000000,"mem_storage":true}}}}"#
+            r#"{{"stream_name":"{log}","config":{{"deliver_subject":"{deliver}","deliver_policy":"all","ack_policy":"none","replay_policy":"instant","flow_control":true,"idle_heartbeat":5000000000,"mem_storage":true}}}}"#
         );
-        self.publish(&format!("$JS.API.CONSUMER.CREATE.{LOG}"), &format!("{inbox}.consumer"), &consumer);
+        self.publish(&format!("$JS.API.CONSUMER.CREATE.{log}"), &format!("{inbox}.consumer"), &consumer);
     }
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
@@ -318,8 +323,8 @@ mod tests {
         let mut session = opened(Role::Append);
         assert_eq!((session.is_open(), &*said(&mut session)), (true, "SUB _INBOX.9.* 1\r\n"));
         let records = Records { connection: 1, first: 7, count: 2, bytes: 100 };
-        session.append(&records);
-        session.append(&records);
+        session.append(Log::FIRST, &records);
+        session.append(Log::FIRST, &records);
         let sent = session.buffers.outgoing.split();
         let mut wanted = BytesMut::from(&b"PUB log _INBOX.9.0 100\r\n"[..]);
         records.put(0, &mut wanted);
@@ -334,7 +339,7 @@ mod tests {
     fn records_are_pushed_and_the_flow_is_answered() {
         let mut session = opened(Role::Read(10));
         said(&mut session);
-        session.read();
+        session.read(Log::FIRST);
         assert!(said(&mut session).starts_with("SUB _INBOX.9.read.2 2\r\nPUB $JS.API.CONSUMER.CREATE.log "));
         let pushed = b"MSG log 2 $JS.ACK.log.x.1 4\r\nok\r\n\r\nMSG log 2 $JS.ACK.log.x.2 0\r\n\r\nPING\r\n";
         let (head, tail) = pushed.split_at(33);
@@ -343,7 +348,7 @@ mod tests {
         let flow = b"HMSG _INBOX.9.read.2 2 $JS.FC.x 16 16\r\nNATS/1.0 100\r\n\r\n\r\n";
         assert!(feed(&mut session, flow).unwrap().values.is_empty());
         assert_eq!(said(&mut session), "PONG\r\nPUB $JS.FC.x 0\r\n\r\n");
-        session.read();
+        session.read(Log::FIRST);
         assert!(said(&mut session).starts_with("UNSUB 2\r\nSUB _INBOX.9.read.3 3\r\n"));
         assert!(feed(&mut session, pushed).unwrap().values.is_empty(), "of the reading before");
     }

@@ -1,17 +1,20 @@
-//! Redis, by RESP2: a stream, appended to by `XADD`, read by `XRANGE` page by page.
+//! Redis, by RESP2: a stream, appended to by `XADD`, read by `XRANGE` page by page, followed by `XREAD BLOCK`.
 //!
 //! The records of a batch are so many commands in one piece, and it is done with the last reply.
 
 use bytes::{Buf, BytesMut};
 
 use super::outstanding::Outstanding;
-use super::{Buffers, Error, LOG, Role, Session, Sink};
+use super::{Buffers, Error, Role, Session, Sink};
+use crate::logs::Log;
 use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest line of a reply.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Longest string of a reply: a value with room to spare.
 const STRING_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+/// Tokens in front of the entries that `XREAD` gives: the list of streams, the one pair in it, its name.
+const XREAD_WRAPPING: u8 = 3;
 
 /// A connection to Redis.
 #[derive(Debug)]
@@ -28,6 +31,9 @@ pub(crate) struct Redis {
 /// What a reader has asked for.
 #[derive(Debug, Default)]
 struct Page {
+    log: Log,
+    /// Tokens still to come in front of the entries.
+    wrapping: u8,
     /// A reply is on its way, or its entries are.
     is_asked: bool,
     /// Entries still to come of the reply that has begun.
@@ -45,13 +51,17 @@ impl Redis {
     }
 
     fn ask(&mut self) {
-        let Role::Read(count) = self.role else { return };
-        let start = self.page.last.as_ref().map_or(b"-".to_vec(), |last| [b"(", last.as_slice()].concat());
-        let count = count.to_string();
-        command(
-            &[b"XRANGE", LOG.as_bytes(), &start, b"+", b"COUNT", count.as_bytes()],
-            &mut self.buffers.outgoing,
-        );
+        let (Role::Read(count) | Role::Follow(count)) = self.role else { return };
+        let (log, count) = (self.page.log.to_string(), count.to_string());
+        let (log, count) = (log.as_bytes(), count.as_bytes());
+        let (last, out) = (self.page.last.as_deref(), &mut self.buffers.outgoing);
+        if let Role::Follow(_) = self.role {
+            command(&[b"XREAD", b"COUNT", count, b"BLOCK", b"0", b"STREAMS", log, last.unwrap_or(b"0")], out);
+            self.page.wrapping = XREAD_WRAPPING;
+        } else {
+            let start = last.map_or(b"-".to_vec(), |last| [b"(", last].concat());
+            command(&[b"XRANGE", log, &start, b"+", b"COUNT", count], out);
+        }
         self.page.is_asked = true;
     }
 
@@ -71,7 +81,8 @@ impl Redis {
         let Some((token, used)) = Token::split(&self.buffers.incoming)? else { return Ok(false) };
         match token {
             Token::Error(text) => return Err(Error::Refused(String::from_utf8_lossy(text).into_owned())),
-            Token::Simple(_) if !self.is_open => self.is_open = true,
+            Token::Simple(_) | Token::String(_) if !self.is_open => self.is_open = true,
+            Token::Array(_) | Token::String(_) if self.page.wrapping > 0 => self.page.wrapping -= 1,
             Token::String(_) if self.role == Role::Append => {
                 let done = self.outstanding.one(self.replies);
                 self.replies += 1;
@@ -103,7 +114,7 @@ impl Redis {
     fn start_over(&mut self) -> bool {
         let begins = std::mem::take(&mut self.page.begins_anew);
         if begins {
-            self.read();
+            self.read(self.page.log);
         }
         begins
     }
@@ -115,18 +126,29 @@ impl Session for Redis {
     }
 
     fn open(&mut self) {
-        command(&[b"PING"], &mut self.buffers.outgoing);
+        if self.role == Role::Make {
+            self.make(Log::FIRST);
+        } else {
+            command(&[b"PING"], &mut self.buffers.outgoing);
+        }
     }
 
     fn is_open(&self) -> bool {
         self.is_open
     }
 
-    fn append(&mut self, records: &Records) {
-        let out = &mut self.buffers.outgoing;
+    fn make(&mut self, log: Log) {
+        self.is_open = false;
+        // An entry that is trimmed at once leaves an empty stream.
+        let (out, log) = (&mut self.buffers.outgoing, log.to_string());
+        command(&[b"XADD", log.as_bytes(), b"MAXLEN", b"0", b"*", b"v", b""], out);
+    }
+
+    fn append(&mut self, log: Log, records: &Records) {
+        let (out, log) = (&mut self.buffers.outgoing, log.to_string());
         for index in 0..records.count {
             out.extend_from_slice(b"*5\r\n");
-            [b"XADD", LOG.as_bytes(), b"*", b"v"].into_iter().for_each(|word| string(word, out));
+            [b"XADD", log.as_bytes(), b"*", b"v"].into_iter().for_each(|word| string(word, out));
             out.extend_from_slice(format!("${}\r\n", records.bytes).as_bytes());
             records.put(index, out);
             out.extend_from_slice(b"\r\n");
@@ -134,7 +156,8 @@ impl Session for Redis {
         self.outstanding.send(records.count);
     }
 
-    fn read(&mut self) {
+    fn read(&mut self, log: Log) {
+        self.page.log = log;
         if self.page.is_asked {
             self.page.begins_anew = true;
             return;
@@ -267,7 +290,7 @@ mod tests {
     fn appends_are_commands_and_a_batch_ends_with_its_last_reply() {
         let mut session = opened(Role::Append);
         let records = Records { connection: 1, first: 7, count: 2, bytes: 100 };
-        session.append(&records);
+        session.append(Log::FIRST, &records);
         let sent = session.buffers.outgoing.split();
         let head = b"*5\r\n$4\r\nXADD\r\n$3\r\nlog\r\n$1\r\n*\r\n$1\r\nv\r\n$100\r\n";
         assert_eq!((&sent[..head.len()], sent.len()), (&head[..], 2 * (head.len() + 102)));
@@ -283,7 +306,7 @@ mod tests {
     #[test]
     fn reading_goes_on_behind_the_last_entry_and_begins_anew() {
         let mut session = opened(Role::Read(2));
-        session.read();
+        session.read(Log::FIRST);
         let asked = |start: &str| {
             format!(
                 "*6\r\n$6\r\nXRANGE\r\n$3\r\nlog\r\n${}\r\n{start}\r\n$1\r\n+\r\n$5\r\nCOUNT\r\n$1\r\n2\r\n",
@@ -299,7 +322,7 @@ mod tests {
         assert_eq!(feed(&mut session, head.as_bytes()).unwrap().values, [b"one"]);
         assert_eq!(feed(&mut session, tail.as_bytes()).unwrap().values, [b"second"]);
         assert_eq!(session.buffers.outgoing.split(), asked("(1-1"));
-        session.read();
+        session.read(Log::FIRST);
         assert!(session.buffers.outgoing.is_empty(), "the page that was asked for comes first");
         feed(&mut session, b"*0\r\n").unwrap();
         assert_eq!(session.buffers.outgoing.split(), asked("-"));
@@ -307,12 +330,23 @@ mod tests {
         assert!(feed(&mut session, other.as_bytes()).is_err());
     }
 
+    #[test]
+    fn a_follower_waits_behind_the_last_entry() {
+        let mut session = opened(Role::Follow(2));
+        session.read(Log(7));
+        assert!(session.buffers.outgoing.split().ends_with(b"log-7\r\n$1\r\n0\r\n"));
+        let page = b"*1\r\n*2\r\n$5\r\nlog-7\r\n*1\r\n*2\r\n$3\r\n1-0\r\n*2\r\n$1\r\nv\r\n$1\r\nx\r\n";
+        let values = page.chunks(1).flat_map(|byte| feed(&mut session, byte).unwrap().values);
+        assert_eq!(values.collect::<Vec<_>>(), [b"x"]);
+        assert!(session.buffers.outgoing.ends_with(b"log-7\r\n$3\r\n1-0\r\n"));
+    }
+
     proptest! {
         #[test]
         fn what_makes_no_sense_is_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             for role in [Role::Append, Role::Read(2)] {
                 let mut session = opened(role);
-                session.read();
+                session.read(Log::FIRST);
                 let _ = feed(&mut session, &bytes);
             }
             let mut session = opened(Role::Append);

@@ -9,7 +9,8 @@ use self::frame::{
     put_short, put_table,
 };
 use super::outstanding::Outstanding;
-use super::{Buffers, Error, LOG, Role, Session, Sink};
+use super::{Buffers, Error, Role, Session, Sink};
+use crate::logs::Log;
 use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// The one channel of each connection.
@@ -160,16 +161,10 @@ impl Amqp {
     }
 
     fn channel_opened(&mut self) {
-        let queue = self.queue.name();
         match self.role {
-            Role::Make => self.say(CHANNEL, (50, 10), |out| {
-                out.put_u16(0);
-                put_short(out, LOG);
-                out.put_u8(DURABLE);
-                put_table(out, &[("x-queue-type", queue)]);
-            }),
+            Role::Make => self.make(Log::FIRST),
             Role::Append => self.say(CHANNEL, (85, 10), |out| out.put_u8(0)),
-            Role::Read(prefetch) => self.say(CHANNEL, (BASIC, 10), |out| {
+            Role::Read(prefetch) | Role::Follow(prefetch) => self.say(CHANNEL, (BASIC, 10), |out| {
                 out.put_u32(0);
                 out.put_u16(u16::try_from(prefetch).unwrap_or(u16::MAX));
                 out.put_u8(0);
@@ -228,7 +223,7 @@ impl Amqp {
 
     /// Returns credit by and by.
     fn settle(&mut self) {
-        let Role::Read(prefetch) = self.role else { return };
+        let (Role::Read(prefetch) | Role::Follow(prefetch)) = self.role else { return };
         self.delivery.unsettled += 1;
         if self.delivery.unsettled >= prefetch / 2 {
             self.delivery.unsettled = 0;
@@ -254,14 +249,25 @@ impl Session for Amqp {
         self.is_open
     }
 
-    fn append(&mut self, records: &Records) {
+    fn make(&mut self, log: Log) {
+        self.is_open = false;
+        let queue = self.queue.name();
+        self.say(CHANNEL, (50, 10), |out| {
+            out.put_u16(0);
+            put_short(out, &log.to_string());
+            out.put_u8(DURABLE);
+            put_table(out, &[("x-queue-type", queue)]);
+        });
+    }
+
+    fn append(&mut self, log: Log, records: &Records) {
         assert!(records.bytes + FRAME_BYTES <= FRAME_BYTES_MAX as usize, "a record fits one frame");
-        let out = &mut self.buffers.outgoing;
+        let (out, log) = (&mut self.buffers.outgoing, log.to_string());
         for index in 0..records.count {
             put_method(out, CHANNEL, (BASIC, 40), |out| {
                 out.put_u16(0);
                 put_short(out, "");
-                put_short(out, LOG);
+                put_short(out, &log);
                 out.put_u8(0);
             });
             put_frame(out, Kind::Header, CHANNEL, |out| {
@@ -276,7 +282,7 @@ impl Session for Amqp {
         self.outstanding.send(records.count);
     }
 
-    fn read(&mut self) {
+    fn read(&mut self, log: Log) {
         let name = |number: u64| format!("reading-{number}");
         if self.readings > 0 {
             let old = name(self.readings);
@@ -289,7 +295,7 @@ impl Session for Amqp {
         let (new, queue) = (name(self.readings), self.queue);
         self.say(CHANNEL, (BASIC, 20), |out| {
             out.put_u16(0);
-            put_short(out, LOG);
+            put_short(out, &log.to_string());
             put_short(out, &new);
             out.put_u8(0);
             match queue {

@@ -37,7 +37,7 @@ fn opened(role: Role, queue: Queue) -> Amqp {
     let last = match role {
         Role::Make => (50, 11),
         Role::Append => (85, 11),
-        Role::Read(_) => (60, 11),
+        Role::Read(_) | Role::Follow(_) => (60, 11),
     };
     let tune = [&2047_u16.to_be_bytes()[..], &FRAME_BYTES_MAX.to_be_bytes(), &60_u16.to_be_bytes()].concat();
     for (id, arguments) in [((10, 10), &b""[..]), ((10, 30), &tune), ((10, 41), b""), ((20, 11), b"")] {
@@ -68,7 +68,7 @@ fn connections_open_step_by_step_and_refusals_are_told() {
 fn confirms_may_be_of_one_or_of_many() {
     let mut session = opened(Role::Append, Queue::Quorum);
     let records = Records { connection: 1, first: 7, count: 2, bytes: 100 };
-    (0..3).for_each(|_| session.append(&records));
+    (0..3).for_each(|_| session.append(Log::FIRST, &records));
     assert_eq!(said(&mut session), [(BASIC, 40); 6]);
     let mut confirmed = |tag, multiple| feed(&mut session, &confirm(tag, multiple)).unwrap().batches;
     assert_eq!((confirmed(4, 0), confirmed(3, 1), confirmed(0, 1)), (vec![], vec![0, 1], vec![2]));
@@ -80,7 +80,7 @@ fn confirms_may_be_of_one_or_of_many() {
 fn a_record_is_three_frames() {
     let mut session = opened(Role::Append, Queue::Quorum);
     let records = Records { connection: 1, first: 7, count: 1, bytes: 100 };
-    session.append(&records);
+    session.append(Log::FIRST, &records);
     let mut value = BytesMut::new();
     records.put(0, &mut value);
     let head = b"\x01\0\x01\0\0\0\x0c\0\x3c\0\x28\0\0\0\x03log\0\xce\x02\0\x01\0\0\0\x0f\0\x3c\0\0\0\0\0\0\0\0\0\x64\x10\0\x02\xce\x03\0\x01\0\0\0\x64";
@@ -104,7 +104,7 @@ fn delivery(tag: u64, pieces: &[&[u8]]) -> BytesMut {
 #[test]
 fn records_arrive_in_one_piece_or_in_several() {
     let mut session = opened(Role::Read(4), Queue::Stream);
-    session.read();
+    session.read(Log::FIRST);
     assert_eq!(said(&mut session), [(BASIC, 20)]);
     let one = delivery(1, &[b"one"]);
     assert!(feed(&mut session, &one[..one.len() - 1]).unwrap().values.is_empty());
@@ -113,7 +113,7 @@ fn records_arrive_in_one_piece_or_in_several() {
     let rest = [delivery(2, &[b"tw", b"o"]), delivery(3, &[])].concat();
     assert_eq!(feed(&mut session, &rest).unwrap().values, [&b"two"[..], b""]);
     assert_eq!(said(&mut session), [(BASIC, 80)], "half of the prefetch is settled at once");
-    session.read();
+    session.read(Log::FIRST);
     assert_eq!(said(&mut session), [(BASIC, 30), (BASIC, 20)]);
     let long = delivery(4, &[b"x"]);
     let mut twice = long.clone();
