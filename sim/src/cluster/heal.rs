@@ -61,7 +61,9 @@ impl World {
         if let Some(id) = self
             .nodes
             .iter()
-            .find(|(_, node)| !node.process.as_ref().is_some_and(|process| process.ready))
+            .find(|(_, node)| {
+                !node.process.as_ref().is_some_and(|process| process.ready && !process.is_leaving)
+            })
             .map(|(id, _)| *id)
         {
             return Some(format!("node {id} does not serve"));

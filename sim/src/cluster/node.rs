@@ -316,6 +316,11 @@ impl World {
             Action::Ask { to, ask, message, within } => {
                 let within = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
                 let message = carried(&message)?;
+                if let peer::Message::Copy(of) = &message
+                    && of.request == peer::message::copy::Request::Verify
+                {
+                    self.records.verified_at.insert((to, of.segment), self.now);
+                }
                 self.ask_peer(id, to, ask, message, within);
             }
             Action::Answer { to, call, message } => {
@@ -353,6 +358,9 @@ impl World {
                 return inv_39::unlisted(segment, self.is_listed_with(segment, id));
             }
             Action::Notice(notice) => {
+                if let Notice::Store(storage::store::Notice::Stopped { segment, .. }) = notice {
+                    self.records.stopped.insert((id, segment));
+                }
                 self.records.loss.heard(&notice);
                 self.summary.resized += u64::from(is_resize(&notice));
                 self.say(|| format!("node {id} {notice:?}"));

@@ -16,6 +16,8 @@ use crate::invariants::{Violation, c_07};
 
 /// How long a leader may take a voter for there that is not, microseconds.
 const BELIEVED: u64 = 5_000_000;
+/// How long a change of members is on its way, microseconds.
+const STEP_TAKES: u64 = 500_000;
 /// How often it is looked who can be reached while nothing is applied, microseconds.
 const LOOK_EVERY: u64 = 20_000;
 
@@ -42,6 +44,8 @@ pub(super) struct Voters {
     groups: BTreeMap<VnodeId, Seen>,
     /// When a node could be reached last by whoever leads a group.
     reached: BTreeMap<(VnodeId, NodeId), u64>,
+    /// When it could not.
+    missed: BTreeMap<(VnodeId, NodeId), u64>,
 }
 
 impl Voters {
@@ -73,6 +77,8 @@ impl World {
         for node in voters.union(&learners).copied().collect::<Vec<_>>() {
             if self.reaches(id, node, group) {
                 self.voters.reached.insert((group, node), now);
+            } else {
+                self.voters.missed.insert((group, node), now);
             }
         }
         let Some(wanted) = self.wanted(id, group) else { return Ok(()) };
@@ -97,7 +103,10 @@ impl World {
         }
         let after = self.voters.of(group, &voters, now);
         // Whom this leader cannot reach any more it may take for gone: another may have known more a moment ago.
-        let left = seen.voters.difference(&voters).copied();
+        // Or one that came back while the step was on its way.
+        let was_there =
+            |node: &NodeId| self.voters.missed.get(&(group, *node)).is_none_or(|at| at + STEP_TAKES < now);
+        let left = seen.voters.difference(&voters).copied().filter(was_there);
         let left: BTreeSet<NodeId> =
             left.filter(|node| self.reaches(id, *node, group) && self.is_reachable(id, *node)).collect();
         // One that was taken off the list by force lost everything a moment ago.

@@ -109,7 +109,7 @@ impl World {
     /// A node is asked to hand over what it leads, as before an orderly restart.
     pub(super) fn leave(&mut self, id: NodeId) -> Result<(), Violation> {
         let life = self.nodes[&id].life;
-        if std::mem::replace(&mut self.process(id).is_leaving, true) {
+        if self.healing || std::mem::replace(&mut self.process(id).is_leaving, true) {
             return Ok(());
         }
         self.say(|| format!("node {id} is to leave"));

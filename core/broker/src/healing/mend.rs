@@ -88,6 +88,13 @@ impl Job {
         self.found.values().filter(|found| **found == Found::Whole).count()
     }
 
+    /// Broken copies that nobody takes the place of are made anew where they are, once: their disks may have been full, and
+    /// have room by now. Whether there are any.
+    fn makes_anew<'a>(&mut self, broken: impl Iterator<Item = &'a NodeId>) -> bool {
+        self.targets = broken.copied().filter(|node| self.anew.insert(*node)).collect();
+        !self.targets.is_empty()
+    }
+
     /// Those that can give records, the whole ones first. A damaged one comes last: every frame is checked on its way, and
     /// the read that failed may succeed now.
     fn sources(&self, target: NodeId) -> Vec<NodeId> {
@@ -334,7 +341,9 @@ impl Node {
         let wanted = apart.or_else(|| job.moves.filter(may).map(|it| it.applied(&healed))).unwrap_or(healed);
         let come: Vec<NodeId> = wanted.iter().copied().filter(|node| !keep.contains(node)).collect();
         let missing: Vec<NodeId> = come.iter().copied().filter(|node| !job.is(*node, Found::Whole)).collect();
-        if !missing.is_empty() && job.whole() > 0 {
+        // The last copy there is may be out of service for one read that failed.
+        let has_source = job.found.values().any(|found| matches!(found, Found::Whole | Found::Damaged));
+        if !missing.is_empty() && has_source {
             job.tried.extend(missing.iter().copied());
             job.targets = missing.into();
             return self.mend_next(key);
@@ -352,6 +361,15 @@ impl Node {
         let may_be = [Found::Whole, Found::Silent, Found::Failed];
         let loses_whole = leave.iter().any(|node| may_be.iter().any(|found| job.is(*node, *found)));
         let enough = if loses_whole { whole == set.len() && whole >= rf.min(alive.len()) } else { whole > 0 };
+        if !enough && job.makes_anew(broken.intersection(&living.able)) {
+            return self.mend_next(key);
+        }
+        if !enough && whole > 0 && !job.replicas.iter().any(|node| job.is(*node, Found::Whole)) {
+            // Nobody may leave yet, but the only whole copies are not to stay outside.
+            set.retain(|node| job.is(*node, Found::Whole));
+            set.extend(&job.replicas);
+            return self.propose_set(key, set);
+        }
         if !enough {
             return self.mend_over(segment, false);
         }
@@ -375,11 +393,7 @@ impl Node {
             return;
         }
         if set == job.replicas && !goes {
-            // Its disk may have been full, and have room by now.
-            let again = kept.iter().copied().filter(|node| broken.contains(node) && job.anew.insert(*node));
-            let again: VecDeque<NodeId> = again.collect();
-            if !again.is_empty() {
-                job.targets = again;
+            if job.makes_anew(kept.iter().filter(|node| broken.contains(node))) {
                 return self.mend_next(key);
             }
             let settled = job.found.values().all(|found| matches!(found, Found::Whole | Found::Silent));

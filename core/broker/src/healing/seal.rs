@@ -384,7 +384,9 @@ pub(super) fn standing(extent: &Extent) -> Standing {
         State::Latched(FailReason::Other) => Health::Damaged,
         State::Latched(FailReason::Enospc | FailReason::Eio | FailReason::Erofs) => Health::OutOfService,
         State::Sealed => Health::Sealed,
-        State::Active | State::Stopped(_) if extent.rebuilding => Health::Rebuilding,
+        // It neither answers for what it held nor takes what it lacks.
+        State::Stopped(_) if extent.rebuilding => Health::Damaged,
+        State::Active if extent.rebuilding => Health::Rebuilding,
         State::Active => Health::Open,
         State::Stopped(_) => Health::Stopped,
     };

@@ -84,7 +84,12 @@ impl World {
             let found = held.get(&name).unwrap_or(&nobody);
             let enough = found.iter().any(|(segment, nodes)| {
                 let replicas = self.records.known.replicas_of(*segment);
-                let gone = replicas.iter().filter(|id| self.is_excused(**id, *segment));
+                // An answer may come long after its record was stored.
+                let is_made_anew = |id: NodeId| {
+                    self.records.stopped.contains(&(id, *segment))
+                        && disks[&id].get(segment).is_none_or(|held| held.extent.rebuilding)
+                };
+                let gone = replicas.iter().filter(|id| self.is_excused(**id, *segment) || is_made_anew(**id));
                 let least = ack_count(replicas.len());
                 !replicas.is_empty() && nodes.len() + gone.count() >= least
             });

@@ -112,7 +112,10 @@ impl World {
         }
         let (segment, harm) = may[self.records.rng.random_range(0..may.len())];
         let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        if processes.any(|process| process.node.has_read_through(segment, id)) {
+        // What a healer proposed may be committed after it has given up.
+        let was_read =
+            self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000);
+        if was_read || processes.any(|process| process.node.has_read_through(segment, id)) {
             self.records.harmed_late.insert((id, segment));
         }
         let with_power = self.records.rng.random_bool(0.5);

@@ -110,12 +110,16 @@ impl World {
         let (segment, listed) = &all[self.records.rng.random_range(0..all.len())];
         listed.replicas.iter().for_each(|id| self.end(*id, true));
         let names = self.names_in(*segment, listed.end())?;
+        self.records.model.traceless.extend(names.iter().filter(|_| listed.is_active()));
         self.forfeit(*segment, names);
         self.records.loss.ruined.insert(*segment);
         for (at, id) in listed.replicas.iter().enumerate() {
             // The last flush of a log that takes records is not told from one that never completed. Readers wait for
             // a sealed segment of which no copy at all is there.
-            let harm = if listed.is_active() || (at > 0 && self.records.rng.random_bool(0.3)) {
+            let held = platter::held_of(&self.nodes[id], *segment)?;
+            let is_sealed = held.is_some_and(|held| held.extent.state == storage::store::State::Sealed);
+            let harm = if (listed.is_active() && !is_sealed) || (at > 0 && self.records.rng.random_bool(0.3))
+            {
                 Harm::Remove
             } else {
                 [Harm::Rot, Harm::Cut][self.records.rng.random_range(0..2)]

@@ -104,6 +104,10 @@ pub(super) struct Records {
     harmed: BTreeSet<(NodeId, SegmentId)>,
     /// Those of them that a healer had read through just before, to go by that.
     harmed_late: BTreeSet<(NodeId, SegmentId)>,
+    /// When another node asked last for a copy to be read through.
+    pub(super) verified_at: BTreeMap<(NodeId, SegmentId), u64>,
+    /// Copies on which a write failed: they may be removed, to be made anew.
+    pub(super) stopped: BTreeSet<(NodeId, SegmentId)>,
     /// Which copies of sealed segments were whole when all disks were looked at last, and whose was the first.
     whole: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
     /// Nothing new is written any more.
@@ -129,6 +133,8 @@ impl Default for Records {
             known: Known::default(),
             harmed: BTreeSet::new(),
             harmed_late: BTreeSet::new(),
+            verified_at: BTreeMap::new(),
+            stopped: BTreeSet::new(),
             whole: BTreeMap::new(),
             is_over: false,
             is_closed: false,

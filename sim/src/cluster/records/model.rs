@@ -50,6 +50,8 @@ pub(super) struct Model {
     due: BTreeMap<usize, BTreeSet<Name>>,
     /// Expired or destroyed: a reader may be given these or not.
     forfeit: BTreeSet<Name>,
+    /// Those that went with every copy of an open segment: nothing is left to know a repetition by.
+    pub(super) traceless: BTreeSet<Name>,
 }
 
 /// How far a reader is.
@@ -148,6 +150,9 @@ impl Model {
         let name = self.known(topic, record)?;
         let again = !progress.seen.insert(name);
         if self.requests.get(&name.0).is_some_and(|sent| sent.repeats) {
+            if self.traceless.contains(&name) {
+                return Ok(());
+            }
             inv_53::once(shown(name), again)?;
         }
         inv_10::not_twice(shown(name), again)?;

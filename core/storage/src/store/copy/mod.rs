@@ -6,7 +6,7 @@
 //!              first use │ after the start, or after its file was closed │
 //!  closed ──── open ─────┘                                               │
 //!  open ── Fence ─────────────── refuses lower epochs ───────────────────┤
-//!  open ── a write fails ──────▶ stopped: no appends until the process starts again
+//!  open ── a write fails ──────▶ stopped: no appends until the next start; after a full volume, the next fence
 //!  open ── Seal ───────────────▶ sealed: only reads                      │
 //!  any  ── damage found, Latch ▶ latched: kept, read up to the damage ───┘
 //!  any  ── Delete ─────────────▶ (none)
