@@ -129,7 +129,9 @@ fn the_first_of_a_list_forms_once_most_are_there_and_joins_with_a_new_disk() {
     first.kill();
     std::fs::remove_dir_all(a.place.log_dir()).unwrap();
     std::fs::remove_dir_all(a.place.raft_dir()).unwrap();
-    let again = a.spawn();
+    let mut again = a.spawn();
+    // The others go on dialling the node that was at its address.
+    again.expect("another_node");
     wait_for("the first to join", || a.cluster().is_some());
     assert_eq!(a.cluster(), b.cluster());
     drop((again, second, third));
