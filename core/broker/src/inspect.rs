@@ -3,9 +3,10 @@
 //! Reads only. A list names only what the session may use, and is cut into pages so that one answer stays small
 //! whatever there is.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use metadata::vnode::{RangeState as Listed, Topic, TopicState, Vnode};
-use std::collections::BTreeMap;
 use types::{GroupName, RangeId, RangeSeq, TopicId, limits};
 use wire::Reason;
 

@@ -47,7 +47,7 @@ impl Recorded {
                 Judgement::Suspect
             }
             Health::Open | Health::Rebuilding => Judgement::Fill,
-            // It takes nothing until its process begins anew.
+            // It takes nothing for now.
             Health::Stopped => Judgement::Replace,
         }
     }

@@ -20,7 +20,7 @@ pub struct Standing {
 pub enum Health {
     /// It holds what it ever acknowledged, and takes appends.
     Open,
-    /// It holds what it ever acknowledged, and takes no appends in this process lifetime.
+    /// It holds what it ever acknowledged, and takes no appends for now: a write failed.
     Stopped,
     /// It ended for good at its end.
     Sealed,

@@ -399,3 +399,14 @@ impl AsDir for SegmentId {
         Box::leak(self.to_string().into_boxed_str())
     }
 }
+
+#[test]
+fn a_log_that_is_missing_is_damage_to_who_verifies_and_a_failure_to_who_reads() {
+    let mut disk = at_rest(&PAYLOADS, true);
+    disk.uproot(&log_of(segment(0)));
+    let mut store = Single::start(disk, &config());
+    let verified = store.call(Request::Verify { segment: segment(0) });
+    assert!(matches!(verified, Reply::Failed(Error::Damaged(_))), "{verified:?}");
+    let (_, error) = store.read_all(segment(0));
+    assert!(matches!(error, Error::Storage(_)), "{error:?}");
+}

@@ -287,7 +287,7 @@ impl Meta {
         })
     }
 
-    /// Forgets those.
+    /// Forgets the topics that were deleted on their way.
     pub(super) fn look_for_underway(&mut self) {
         if self.underway.is_empty() {
             return;

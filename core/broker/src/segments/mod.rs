@@ -78,7 +78,7 @@ impl Node {
     /// Proposes the next segment of a range, once none of its ancestors has an active one any more.
     pub(crate) fn open_next(&mut self, id: RangeId) {
         if self.core.is_on_its_way_out() {
-            // Whoever else can or cannot be reached.
+            // Even when no other node can be reached.
             return self.unblock(id, produce::Error::Unavailable);
         }
         let open = self.core.meta.of(id.topic).open_ancestors_of(id);

@@ -216,7 +216,8 @@ pub enum State {
     Active,
     /// Ended for good at its extent.
     Sealed,
-    /// A write failed: takes no more appends in this process lifetime. What its extent covers is intact, can be
+    /// A write failed: takes no more appends until the next start or, after a full volume, the next fence.
+    /// What its extent covers is intact, can be
     /// read, and may be sealed.
     Stopped(FailReason),
     /// Out of service, durably: it is damaged, or was declared so. Its bytes are kept; what lies before the
@@ -371,7 +372,7 @@ pub enum Notice {
         /// Bytes dropped.
         bytes: u64,
     },
-    /// A write failed: the copy takes no more appends until the process starts again.
+    /// A write failed: the copy takes no more appends until the next start or, after a full volume, the next fence.
     Stopped {
         /// Which copy.
         segment: SegmentId,

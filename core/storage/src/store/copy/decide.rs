@@ -13,8 +13,6 @@ use crate::store::{Damage, DamageClass, Error, FailReason, Reply, RequestId};
 #[derive(Debug)]
 pub(super) struct Fence {
     request: RequestId,
-    /// It is recorded and told; what a write left that found the volume full is being cut off the log.
-    is_cutting: bool,
 }
 
 /// A latch being recorded.
@@ -49,27 +47,21 @@ impl Copy {
         // Raised in memory at once and for good: if the record fails, refusing too much is safe.
         self.meta.epoch = epoch;
         self.note_end(desk);
-        self.task = Some(Box::new(Task::Fence(Fence { request, is_cutting: false })));
+        self.task = Some(Box::new(Task::Fence(Fence { request })));
         self.replace_meta(desk, Owner::Task(self.meta.segment));
     }
 
     pub(super) fn fence_done(&mut self, desk: &mut Desk, task: Fence, result: Result<Output, disk::Error>) {
-        if task.is_cutting {
-            if let (Some(log), Ok(_)) = (&mut self.log, result) {
-                (log.stopped, log.allocated) = (None, log.written.position);
-            }
-            return;
-        }
         let recorded = self.recorded(result);
         if recorded.is_ok() {
-            self.cut_after_full(desk, task.request);
+            self.cut_after_full(desk);
         }
         desk.reply(task.request, recorded.map_or_else(Reply::Failed, |()| Reply::Fenced(self.extent())));
     }
 
     /// A volume that was full is no device that fails. Once its primary is fenced off, a copy that was stopped by it may be
     /// given what it lacks: beside a node that is lost, its segment could not end otherwise.
-    fn cut_after_full(&mut self, desk: &mut Desk, request: RequestId) {
+    fn cut_after_full(&mut self, desk: &mut Desk) {
         let may_go_on =
             self.meta.epoch > Epoch(1) && self.meta.latched.is_none() && self.meta.sealed_at.is_none();
         let Some(log) = self.log.as_mut().filter(|log| may_go_on && log.stopped == Some(FailReason::Enospc))
@@ -80,12 +72,18 @@ impl Copy {
         log.close(desk);
         let (file, path, len) = (desk.new_file(), log.path(), log.written.position);
         log.file_only = len;
-        self.task = Some(Box::new(Task::Fence(Fence { request, is_cutting: true })));
+        self.task = Some(Box::new(Task::Cut));
         desk.run(
             Owner::Task(self.meta.segment),
             vec![Step::Open { file, path }, Step::Truncate { file, len }, Step::Sync(file)],
         );
         desk.run(Owner::Nobody, vec![Step::Close(file)]);
+    }
+
+    pub(super) fn cut_done(&mut self, result: &Result<Output, disk::Error>) {
+        if let (Some(log), Ok(_)) = (&mut self.log, result) {
+            (log.stopped, log.allocated) = (None, log.written.position);
+        }
     }
 
     pub(super) fn start_latch(&mut self, desk: &mut Desk, request: RequestId, reason: FailReason) {

@@ -80,6 +80,8 @@ enum Task {
     Read(FileId),
     Open(Opening),
     Fence(Fence),
+    /// What a write left that found the volume full is cut off the log.
+    Cut,
     Seal(Seal),
     Rebuilt(Rebuilt),
     Latch(Latch),
@@ -93,6 +95,7 @@ impl Task {
             Self::Create(_) | Self::Open(_) => true,
             Self::Read(_)
             | Self::Fence(_)
+            | Self::Cut
             | Self::Seal(_)
             | Self::Rebuilt(_)
             | Self::Latch(_)
@@ -274,6 +277,7 @@ impl Copy {
             Task::Read(file) => self.read_again_done(desk, file, result),
             Task::Open(task) => self.open_done(desk, task, result),
             Task::Fence(task) => self.fence_done(desk, task, result),
+            Task::Cut => self.cut_done(&result),
             Task::Seal(task) => self.seal_done(desk, task, result),
             Task::Rebuilt(task) => self.rebuilt_done(desk, &task, result),
             Task::Latch(task) => self.latch_done(desk, task, result),

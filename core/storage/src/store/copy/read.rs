@@ -133,8 +133,9 @@ impl Copy {
         self.reads -= 1;
         match result {
             Err(error) => {
-                // A log that is missing was never opened.
-                let missing = self.damage.filter(|_| error.kind == disk::ErrorKind::NotOpen);
+                // A log that is missing was never opened. To readers that is a failure, not rot to be moved over.
+                let is_verified = matches!(op.what, What::Verify { .. });
+                let missing = self.damage.filter(|_| is_verified && error.kind == disk::ErrorKind::NotOpen);
                 desk.reply(op.request, Reply::Failed(missing.map_or(Error::Storage(error), Error::Damaged)));
             }
             Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => {

@@ -49,7 +49,7 @@ impl Report<'_> {
         match (self.tally.operations, self.tally.lost) {
             (0, _) => Some("no request succeeded".to_owned()),
             (_, lost @ 1..) => {
-                Some(format!("{lost} connections ended before the run, and sent nothing after that"))
+                Some(format!("{lost} connections were lost during the run, and not made again"))
             }
             _ => None,
         }
