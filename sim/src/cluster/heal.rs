@@ -14,6 +14,7 @@ use crate::invariants::{Violation, ensure};
 /// How long that may take, microseconds.
 const PATIENCE: u64 = 180_000_000;
 const STEP: u64 = 250_000;
+const ASK_AGAIN: u64 = 1_500_000;
 
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
@@ -54,6 +55,18 @@ impl World {
             self.run_until(until)?;
         }
         Ok(())
+    }
+
+    /// Asks a node, and lets time pass until everybody is answered or it is time to ask again.
+    pub(super) fn request_and_wait(&mut self, id: NodeId, op: Op) -> Result<(), Violation> {
+        self.request(id, op)?;
+        let again = self.now + ASK_AGAIN;
+        loop {
+            self.run_until(self.now + STEP / 5)?;
+            if self.clients.is_quiet() || self.now >= again {
+                return Ok(());
+            }
+        }
     }
 
     /// What keeps the cluster from being whole; `None` when nothing does.
@@ -142,9 +155,10 @@ impl World {
                     })?;
                     let number = self.number();
                     let topic = Op::Create(format!("t{number}"));
-                    self.request(id, if of_topic { topic } else { Op::CreateUser(format!("u{number}")) })?;
-                    let until = self.now + 4 * STEP;
-                    self.run_until(until)?;
+                    self.request_and_wait(
+                        id,
+                        if of_topic { topic } else { Op::CreateUser(format!("u{number}")) },
+                    )?;
                 }
             }
         }

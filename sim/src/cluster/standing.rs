@@ -16,7 +16,6 @@ use crate::invariants::{Violation, ensure};
 
 /// How long a node may take to say so in the end, microseconds.
 const PATIENCE: u64 = 60_000_000;
-const STEP: u64 = 1_500_000;
 
 /// What each node said last: what is missing, of the ring and of the cluster's group.
 #[derive(Debug, Default)]
@@ -71,9 +70,7 @@ impl World {
                     ensure(self.now < deadline, "LIVENESS", || {
                         format!("node {id} says that not all is well: {:?}", self.standing.missing)
                     })?;
-                    self.request(id, Op::Look { of_ring })?;
-                    let until = self.now + STEP;
-                    self.run_until(until)?;
+                    self.request_and_wait(id, Op::Look { of_ring })?;
                 }
             }
         }

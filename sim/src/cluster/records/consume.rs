@@ -100,7 +100,7 @@ impl World {
         match reply {
             Reply::Fetched(fetched) => {
                 let before_it = reader.before_it.take().filter(|_| fetched.count == 0 && !may_pass);
-                inv_25::no_end(format!("reader {at} on node {id}"), before_it)?;
+                inv_25::no_end(format_args!("reader {at} on node {id}"), before_it)?;
                 self.turn_page(at, fetched)
             }
             Reply::Failed(reason @ (wire::Reason::InternalError | wire::Reason::PermissionDenied)) => {

@@ -112,6 +112,8 @@ pub(super) struct Records {
     whole: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
     /// Nothing new is written any more.
     is_over: bool,
+    /// Pauses of clients are so many times as long: they have everything, and only wait for sessions to end.
+    leisure: u64,
     /// Nobody asks for anything any more.
     is_closed: bool,
 }
@@ -137,6 +139,7 @@ impl Default for Records {
             stopped: BTreeSet::new(),
             whole: BTreeMap::new(),
             is_over: false,
+            leisure: 1,
             is_closed: false,
         }
     }
@@ -273,7 +276,7 @@ impl World {
     pub(super) fn handle_records(&mut self) -> Result<(), Violation> {
         let pause = if self.records.rng.random_bool(0.02) { 900_000 } else { 45_000 };
         let pause = self.records.rng.random_range(500..pause);
-        self.later(pause, Happening::Records);
+        self.later(pause * self.records.leisure, Happening::Records);
         self.no_client_waits_long()?;
         if self.records.is_closed || (self.is_story && !self.healing) {
             return Ok(());

@@ -84,6 +84,12 @@ impl World {
                 SegmentState::Active => None,
                 SegmentState::Sealed(sealed) => Some(sealed),
             };
+            let is_same = |seen: &Seen| {
+                (seen.start, &seen.replicas, seen.sealed) == (listed.start, &listed.replicas, sealed)
+            };
+            if self.records.known.segments.get(&segment).is_some_and(is_same) {
+                continue;
+            }
             let seen = Seen { start: listed.start, replicas: listed.replicas.clone(), sealed };
             let Some(before) = self.records.known.segments.insert(segment, seen) else {
                 // Sealed before anybody looked: by a command that was applied with others at once.

@@ -15,6 +15,7 @@ impl World {
             return Ok(());
         }
         self.wait_for(|world| Ok(world.ungiven()))?;
+        self.records.leisure = 5;
         let began = self.now;
         self.wait_for(|world| Ok(world.lagging(began)))?;
         for group in &self.records.groups.groups {

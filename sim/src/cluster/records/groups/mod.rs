@@ -139,7 +139,7 @@ impl World {
     pub(in crate::cluster) fn handle_groups(&mut self) -> Result<(), Violation> {
         let pause = if self.records.groups.rng.random_bool(0.02) { 500_000 } else { 30_000 };
         let pause = self.records.groups.rng.random_range(500..pause);
-        self.later(pause, Happening::Consume);
+        self.later(pause * self.records.leisure, Happening::Consume);
         if self.records.is_closed {
             return Ok(());
         }
