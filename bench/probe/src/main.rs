@@ -19,6 +19,10 @@ mod speed;
 
 use clap::{Parser, ValueEnum};
 
+/// As in the product's own client programs: the C library's maps the memory of each large page anew.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Measures brokers that run as processes.
 #[derive(Parser)]
 struct Arguments {

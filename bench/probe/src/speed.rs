@@ -92,7 +92,9 @@ async fn alone(program: &str, settings: Settings, load: &str) -> Report {
     let mut broker = Broker::new(program);
     broker.settings = settings.to_vec();
     broker.start().await;
-    load::run(program, broker.port(), &format!("{load} --warmup 2"))
+    // A topic's first record makes its first segment, and connections take some seconds to come to each.
+    let warmup = if load.contains("--topics") { 5 } else { 2 };
+    load::run(program, broker.port(), &format!("{load} --warmup {warmup}"))
 }
 
 fn bare(connections: usize, block_bytes: usize, followers: usize) -> bare::Reached {
@@ -210,6 +212,8 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
     let cold = disk::read(&broker.dir);
     disk::evict(&broker.dir);
     table.add("C2 cold, MB/s", read_through(&client).await?, "its files read", cold);
+    disk::evict(&broker.dir);
+    table.add("C2 cold, pushed, MB/s", pushed_through(&client).await?, "its files read", cold);
     Ok(())
 }
 
@@ -221,6 +225,19 @@ async fn read_through(client: &Client) -> Result<f64, Error> {
         let page = client.read(fetch.clone()).await?;
         assert!(page.count > 0, "only {count} records are there");
         (count, fetch.cursor) = (count + page.count, Some(page.next_cursor));
+    }
+    Ok(f64::from(count) / 1e3 / began.elapsed().as_secs_f64())
+}
+
+/// The same of one subscription: the next page is on its way while it takes one.
+async fn pushed_through(client: &Client) -> Result<f64, Error> {
+    let mut subscription = client.subscription("old", b"behind").max(1000).window(10_000).open();
+    // Its login is not measured, so its first page is not counted.
+    let left = CATCH_UP_RECORDS - subscription.next().await?.count;
+    let (began, mut count) = (Instant::now(), 0);
+    while count < left {
+        subscription.ack().await?;
+        count += subscription.next().await?.count;
     }
     Ok(f64::from(count) / 1e3 / began.elapsed().as_secs_f64())
 }

@@ -229,6 +229,8 @@ pub struct Run {
     pub records: Bytes,
     /// How they are packed; only a whole batch is.
     pub compression: Compression,
+    /// CRC-32 of `records` as it was taken when they arrived; only a whole batch that is not small has it.
+    pub crc: Option<u32>,
     /// How many.
     pub count: u32,
     /// When they were appended.

@@ -3,12 +3,15 @@
 //! Pure. A batch that fits whole is passed on by its header alone; only a cut unpacks and walks records.
 
 use bytes::Bytes;
-use storage::format::batch::Batch;
+use storage::format::batch::{Batch, Seed};
 use types::keyspace::KeyHash;
 use types::record::Walk;
-use types::{Compression, KeySpan, Keyspace, Offset, WallTime};
+use types::{Compression, KeySpan, Keyspace, Offset, SegmentId, WallTime};
 
 use crate::records::{plain, plain_bytes};
+
+/// The checksum of less is taken anew sooner than it is worked out from the stored one.
+const STORED_CRC_BYTES_MIN: u32 = 8 * 1024;
 
 /// The records of a batch do not agree with its header: its checksum vouched for bytes we did not write so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +24,8 @@ pub(crate) struct Piece {
     /// Records in wire encoding; those of a whole batch as they are stored.
     pub(crate) records: Bytes,
     pub(crate) compression: Compression,
+    /// See [`Run::crc`](crate::Run::crc).
+    pub(crate) crc: Option<u32>,
     /// How many.
     pub(crate) count: u32,
     /// Offset of the first.
@@ -72,9 +77,11 @@ pub(crate) struct Room {
 
 impl Piece {
     /// The part of `batch` at and after `from`, which must lie inside it.
-    pub(crate) fn of(batch: &Batch, from: Offset) -> Result<Self, Mangled> {
+    pub(crate) fn of(segment: SegmentId, batch: &Batch, from: Offset) -> Result<Self, Mangled> {
         let header = &batch.header;
+        let crc = || Seed::of(segment).plain(header.payload_crc, header.payload_len.into());
         let whole = Self {
+            crc: (header.payload_len >= STORED_CRC_BYTES_MIN).then(crc),
             records: batch.payload.clone(),
             compression: header.flags.compression(),
             count: header.record_count,
@@ -90,7 +97,9 @@ impl Piece {
         plain_bytes(self.compression, &self.records)
     }
 
+    /// Before every cut.
     fn unpack(&mut self) -> Result<(), Mangled> {
+        self.crc = None;
         self.records = plain(std::mem::take(&mut self.compression), &self.records)?;
         Ok(())
     }
@@ -151,7 +160,7 @@ impl Piece {
     /// Nothing, behind the last record.
     fn end(&self) -> Self {
         let first = self.first.plus(u64::from(self.count));
-        Self { records: Bytes::new(), compression: Compression::None, count: 0, first, ..*self }
+        Self { records: Bytes::new(), compression: Compression::None, crc: None, count: 0, first, ..*self }
     }
 
     fn split(
@@ -199,6 +208,7 @@ mod tests {
             Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut out);
         }
         Piece {
+            crc: None,
             records: out.freeze(),
             compression: Compression::None,
             count,

@@ -280,7 +280,7 @@ impl Node {
         let dirty = self.core.config.has_bug(Bug::ReadUncommitted);
         let Some(Range { state: State::Open(open), .. }) = self.ranges.get_mut(&id) else { return };
         let Some(append) = open.in_flight.back().cloned() else { return };
-        if dirty && let Ok(piece) = Piece::of(batch, batch.header.base_offset) {
+        if dirty && let Ok(piece) = Piece::of(open.segment, batch, batch.header.base_offset) {
             open.committed_end = open.appended_end;
             self.reads.keep(open.segment, piece);
         }

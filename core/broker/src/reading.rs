@@ -312,9 +312,9 @@ impl Reading {
     fn keep(&mut self, taken: Piece) {
         if taken.count > 0 {
             self.bytes += taken.bytes() + RUN_BYTES;
-            let Piece { records, compression, count, append_time, .. } = taken;
+            let Piece { records, compression, crc, count, append_time, .. } = taken;
             self.count += count;
-            self.runs.push(Run { records, compression, count, append_time });
+            self.runs.push(Run { records, compression, crc, count, append_time });
         }
     }
 }
@@ -645,7 +645,7 @@ impl Node {
             let inside = batch.header.base_offset <= tile.next && tile.next < batch.header.end_offset();
             let filter = self.filter(range, tile);
             let take = |piece| reading.take(piece, filter.as_ref());
-            let taken = inside.then(|| Piece::of(batch, tile.next).and_then(take));
+            let taken = inside.then(|| Piece::of(segment, batch, tile.next).and_then(take));
             match taken {
                 Some(Ok(rest)) => self.reads.rests.put(segment, rest),
                 Some(Err(mangled)) => return self.read_failed(reading, segment, from, &mangled.to_string()),

@@ -256,3 +256,18 @@ fn a_segment_that_ends_while_it_is_read_is_followed_by_the_next_one() {
     }
     assert!(served > 20, "{served} of these met a node that serves");
 }
+
+#[test]
+fn a_whole_batch_leaves_with_the_checksum_it_came_with_and_a_part_with_none() {
+    let mut bench = Bench::with(|_| {});
+    let value = "x".repeat(10_000);
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    assert_eq!(bench.ask(produce("t", &[&value, &value])), Reply::Stored(2));
+    for (max, is_whole) in [(2, true), (1, false)] {
+        let Reply::Fetched(fetched) = bench.ask(Request::Fetch(Fetch { max, ..fetch("t") })) else {
+            panic!("it is there")
+        };
+        let run = &fetched.runs[0];
+        assert_eq!(run.crc, is_whole.then(|| wire::request::checksum(&run.records)));
+    }
+}

@@ -79,6 +79,13 @@ impl Seed {
         hasher.combine(&crc32fast::Hasher::new_with_initial_len(plain, len));
         hasher.finalize()
     }
+
+    /// The plain CRC-32 that [`combine`](Self::combine) was given. That adds what depends on seed and length alone, so
+    /// it undoes itself.
+    #[must_use]
+    pub fn plain(self, combined: u32, len: u64) -> u32 {
+        self.combine(combined, len)
+    }
 }
 
 /// Drawn at random when a copy is created; tells its frames from those of an earlier copy of the segment.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rustix::fs::Advice;
 use rustix::io::Errno;
 use storage::disk::{ErrorKind, Path};
+use types::limits;
 
 use super::counters::Counters;
 use super::failure::Failure;
@@ -186,6 +187,10 @@ impl OpenFile {
         // The length bounds what is allocated, whatever was asked for.
         let available = usize::try_from(self.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(available);
+        if len >= limits::READ_BEHIND_BYTES_MAX {
+            // Somebody reads the file through: the kernel then keeps twice as far ahead.
+            let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
+        }
         let mut content = Vec::with_capacity(len);
         while content.len() < len {
             let place = at + content.len() as u64;

@@ -76,7 +76,7 @@ pub(in crate::tcp) fn fetched(fetched: Fetched, form: Form) -> Response {
     let Fetched { count, mut runs, cursor: next_cursor } = fetched;
     for run in runs.iter_mut().filter(|run| form != Form::Packed && !run.compression.is_none()) {
         let Some(plain) = run.plain() else { return Response::Error(Reason::Storage) };
-        (run.records, run.compression) = (plain, Compression::None);
+        (run.records, run.compression, run.crc) = (plain, Compression::None, None);
     }
     let runs = runs.into_iter();
     Response::Ok(match form {
@@ -89,6 +89,7 @@ pub(in crate::tcp) fn fetched(fetched: Fetched, form: Form) -> Response {
 }
 
 fn batch(run: broker::Run) -> Batch {
-    let broker::Run { records, compression, count, append_time } = run;
-    Batch { append_time: append_time.0, count, crc: checksum(&records), records, compression }
+    let broker::Run { records, compression, crc, count, append_time } = run;
+    let crc = crc.unwrap_or_else(|| checksum(&records));
+    Batch { append_time: append_time.0, count, crc, records, compression }
 }
