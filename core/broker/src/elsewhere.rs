@@ -44,6 +44,7 @@ impl Node {
                 self.ended_by(seal.segment);
             }
             Command::DeleteSegment { segment } => self.remove_if_here(*segment),
+            Command::SetArc(_) => self.wake_all(None),
             // Nothing in memory hangs on these.
             Command::BindTopicPolicy { .. }
             | Command::PrepareSegment(_)
@@ -54,7 +55,6 @@ impl Node {
             | Command::EndMigration(_)
             | Command::ExtractTopic(_)
             | Command::InsertTopic { .. }
-            | Command::SetArc(_)
             | Command::Upgrade { .. } => {}
         }
     }
@@ -66,6 +66,16 @@ impl Node {
         let ranges = ranges.into_iter().filter(there).collect();
         self.compare(ranges);
         self.watches_changed();
+        self.wake_all(Some(vnode));
+    }
+
+    /// Whoever waits on a topic of a vnode, or of any, looks again: it may have been made without this node seeing that.
+    fn wake_all(&mut self, vnode: Option<VnodeId>) {
+        for name in self.waiters.topics() {
+            if self.topic(&name).is_some_and(|topic| vnode.is_none() || self.core.meta.home(topic) == vnode) {
+                self.wake(&name, None);
+            }
+        }
     }
 
     /// A topic is another vnode's now, and what came last at the one before may not have come here one by one.

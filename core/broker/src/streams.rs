@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::cursor::{CursorMember, Tile};
-use types::{GroupName, Instant, MemberName, TopicId, TopicName, limits};
+use types::cursor::{Cursor, CursorMember, Tile};
+use types::{Generation, GroupName, Instant, MemberName, TopicId, TopicName, limits};
 use wire::Reason;
 
 use crate::action::{Action, Reply};
@@ -52,6 +52,18 @@ struct Stream {
     pushed_at: Option<Instant>,
     /// Something happened while it was busy: it looks again.
     again: bool,
+    settled: Settled,
+}
+
+/// Whether a member's client has committed all that it was pushed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Settled {
+    /// Nothing was pushed, or it is no member.
+    Nothing,
+    /// Not before it acknowledges this cursor, of that assignment.
+    By(Bytes, Generation),
+    /// It has, under this assignment.
+    Under(Generation),
 }
 
 /// Where a stream stands.
@@ -100,9 +112,10 @@ pub(crate) struct StreamInfo {
 }
 
 /// An acknowledgement whose positions are on their way through metadata.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Ack {
     stream: RequestId,
+    cursor: Option<Bytes>,
     count: u32,
 }
 
@@ -112,6 +125,8 @@ pub(crate) struct Streams {
     /// By the request that opened it: ordered by connection.
     streams: BTreeMap<RequestId, Stream>,
     acks: BTreeMap<RequestId, Ack>,
+    /// Streams whose place is being committed once more, under which assignment.
+    renewals: BTreeMap<RequestId, Generation>,
 }
 
 impl Streams {
@@ -205,6 +220,7 @@ impl Node {
             since: self.core.now,
             pushed_at: None,
             again: false,
+            settled: Settled::Nothing,
         })
     }
 
@@ -293,6 +309,9 @@ impl Node {
             let mut to = None;
             if let Some(at) = &mut stream.at {
                 at.tiles = tiles;
+                if let Some(member) = &at.member {
+                    stream.settled = Settled::By(fetched.cursor.clone(), member.generation);
+                }
                 let key = groups::Key { topic: at.topic, group: stream.group.clone() };
                 to = stream.member.clone().map(|member| (key, member));
             }
@@ -350,9 +369,9 @@ impl Node {
         match self.take_ack(id, stream, cursor) {
             Err(reason) => self.core.reply(id, Reply::Failed(reason)),
             Ok(Proposed::Yes) => {
-                self.streams.acks.insert(id, Ack { stream, count });
+                self.streams.acks.insert(id, Ack { stream, cursor: cursor.cloned(), count });
             }
-            Ok(Proposed::Nothing) => self.credit(id, stream, count),
+            Ok(Proposed::Nothing) => self.credit(id, stream, cursor, count),
         }
     }
 
@@ -389,20 +408,63 @@ impl Node {
 
     /// Metadata decided on positions; whether they came with an acknowledgement.
     pub(crate) fn stream_committed(&mut self, id: RequestId, result: Result<(), commit::Error>) -> bool {
-        let Some(Ack { stream, count }) = self.streams.acks.remove(&id) else { return false };
+        if let Some(generation) = self.streams.renewals.remove(&id) {
+            // One that failed is tried again with the member's next heartbeat.
+            if result.is_ok() {
+                self.renewed(id, generation);
+            }
+            return true;
+        }
+        let Some(Ack { stream, cursor, count }) = self.streams.acks.remove(&id) else { return false };
         match result {
-            Ok(()) => self.credit(id, stream, count),
+            Ok(()) => self.credit(id, stream, cursor.as_ref(), count),
             Err(error) => self.core.reply(id, Reply::Failed(error.reason())),
         }
         true
     }
 
-    fn credit(&mut self, id: RequestId, open: RequestId, count: u32) {
+    fn credit(&mut self, id: RequestId, open: RequestId, cursor: Option<&Bytes>, count: u32) {
         self.core.reply(id, Reply::Acked);
         let Some(stream) = self.streams.streams.get_mut(&open) else { return };
         stream.in_flight = stream.in_flight.saturating_sub(count);
+        if let Settled::By(last, generation) = &stream.settled
+            && cursor == Some(last)
+        {
+            stream.settled = Settled::Under(*generation);
+        }
         if stream.doing == Doing::Starved {
             self.stream_read_on(open);
+        }
+        self.renew(open);
+    }
+
+    /// Commits once more what a member has acknowledged under an earlier assignment. A new coordinator takes no cursor
+    /// of the one before, and the stream keeps its place: without further records the group would stay behind for good.
+    fn renew(&mut self, id: RequestId) {
+        let Some(stream) = self.streams.streams.get(&id) else { return };
+        let Some(At { topic, tiles, member: Some(member) }) = &stream.at else { return };
+        let is_due = matches!(stream.settled, Settled::Under(then) if then != member.generation);
+        if !is_due || !self.may_lag() || self.streams.renewals.contains_key(&id) {
+            return;
+        }
+        let (key, generation) =
+            (groups::Key { topic: *topic, group: stream.group.clone() }, member.generation);
+        let spans: Vec<_> = tiles.iter().map(|tile| tile.span).collect();
+        if tiles::start(&[], &self.core.positions(&key.group, *topic), &spans) == *tiles
+            || tiles.len() > limits::CURSOR_TILES_MAX
+        {
+            return self.renewed(id, generation);
+        }
+        let cursor = Cursor { topic: *topic, member: Some(member.clone()), tiles: tiles.clone() }.encode();
+        if let Ok(Proposed::Yes) = self.propose_positions(id, key, Some(&cursor)) {
+            self.streams.renewals.insert(id, generation);
+        }
+    }
+
+    fn renewed(&mut self, id: RequestId, generation: Generation) {
+        if let Some(Stream { settled: Settled::Under(then), .. }) = self.streams.streams.get_mut(&id) {
+            *then = generation;
+            self.renew(id);
         }
     }
 
@@ -433,6 +495,7 @@ impl Node {
                 Doing::Reading => stream.again = true,
                 Doing::Pushing | Doing::Starved => {}
             }
+            self.renew(id);
         }
     }
 

@@ -90,6 +90,11 @@ impl<T> Waiters<T> {
         ids.filter_map(|id| self.entries.get(id)).map(|entry| (entry.deadline, &entry.parked))
     }
 
+    /// The topic names under which something is parked.
+    pub(crate) fn topics(&self) -> Vec<Bytes> {
+        self.by_topic.keys().cloned().collect()
+    }
+
     /// Takes out one fetch.
     pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
         self.remove(id)

@@ -351,6 +351,8 @@ pub const JOURNAL_BYTES: u64 = 16 * 1024 * 1024;
 pub const JOURNAL_COPIES_MIN: usize = 4;
 /// A copy with more than this to write gets its own write and sync, bytes.
 pub const JOURNAL_PART_BYTES_MAX: u64 = 32 * 1024;
+/// Copies of which a node remembers who has looked at them.
+pub const COPY_SIGHTS_MAX: usize = 16 * 1024;
 /// Time without an append after which a copy records its durable end, milliseconds.
 pub const IDLE_RECORD_MS: u64 = 1000;
 

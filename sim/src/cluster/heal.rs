@@ -89,7 +89,7 @@ impl World {
         let other =
             listed.iter().find(|(id, state)| **state != NodeState::Active || !self.nodes.contains_key(id));
         if let Some((id, state)) = other {
-            return Some(format!("node {id} is {state:?}"));
+            return Some(format!("node {id} is {state:?}, with [{}]", self.held_by(*id)));
         }
         let unlisted = self.nodes.keys().find(|id| !listed.contains_key(id));
         if let Some(id) = unlisted {

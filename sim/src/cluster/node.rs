@@ -319,7 +319,8 @@ impl World {
                 if let peer::Message::Copy(of) = &message
                     && of.request == peer::message::copy::Request::Verify
                 {
-                    self.records.verified_at.insert((to, of.segment), self.now);
+                    // Its own copy it reads without a word.
+                    self.records.verified_at.extend([to, id].map(|node| ((node, of.segment), self.now)));
                 }
                 self.ask_peer(id, to, ask, message, within);
             }

@@ -8,6 +8,7 @@
 //! - Nothing is served before this node knows what it holds: until then it would say of a copy that there is none.
 
 mod guard;
+mod sights;
 mod translate;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub(crate) struct Copies {
     /// For owners, in the order in which they became known.
     answers: Vec<(NodeId, Owner, CopyAnswer)>,
     served: BTreeMap<NodeId, Served>,
+    sights: sights::Sights,
 }
 
 #[derive(Debug)]
@@ -118,6 +120,9 @@ impl Core {
     /// before this returns.
     pub(crate) fn ask_copy(&mut self, holder: NodeId, owner: Owner, request: store::Request) {
         if holder == self.config.node {
+            if !self.copies.sights.admits(holder, &request) {
+                return self.copies.answers.push((holder, owner, CopyAnswer::Unreachable));
+            }
             return self.ask(owner, request);
         }
         if !self.gathered.is_empty() && request.changes_copy() {
@@ -233,6 +238,9 @@ impl Node {
         };
         if let Some(refusal) = self.guarded(&request) {
             return self.core.answer_copy(node, call, refusal);
+        }
+        if !self.core.copies.sights.admits(node, &request) {
+            return self.core.answer_copy(node, call, copy::Reply::NotServed);
         }
         if !self.core.copies.admit(node, bytes) {
             return self.core.answer_copy(node, call, copy::Reply::Failed(copy::Error::Overloaded));

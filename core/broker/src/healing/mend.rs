@@ -18,7 +18,7 @@ use placement::repair as placing;
 use replication::repair::{Answer, Ask, Failure, Judgement, Recorded, Repair};
 use replication::sealing::Filled;
 use storage::store::{self, Error, Reply};
-use types::{NodeId, SegmentId};
+use types::{NodeId, SegmentId, Term, VnodeId};
 
 use super::fill::{Fill, Purpose};
 use super::quiet::Said;
@@ -37,6 +37,8 @@ const OTHERS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) struct Job {
     number: u64,
+    /// When this began. What was found counts only while nobody else can have led.
+    lead: Option<(VnodeId, Term)>,
     recorded: Recorded,
     /// As the tables had them when this began.
     replicas: Vec<NodeId>,
@@ -134,6 +136,7 @@ impl Node {
         let others = self.others_to_ask(&replicas, number);
         let job = Job {
             number,
+            lead: self.core.lead_of(segment.range.topic),
             recorded,
             left: replicas.iter().chain(&others).copied().collect(),
             replicas: replicas.clone(),
@@ -432,7 +435,11 @@ impl Node {
     }
 
     fn propose_set(&mut self, key: (SegmentId, u64), set: Vec<NodeId>) {
+        let lead = self.core.lead_of(key.0.range.topic);
         let Some(job) = self.mend_job(key) else { return };
+        if lead.is_some() && lead != job.lead {
+            return self.mend_over(key.0, false);
+        }
         job.placing = Some(set.clone());
         let expected = job.replicas.clone();
         if self.core.config.has_bug(Bug::DeleteBeforeCommit) {

@@ -12,6 +12,7 @@ use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
 use super::{AWAY_AFTER, MENDS_WAITING_MAX, NEVER_SEEN_AFTER, What};
 use crate::action::Cause;
 use crate::copies::CopyAnswer;
+use crate::ending::{Ending, Step};
 use crate::node::Node;
 use crate::segments::{Range, State};
 
@@ -142,6 +143,8 @@ impl Node {
         if let Some(Range { state: State::Open(_), .. }) = self.ranges.get(&id) {
             self.drain(id, cause);
             self.drained(id);
+        } else if let Some(Range { state: State::Unmade { segment, base, .. }, .. }) = self.ranges.get(&id) {
+            self.end(id, Ending::new(*segment, *base, cause, Step::Fencing));
         }
     }
 
@@ -153,14 +156,22 @@ impl Node {
         if self.core.meta.cluster().node(own).is_none() && !self.core.is_on_its_way_out() {
             return;
         }
-        let leaves = |segment: &Segment| {
+        let leaves = |id: SegmentId, segment: &Segment| {
+            // What is prepared behind it is forgotten only when it ends, and no more may ever come.
+            let next = self
+                .core
+                .meta
+                .of(id.range.topic)
+                .prepared_segment(id.range)
+                .map_or(&[][..], |(_, next)| next);
             segment.is_active()
                 && segment.replicas.first() == Some(&own)
-                && segment.replicas.iter().any(|node| !living.belonging.contains(node))
+                && segment.replicas.iter().chain(next).any(|node| !living.belonging.contains(node))
         };
         let active =
             self.ranges.keys().filter_map(|range| self.core.meta.of(range.topic).active_segment(*range));
-        let leaving: Vec<SegmentId> = active.filter(|(_, listed)| leaves(listed)).map(|(id, _)| id).collect();
+        let leaving: Vec<SegmentId> =
+            active.filter(|(id, listed)| leaves(*id, listed)).map(|(id, _)| id).collect();
         for segment in leaving {
             self.roll(segment.range, Cause::Moved);
         }

@@ -205,14 +205,16 @@ impl Meta {
     /// The tables of a vnode are others, not by its entries one by one; these were the ones before.
     pub(super) fn jumped(&mut self, vnode: VnodeId, before: &Vnode) {
         self.list_topics(vnode);
-        let lost: Vec<TopicId> = before
+        let now = self.tables_of(vnode);
+        let missing = before
             .topics()
-            .filter(|(topic, row)| {
-                let now = self.tables_of(vnode);
-                self.home(*topic) == Some(vnode) && now.topic(*topic).is_none() && !now.owns(&row.name)
-            })
             .map(|(topic, _)| topic)
-            .collect();
+            .filter(|topic| self.home(*topic) == Some(vnode) && now.topic(*topic).is_none());
+        let (deleted, lost): (Vec<_>, Vec<_>) =
+            missing.partition(|topic| before.topic(*topic).is_some_and(|row| now.owns(&row.name)));
+        if self.ready.1 {
+            self.decided.extend(deleted.into_iter().map(Decided::Vanished));
+        }
         self.are_given_away(vnode, before, &lost);
         self.look_for_underway();
         self.decided.extend(self.ready.1.then_some(Decided::Jumped(vnode)));

@@ -106,10 +106,14 @@ impl Core {
         }
     }
 
+    /// The vnode of a topic and its term, while this node leads it.
+    pub(crate) fn lead_of(&self, topic: TopicId) -> Option<(VnodeId, types::Term)> {
+        self.meta.home(topic).and_then(|vnode| Some((vnode, self.meta.led_term(vnode)?)))
+    }
+
     /// Proposes what only the leader of the topic's vnode decides; nobody does when this node is not that any more.
     fn propose_led(&mut self, topic: TopicId, command: &Command, then: Then) {
-        let led = self.meta.home(topic).and_then(|vnode| Some((vnode, self.meta.led_term(vnode)?)));
-        match led {
+        match self.lead_of(topic) {
             Some((vnode, term)) => self.meta.propose_led(vnode, term, command, then),
             None if self.config.has_bug(Bug::ActUnled) => self.propose(topic, command, then),
             None => self.meta.fail(then, Error::Unavailable),

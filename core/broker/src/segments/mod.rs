@@ -165,6 +165,10 @@ impl Node {
             Err(error) => {
                 range.state = State::Unmade { segment, base, retry_at: now.plus(RETRY_AFTER) };
                 self.core.notice(Notice::SegmentStuck { segment, detail: error.to_string() });
+                self.own_copy_failed(&error);
+                if self.core.gives_way() {
+                    return self.end(id, Ending::new(segment, base, Cause::Failure, Step::Fencing));
+                }
                 self.refuse_waiting(id, produce::Error::Storage);
                 // If it was split meanwhile, its children wait for the end of what could not be made.
                 self.end_replaced(id);
@@ -405,6 +409,7 @@ impl Node {
                 for append in &answered {
                     self.append_answered(id, append, Err(append_error(&error)));
                 }
+                self.own_copy_failed(&error);
                 if !self.core.config.has_bug(Bug::IgnoreFailure) {
                     self.append_failed(id);
                 }
@@ -466,8 +471,11 @@ impl Node {
         if self.core.gives_way() { self.place_waiting_again(id) } else { self.open_next(id) }
     }
 
-    /// A copy failed here, of a segment that others hold too: the next ones are better begun by them.
+    /// A copy failed here: the next ones are better begun by other nodes, if there are any.
     fn own_copy_failed(&mut self, error: &store::Error) {
+        if !self.may_lag() {
+            return;
+        }
         let is_storage = match error {
             store::Error::Damaged(_) | store::Error::Latched(_) | store::Error::Storage(_) => true,
             store::Error::Overloaded

@@ -15,6 +15,7 @@ mod records;
 mod replicas;
 mod ring;
 mod rotten;
+mod streams;
 mod successor;
 mod upkeep;
 

@@ -46,7 +46,14 @@ impl World {
     /// Whether a segment is listed with a node, by whoever is furthest.
     pub(in crate::cluster) fn is_listed_with(&self, segment: SegmentId, id: NodeId) -> bool {
         let listed = |tables: &Vnode| tables.segment(segment).is_some_and(|row| row.replicas.contains(&id));
-        self.furthest_tables().into_iter().any(listed)
+        // The vnode that had its topic before may not have been heard of since; a deletion is for good.
+        let deleted = |tables: &&Vnode| {
+            tables.topic(segment.range.topic).is_some_and(|topic| tables.owns(&topic.name))
+                && tables.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+                && !tables.lists(segment)
+        };
+        let all = self.furthest_tables();
+        !all.iter().any(deleted) && all.into_iter().any(listed)
     }
 
     /// The tables of every vnode, of whoever is furthest there. Whoever has not heard that a vnode left the ring has tables

@@ -28,6 +28,8 @@ pub(in crate::cluster) struct Loss {
     /// Where sealed segments end, and what is in them.
     sealed: BTreeMap<SegmentId, (Offset, BTreeSet<Name>)>,
     pub(super) ruined: BTreeSet<SegmentId>,
+    /// Those of them of which every copy was removed.
+    uprooted: BTreeSet<SegmentId>,
     /// Where the records lay that are forfeit.
     lay_in: BTreeMap<Name, RangeId>,
     /// Ranges in which a node has told that it moved a reader.
@@ -113,6 +115,7 @@ impl World {
         self.records.model.traceless.extend(names.iter().filter(|_| listed.is_active()));
         self.forfeit(*segment, names);
         self.records.loss.ruined.insert(*segment);
+        let mut is_left = false;
         for (at, id) in listed.replicas.iter().enumerate() {
             // The last flush of a log that takes records is not told from one that never completed. Readers wait for
             // a sealed segment of which no copy at all is there.
@@ -124,9 +127,23 @@ impl World {
             } else {
                 [Harm::Rot, Harm::Cut][self.records.rng.random_range(0..2)]
             };
+            is_left |= harm != Harm::Remove;
             self.harm(*id, *segment, harm);
         }
+        self.records.loss.uprooted.extend((!is_left).then_some(*segment));
         Ok(())
+    }
+
+    /// Whether readers of a topic are refused for good, as they must be before a sealed segment without any copy: its seal
+    /// was on its way when all were removed.
+    pub(super) fn is_barred(&self, topic: usize) -> bool {
+        let name = &self.records.topics[topic];
+        self.records.loss.uprooted.iter().any(|id| {
+            self.tables_of(name).is_some_and(|tables| {
+                tables.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
+                    && tables.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
+            })
+        })
     }
 
     /// A record that was acknowledged, that a reader was not given, and of which nobody has told.
@@ -134,7 +151,7 @@ impl World {
         let records = &self.records;
         let mut silent = records.loss.lay_in.iter().filter(|(_, range)| !records.loss.told.contains(range));
         silent.find_map(|(name, range)| {
-            let topic = records.model.acknowledged_in(*name)?;
+            let topic = records.model.acknowledged_in(*name).filter(|topic| !self.is_barred(*topic))?;
             let lacks = records
                 .readers
                 .iter()

@@ -467,3 +467,35 @@ fn a_new_node_is_given_its_share_of_sealed_copies() {
     assert_eq!(cluster.segments(0, "t"), placed, "nothing moves back");
     assert_eq!(cluster.read_all(new, "t").len(), 20);
 }
+
+#[test]
+fn a_removal_that_comes_late_leaves_a_copy_that_another_node_relies_on() {
+    use peer::message::copy::{OfCopy, Request as Asked};
+    let mut cluster = with_ended(3, 3);
+    let (segment, _) = cluster.segments(0, "t")[0].clone();
+    let (old_leader, new_leader, holder) = (0, 1, &mut cluster.nodes[2]);
+    let mut is_there_after = |from: usize, request| {
+        let message = peer::Message::Copy(OfCopy { segment, bulk: false, request });
+        holder.step(Event::Peer(id(from), PeerEvent::Asked { call: CallId(0), message }));
+        holder.settle();
+        holder.node.core.copy(segment).is_some()
+    };
+    for relies in [Asked::Verify, Asked::Fence { epoch: types::Epoch(9) }] {
+        assert!(is_there_after(old_leader, Asked::Inspect));
+        assert!(is_there_after(new_leader, relies));
+        assert!(is_there_after(old_leader, Asked::Delete));
+    }
+    assert!(!is_there_after(new_leader, Asked::Delete));
+}
+
+#[test]
+fn ranges_of_one_copy_leave_a_node_whose_volume_is_full() {
+    let mut cluster = Cluster::of(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_replicas = 1);
+    cluster.nodes[1].log.refused = Some("-r0-s");
+    for topic in ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"] {
+        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.ask(0, produce(topic, &["a"])), Reply::Stored(1));
+    }
+    assert!(cluster.nodes[1].notices.iter().any(|notice| matches!(notice, Notice::SegmentStuck { .. })));
+}
