@@ -184,7 +184,7 @@ impl World {
                         && tables.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
                 })
             });
-            ensure(listed.is_none(), "INV-46", || {
+            ensure(listed.is_none() || self.was_deleted(segment), "INV-46", || {
                 format!("node {id} removes its copy of {segment:?}, which vnode {listed:?} lists")
             })?;
         }

@@ -23,6 +23,9 @@ const BEHIND_MAX: u64 = 1_000;
 impl Node {
     /// Takes the next step of every group this node leads.
     pub(super) fn keep_members(&mut self) {
+        if self.core.now < self.control.steady_at {
+            return;
+        }
         let led: Vec<VnodeId> = self.core.meta.led_groups().collect();
         for id in led {
             let wanted = self.wanted_members(id);

@@ -37,6 +37,8 @@ use ring::RingWork;
 
 /// How often the tables are looked at while there are several nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A look that is so late means that the process stood still: for as long, what it knows of who is there is of before.
+const STALL: Duration = Duration::from_secs(2);
 
 /// A proposal of this node's about the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub(crate) enum Step {
 pub(crate) struct Control {
     /// When to look at the tables next; `None` when only a change of theirs is a reason to.
     look_at: Option<Instant>,
+    /// No member of a group is changed before.
+    steady_at: Instant,
     /// A proposal about this node is on its way.
     introducing: bool,
     /// How the list of nodes was at odds with this one when it was looked at last.
@@ -76,6 +80,7 @@ impl Control {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             look_at: None,
+            steady_at: Instant(0),
             introducing: false,
             unlisted: None,
             placing: false,
@@ -107,7 +112,9 @@ impl Node {
         if !changed && !due {
             return;
         }
-        self.control.look_at = None;
+        if self.control.look_at.take().is_some_and(|at| at.plus(STALL) < self.core.now) {
+            self.control.steady_at = self.core.now.plus(STALL);
+        }
         if self.control.leave != Leave::No {
             return self.hand_over_lead();
         }

@@ -46,14 +46,16 @@ impl World {
     /// Whether a segment is listed with a node, by whoever is furthest.
     pub(in crate::cluster) fn is_listed_with(&self, segment: SegmentId, id: NodeId) -> bool {
         let listed = |tables: &Vnode| tables.segment(segment).is_some_and(|row| row.replicas.contains(&id));
-        // The vnode that had its topic before may not have been heard of since; a deletion is for good.
-        let deleted = |tables: &&Vnode| {
+        !self.was_deleted(segment) && self.furthest_tables().into_iter().any(listed)
+    }
+
+    /// Whether the owner of its topic has deleted a segment. That is for good, whatever the vnode lists that had the topic before.
+    pub(in crate::cluster) fn was_deleted(&self, segment: SegmentId) -> bool {
+        self.furthest_tables().into_iter().any(|tables| {
             tables.topic(segment.range.topic).is_some_and(|topic| tables.owns(&topic.name))
                 && tables.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
                 && !tables.lists(segment)
-        };
-        let all = self.furthest_tables();
-        !all.iter().any(deleted) && all.into_iter().any(listed)
+        })
     }
 
     /// The tables of every vnode, of whoever is furthest there. Whoever has not heard that a vnode left the ring has tables
@@ -250,8 +252,12 @@ impl World {
             }
             Ok(whole)
         };
-        let late =
-            listed.replicas.iter().filter(|id| self.records.harmed_late.contains(&(**id, segment))).count();
+        // Harmed, or lost with its node, after the healer had read it through.
+        let is_late = |id: &&NodeId| {
+            self.records.harmed_late.contains(&(**id, segment))
+                || (!self.nodes.contains_key(id) && self.was_just_read(**id, segment))
+        };
+        let late = listed.replicas.iter().filter(is_late).count();
         inv_31::not_fewer(
             segment,
             whole(before, false)?.min(listed.replicas.len()),

@@ -112,16 +112,20 @@ impl World {
         }
         let (segment, harm) = may[self.records.rng.random_range(0..may.len())];
         let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        // What a healer proposed may be committed after it has given up.
-        let was_read =
-            self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000);
-        if was_read || processes.any(|process| process.node.has_read_through(segment, id)) {
+        if self.was_just_read(id, segment)
+            || processes.any(|process| process.node.has_read_through(segment, id))
+        {
             self.records.harmed_late.insert((id, segment));
         }
         let with_power = self.records.rng.random_bool(0.5);
         self.end(id, with_power);
         self.harm(id, segment, harm);
         Ok(())
+    }
+
+    /// Whether a healer may go by having read a copy through: what it proposed may be committed after it has given up.
+    pub(super) fn was_just_read(&self, id: NodeId, segment: SegmentId) -> bool {
+        self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000)
     }
 
     /// Harms a copy of a node that is stopped, and starts it again.

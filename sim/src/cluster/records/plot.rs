@@ -175,7 +175,8 @@ impl World {
         let victim = listed.replicas[1 + at];
         let lags = listed.replicas[1..].iter().copied().find(|other| *other != victim);
         let disks = self.disks()?;
-        let may = self.may_spare(victim, segment, &listed, &disks);
+        let may = listed.replicas.iter().all(|id| self.nodes.contains_key(id))
+            && self.may_spare(victim, segment, &listed, &disks);
         let parts = Parts { segment, topic, primary: listed.replicas[0], victim, lags };
         Ok(may.then_some(parts))
     }
@@ -200,7 +201,6 @@ impl World {
         self.say(|| format!("plot: the copy of {segment} on node {victim} is harmed: {kind}"));
         self.summary.damaged += 1;
         let dir = layout::dir(segment).as_str().to_owned();
-        let inside = format!("{dir}/");
         match kind {
             0 => {
                 let life = self.nodes[&victim].life;
@@ -210,18 +210,7 @@ impl World {
                 let delay = self.records.plot.rng.random_range(8_000_000..15_000_000);
                 self.later(delay, Happening::Restart((victim, life)));
             }
-            // A bit of its first records: with whole ones behind them nobody may take it for a torn end.
-            1 if batches >= 3 => {
-                self.end(victim, true);
-                self.calm_disks(victim);
-                let disk = &mut self.node(victim).disks[0];
-                let logs = disk.list(Side::Platter).into_iter();
-                let mut logs =
-                    logs.filter(|(path, _)| path.strip_prefix(&inside).is_some_and(layout::is_log));
-                if let Some((path, Found::File(len))) = logs.next() {
-                    disk.corrupt(&path, (len / 8).min(40), &[4]);
-                }
-            }
+            1 if batches >= 3 => self.plot_rots(victim, segment)?,
             _ => {
                 self.end(victim, true);
                 self.calm_disks(victim);
@@ -235,6 +224,25 @@ impl World {
         }
         let delay = self.records.plot.rng.random_range(0..500_000);
         Ok((Scene::Fall(parts, false), delay))
+    }
+
+    /// A node loses power, and a bit of the first records of its copy flips. Not when they came with its last flush: that
+    /// is taken for a torn end, and is beyond the promise (docs/replication.md). The `store` world judges which is which.
+    fn plot_rots(&mut self, victim: NodeId, segment: SegmentId) -> Result<(), Violation> {
+        self.end(victim, true);
+        self.calm_disks(victim);
+        let inside = format!("{}/", layout::dir(segment).as_str());
+        let mut files = self.nodes[&victim].disks[0].list(Side::Platter).into_iter();
+        let log = files.find(|(path, _)| path.strip_prefix(&inside).is_some_and(layout::is_log));
+        let Some((path, Found::File(len))) = log else { return Ok(()) };
+        let flip = |world: &mut Self| world.node(victim).disks[0].corrupt(&path, (len / 8).min(40), &[4]);
+        flip(self);
+        if platter::held_of(&self.nodes[&victim], segment)?
+            .is_some_and(|held| held.is_intact() && held.batches.is_empty())
+        {
+            flip(self);
+        }
+        Ok(())
     }
 
     /// A client reads on from the follower that may have what nobody else has.
