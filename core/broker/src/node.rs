@@ -152,6 +152,8 @@ pub(crate) struct Core {
     /// Appends that go out at the end of the burst.
     pub(crate) gathered: Gathered,
     pub(crate) avoided: Avoided,
+    /// No segment is opened here before: one has just found the volume full.
+    pub(crate) opens_at: Instant,
     store: Store,
     store_actions: Vec<store::Action>,
     owners: BTreeMap<store::RequestId, Owner>,
@@ -566,6 +568,7 @@ impl Core {
             copies: Copies::default(),
             gathered: Gathered::default(),
             avoided: Avoided::default(),
+            opens_at: Instant(0),
             store: Store::new(config.store.clone()),
             store_actions: Vec::new(),
             owners: BTreeMap::new(),

@@ -110,7 +110,8 @@ impl Node {
             }
             Primary::Here | Primary::At(_) if self.core.able_nodes().is_empty() => {
                 let text = "no node takes new segments: each is away, draining, or failed a moment ago";
-                Cause::stands("no_able_node", text, "bring a node back, or undrain one; see `explain node`")
+                let next = "bring a node back, undrain one, or free space on one; see `explain node`";
+                self.trouble_here().unwrap_or_else(|| Cause::stands("no_able_node", text, next))
             }
             Primary::Here | Primary::At(_) if self.core.lacks_domains(id.topic) => {
                 let text = "copies shall lie in more failure domains than the nodes that take some are in";

@@ -81,6 +81,10 @@ impl Node {
             // Even when no other node can be reached.
             return self.unblock(id, produce::Error::Unavailable);
         }
+        if self.core.now < self.core.opens_at {
+            // There may be room for an empty copy and none for records: what waits would open and end segments for ever.
+            return self.unblock(id, produce::Error::Storage);
+        }
         let open = self.core.meta.of(id.topic).open_ancestors_of(id);
         let (now, time_before) = (self.core.now, self.time_before(id).max(self.last_time(id)));
         let Some(range) = self.ranges.get_mut(&id) else { return };
@@ -473,6 +477,9 @@ impl Node {
 
     /// A copy failed here: the next ones are better begun by other nodes, if there are any.
     fn own_copy_failed(&mut self, error: &store::Error) {
+        if matches!(error, store::Error::Storage(error) if error.kind == storage::disk::ErrorKind::Full) {
+            self.core.opens_at = self.core.now.plus(RETRY_AFTER);
+        }
         if !self.may_lag() {
             return;
         }

@@ -17,6 +17,8 @@ pub(super) struct Disk {
     pub(super) jobs: VecDeque<Job>,
     /// Every write fails with this.
     pub(super) fail_writes: Option<ErrorKind>,
+    /// There is room for everything but records.
+    pub(super) at_reserve: bool,
     /// Nothing can be created under a path that contains this.
     pub(super) refused: Option<&'static str>,
     /// Jobs that only read are left for later.
@@ -124,6 +126,11 @@ impl Disk {
     fn run(&mut self, step: Step) -> Result<Output, ErrorKind> {
         let small = |n: u64| usize::try_from(n).expect("test files are small");
         match step {
+            Step::Write { ref data, .. }
+                if self.at_reserve && data.iter().any(|slice| slice.len() > 1000) =>
+            {
+                Err(ErrorKind::Full)
+            }
             Step::CreateDir(_) | Step::Create { .. } if self.fail_writes.is_some() => {
                 Err(self.fail_writes.expect("just seen"))
             }

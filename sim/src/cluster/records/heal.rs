@@ -119,8 +119,7 @@ impl World {
         let records = &self.records;
         records.readers.iter().enumerate().find_map(|(at, reader)| {
             let due: &BTreeSet<_> = records.model.due(reader.topic);
-            let missing =
-                due.difference(&reader.progress.seen).next().filter(|_| !self.is_barred(reader.topic))?;
+            let missing = due.difference(&reader.progress.seen).next().filter(|_| !self.is_barred(reader))?;
             let last = &reader.last;
             let topic = &records.topics[reader.topic];
             Some(format!(

@@ -12,6 +12,7 @@ use metadata::vnode::Vnode;
 use rand::Rng;
 use types::{Offset, RangeId, SegmentId};
 
+use super::consume::Reader;
 use super::damage::Harm;
 use super::model::{Name, shown};
 use super::platter;
@@ -134,16 +135,17 @@ impl World {
         Ok(())
     }
 
-    /// Whether readers of a topic are refused for good, as they must be before a sealed segment without any copy: its seal
+    /// Whether a reader is refused for good, as it must be before a sealed segment without any copy: its seal
     /// was on its way when all were removed.
-    pub(super) fn is_barred(&self, topic: usize) -> bool {
-        let name = &self.records.topics[topic];
-        self.records.loss.uprooted.iter().any(|id| {
-            self.tables_of(name).is_some_and(|tables| {
-                tables.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
-                    && tables.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
+    pub(super) fn is_barred(&self, reader: &Reader) -> bool {
+        let name = &self.records.topics[reader.topic];
+        reader.last.ends_with("Failed(Storage)")
+            && self.records.loss.uprooted.iter().any(|id| {
+                self.tables_of(name).is_some_and(|tables| {
+                    tables.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
+                        && tables.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
+                })
             })
-        })
     }
 
     /// A record that was acknowledged, that a reader was not given, and of which nobody has told.
@@ -151,11 +153,10 @@ impl World {
         let records = &self.records;
         let mut silent = records.loss.lay_in.iter().filter(|(_, range)| !records.loss.told.contains(range));
         silent.find_map(|(name, range)| {
-            let topic = records.model.acknowledged_in(*name).filter(|topic| !self.is_barred(*topic))?;
-            let lacks = records
-                .readers
-                .iter()
-                .find(|reader| reader.topic == topic && !reader.progress.seen.contains(name))?;
+            let topic = records.model.acknowledged_in(*name)?;
+            let lacks = records.readers.iter().find(|reader| {
+                reader.topic == topic && !reader.progress.seen.contains(name) && !self.is_barred(reader)
+            })?;
             Some(format!("{} of {range:?} is gone, and nobody says so: {}", shown(*name), lacks.last))
         })
     }

@@ -499,3 +499,22 @@ fn ranges_of_one_copy_leave_a_node_whose_volume_is_full() {
     }
     assert!(cluster.nodes[1].notices.iter().any(|notice| matches!(notice, Notice::SegmentStuck { .. })));
 }
+
+#[test]
+fn volumes_with_room_for_copies_and_none_for_records_refuse_and_rest() {
+    let mut cluster = Cluster::of(3);
+    let value = "x".repeat(2000);
+    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
+    for node in &mut cluster.nodes {
+        node.log.at_reserve = true;
+        (0..3).for_each(|other| node.node.core.avoid(id(other)));
+    }
+    for _ in 0..10 {
+        assert_eq!(cluster.ask(0, produce("t", &[&value])), Reply::Failed(Reason::Storage));
+    }
+    let notices = cluster.nodes.iter().flat_map(|node| &node.notices);
+    assert!(notices.filter(|notice| matches!(notice, Notice::SegmentOpened { .. })).count() <= 2);
+    cluster.nodes.iter_mut().for_each(|node| node.log.at_reserve = false);
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.ask(0, produce("t", &[&value])), Reply::Stored(1));
+}
