@@ -17,10 +17,12 @@ fn each_file(dir: &Path, with: &impl Fn(File) -> io::Result<usize>) -> io::Resul
     Ok(sum)
 }
 
-/// Takes the files below a directory out of the page cache.
+/// Takes the files below a directory out of the page cache, and waits until that memory is as cold as any: a virtual
+/// machine hands free pages back within seconds, and whoever reads before that is several times as fast.
 pub(crate) fn evict(dir: &Path) {
     let evict = |file| Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).map(|()| 0)?);
     each_file(dir, &evict).expect("the files are ours");
+    std::thread::sleep(Duration::from_secs(6));
 }
 
 /// MB/s at which they are read, one after the other.

@@ -23,7 +23,11 @@ const BEHIND_MAX: u64 = 1_000;
 impl Node {
     /// Takes the next step of every group this node leads.
     pub(super) fn keep_members(&mut self) {
-        if self.core.now < self.control.steady_at {
+        let now = self.core.now;
+        if self.control.looked_at.replace(now).is_some_and(|at| now.since(at) > super::STALL) {
+            self.control.steady_at = now.plus(super::STALL);
+        }
+        if now < self.control.steady_at {
             return;
         }
         let led: Vec<VnodeId> = self.core.meta.led_groups().collect();

@@ -37,7 +37,7 @@ use ring::RingWork;
 
 /// How often the tables are looked at while there are several nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A look that is so late means that the process stood still: for as long, what it knows of who is there is of before.
+/// So long between two looks means that the process stood still: for as long, what it knows of who is there is of before.
 const STALL: Duration = Duration::from_secs(2);
 
 /// A proposal of this node's about the cluster.
@@ -62,6 +62,8 @@ pub(crate) struct Control {
     look_at: Option<Instant>,
     /// No member of a group is changed before.
     steady_at: Instant,
+    /// When members were looked at last.
+    looked_at: Option<Instant>,
     /// A proposal about this node is on its way.
     introducing: bool,
     /// How the list of nodes was at odds with this one when it was looked at last.
@@ -81,6 +83,7 @@ impl Control {
         Self {
             look_at: None,
             steady_at: Instant(0),
+            looked_at: None,
             introducing: false,
             unlisted: None,
             placing: false,
@@ -112,9 +115,7 @@ impl Node {
         if !changed && !due {
             return;
         }
-        if self.control.look_at.take().is_some_and(|at| at.plus(STALL) < self.core.now) {
-            self.control.steady_at = self.core.now.plus(STALL);
-        }
+        self.control.look_at = None;
         if self.control.leave != Leave::No {
             return self.hand_over_lead();
         }

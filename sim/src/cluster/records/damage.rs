@@ -101,7 +101,9 @@ impl World {
                 for harm in harms {
                     // Which end a segment that takes records has, only its copies know.
                     let may_not = listed.is_active() && harm != Harm::Remove;
-                    if is_held && !may_not && self.may_spare(id, segment, listed, &disks) {
+                    // Nodes that have just started may list a copy that has left the set.
+                    let is_current = self.records.known.replicas_of(segment) == listed.replicas;
+                    if is_held && is_current && !may_not && self.may_spare(id, segment, listed, &disks) {
                         may.push((segment, harm));
                     }
                 }
