@@ -15,6 +15,9 @@ use types::{NodeId, SegmentId, limits};
 use crate::node::{Core, Owner};
 use crate::segments::EPOCH_FIRST;
 
+/// Room that a group begins with, so that it is not moved again and again while a burst fills it.
+const GROUP_BATCHES_USUAL: usize = 32;
+
 /// Appends on their way to copies.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
@@ -54,7 +57,7 @@ impl Core {
         if self.gathered.groups.get(&copy).is_some_and(|group| !group.takes(owner, bytes)) {
             self.send_gathered_to(holder, segment);
         }
-        let new = || Group { owner, batches: Vec::new(), bytes: 0 };
+        let new = || Group { owner, batches: Vec::with_capacity(GROUP_BATCHES_USUAL), bytes: 0 };
         let group = self.gathered.groups.entry(copy).or_insert_with(new);
         group.owner = group.owner.joined(owner).unwrap_or(owner);
         group.batches.push(batch);

@@ -333,6 +333,12 @@ pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
 /// Bytes after which a flush takes no further frame. Were all that waits synced at once, every producer would be answered at
 /// once, and the device would rest until they have sent again.
 pub const FLUSH_BYTES: u64 = 2 * 1024 * 1024;
+/// The unit in which devices are written: a flush is filled up with zeros to a multiple of it.
+pub const BLOCK_BYTES: u64 = 4096;
+/// Bytes of one direct write, and so of the buffer of each thread that makes them.
+pub const DIRECT_BUFFER_BYTES: usize = 1024 * 1024;
+/// Files that keep a second descriptor for direct writes.
+pub const DIRECT_DESCRIPTORS_MAX: usize = 32;
 /// Least and most zeros written ahead of a growing log at one time, bytes.
 pub const PREALLOCATE_BYTES: (u64, u64) = (64 * 1024, 1024 * 1024);
 /// A flush of at least this many bytes is not followed by zeros: writing as much again costs it what growing does.
@@ -369,6 +375,7 @@ const _: () = assert!(ACTIVE_RANGES_PER_TOPIC_MAX <= CURSOR_TILES_MAX, "a cursor
 const _: () = assert!(BATCH_BYTES_MAX <= u32::MAX as usize, "a batch frame counts its payload in 32 bits");
 const _: () =
     assert!(BATCH_PLAIN_BYTES_MAX <= COPY_FRAME_BYTES_MAX, "what is stored plain after all reaches copies");
+const _: () = assert!((DIRECT_BUFFER_BYTES as u64).is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(PREALLOCATE_BYTES.0 <= PREALLOCATE_BYTES.1);
 const _: () =
     assert!(INDEX_INTERVAL_BYTES <= READ_WINDOW_BYTES as u64, "a read from an index entry reaches the next");

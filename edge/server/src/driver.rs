@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, Stop, Volume};
 use storage::disk::{Completion, Job};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Incarnation, NodeId};
 
@@ -23,6 +24,7 @@ use crate::clock::Clock;
 use crate::cluster::Others;
 use crate::disk::RealDisk;
 use crate::identity::{Doors, Generated};
+use crate::inbox::Sender;
 use crate::line::Answer;
 use crate::metrics::{Metrics, Observed};
 use crate::notices;
@@ -42,7 +44,7 @@ const BATCH_MAX: usize = 256;
 /// What comes from the connections.
 #[derive(Debug)]
 enum Input {
-    Connect(ConnectionId, mpsc::Sender<Answer>),
+    Connect(ConnectionId, Sender<Answer>),
     Event(Event),
     Events(Vec<Event>),
     /// Somebody looks at the metrics.
@@ -72,7 +74,7 @@ pub(crate) struct Core {
 
 impl Core {
     /// Makes a connection known, so that it can be answered; `None` when the core is gone.
-    pub(crate) async fn connect(&self, answers: mpsc::Sender<Answer>) -> Option<ConnectionId> {
+    pub(crate) async fn connect(&self, answers: Sender<Answer>) -> Option<ConnectionId> {
         let id = ConnectionId(self.next.fetch_add(1, Ordering::Relaxed));
         self.inputs.send(Input::Connect(id, answers)).await.is_ok().then_some(id)
     }
@@ -82,9 +84,15 @@ impl Core {
         self.inputs.send(Input::Event(event)).await.is_ok()
     }
 
-    /// The same for several events, in order.
-    pub(crate) async fn send_all(&self, events: Vec<Event>) -> bool {
-        self.inputs.send(Input::Events(events)).await.is_ok()
+    /// The same for several events, in order, which it takes out.
+    pub(crate) async fn send_all(&self, events: &mut Vec<Event>) -> bool {
+        let input = match events.len() {
+            0 => return true,
+            // The usual case keeps its vector.
+            1 => Input::Event(events.remove(0)),
+            _ => Input::Events(std::mem::take(events)),
+        };
+        self.inputs.send(input).await.is_ok()
     }
 }
 
@@ -183,7 +191,8 @@ pub(crate) struct Disks {
 pub(crate) struct Running {
     pub(crate) core: Core,
     pub(crate) state: watch::Receiver<State>,
-    pub(crate) thread: std::thread::JoinHandle<()>,
+    /// Ends when the core has, and its disks are closed.
+    pub(crate) closed: oneshot::Receiver<()>,
 }
 
 /// What the core's actions reach besides disks and connections.
@@ -199,7 +208,7 @@ pub(crate) struct Around {
     pub(crate) generated: Option<Generated>,
 }
 
-/// Starts the core thread.
+/// Starts the core: on the thread of the runtime it is called in if that has only one, else on a thread of its own.
 pub(crate) fn start(node: Node, disks: Disks, queues: Queues, around: Around) -> std::io::Result<Running> {
     let (inputs_in, inputs) = queues.inputs;
     // The disks hold the senders that matter: without them nothing can complete.
@@ -207,8 +216,6 @@ pub(crate) fn start(node: Node, disks: Disks, queues: Queues, around: Around) ->
     // Kept, so that a queue that nobody puts anything into does not end.
     let (peers_in, peers) = queues.peers;
     let (state_in, state) = watch::channel(State::Recovering);
-    // Only a timer is needed: the runtime is a queue with a deadline.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let driver = Driver {
         node,
         disks,
@@ -221,17 +228,25 @@ pub(crate) fn start(node: Node, disks: Disks, queues: Queues, around: Around) ->
         now: types::Instant(0),
         state: state_in,
     };
-    let body = move || {
-        runtime.block_on(driver.run(inputs, completions, peers));
-        drop(peers_in);
+    let (close, closed) = oneshot::channel();
+    let run = async move {
+        let disks = Box::pin(driver.run(inputs, completions, peers)).await;
+        // Closing them waits for the device.
+        drop(tokio::task::spawn_blocking(move || drop((disks, peers_in, close))).await);
     };
-    let thread = std::thread::Builder::new().name("core".to_owned()).spawn(body)?;
-    Ok(Running { core: Core { inputs: inputs_in, next: queues.next }, state, thread })
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        tokio::spawn(run);
+    } else {
+        // Only a timer is needed: this runtime is a queue with a deadline.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        std::thread::Builder::new().name("core".to_owned()).spawn(move || runtime.block_on(run))?;
+    }
+    Ok(Running { core: Core { inputs: inputs_in, next: queues.next }, state, closed })
 }
 
 /// Who can be answered.
 struct Peer {
-    answers: mpsc::Sender<Answer>,
+    answers: Sender<Answer>,
     /// Once it has logged in.
     session: Option<Session>,
 }
@@ -258,7 +273,7 @@ impl Driver {
         mut inputs: mpsc::Receiver<Input>,
         mut completions: mpsc::Receiver<(Volume, Completion)>,
         mut peers: mpsc::Receiver<FromPeers>,
-    ) {
+    ) -> Disks {
         let mut completed = Vec::new();
         let mut said = Vec::new();
         let mut arrived = Vec::new();
@@ -283,7 +298,7 @@ impl Driver {
                 () = std::future::ready(()), if self.around.others.has_unsent() => {}
                 count = inputs.recv_many(&mut arrived, BATCH_MAX) => {
                     if count == 0 {
-                        return;
+                        break;
                     }
                 }
                 () = &mut timer, if self.wake_at.is_some() => woken = true,
@@ -317,6 +332,7 @@ impl Driver {
             self.around.metrics.core_bursts.inc();
             self.around.metrics.core_busy.inc_by(started.elapsed().as_secs_f64());
         }
+        self.disks
     }
 
     fn observe(&self) -> Observed {
@@ -420,7 +436,7 @@ impl Driver {
     fn answer(&mut self, connection: ConnectionId, answer: Answer) {
         let Some(peer) = self.connections.get(&connection) else { return };
         // Room for everything a connection may have in work: full means that it is not ours any more.
-        if peer.answers.try_send(answer).is_err() {
+        if !peer.answers.put(answer) {
             self.connections.remove(&connection);
         }
     }

@@ -19,6 +19,7 @@ pub mod disk;
 mod driver;
 mod http;
 mod identity;
+mod inbox;
 mod line;
 mod metrics;
 mod notices;

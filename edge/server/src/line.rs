@@ -4,10 +4,10 @@
 //! it is gone.
 
 use broker::{ConnectionId, Event, Fetched, Reply, RequestId, Session};
-use tokio::sync::mpsc;
 use wire::Reason;
 
 use crate::driver::Core;
+use crate::inbox::{self, Inbox};
 
 /// What comes back to a caller.
 #[derive(Debug)]
@@ -49,9 +49,7 @@ pub(crate) struct Line {
     pub(crate) id: ConnectionId,
     /// Number of the next request.
     pub(crate) next: u64,
-    pub(crate) inbox: mpsc::Receiver<Answer>,
-    /// For answers that do not come from the core. Weak, so that the inbox ends when the core lets go of it.
-    answers: mpsc::WeakSender<Answer>,
+    pub(crate) inbox: Inbox<Answer>,
 }
 
 /// Answers to no request that may wait beside those to requests: a push and the end of each stream, a renewed
@@ -61,10 +59,9 @@ const UNASKED_MAX: usize = 2 * types::limits::STREAMS_PER_CONNECTION_MAX + 3;
 impl Line {
     /// Makes a caller known to the core; `None` when the core is gone.
     pub(crate) async fn open(core: &Core, in_flight_max: usize) -> Option<Self> {
-        let (answers, inbox) = mpsc::channel(in_flight_max + UNASKED_MAX);
-        let weak = answers.downgrade();
+        let (answers, inbox) = inbox::new(in_flight_max + UNASKED_MAX);
         let id = core.connect(answers).await?;
-        Some(Self { core: core.clone(), id, next: 0, inbox, answers: weak })
+        Some(Self { core: core.clone(), id, next: 0, inbox })
     }
 
     /// Asks one thing and waits for the reply, when nothing else is in work; `None` when the core is gone.
@@ -75,7 +72,7 @@ impl Line {
             return None;
         }
         loop {
-            match self.inbox.recv().await? {
+            match self.inbox.take().await? {
                 Answer::Reply { number, reply } if number == id.number => return Some(reply),
                 // Of a request that was given up.
                 Answer::Reply { .. } => {}
@@ -83,11 +80,6 @@ impl Line {
                 Answer::Push { .. } | Answer::Ended { .. } | Answer::Hashed { .. } | Answer::Renewed(_) => {}
             }
         }
-    }
-
-    /// A way for somebody else to answer here; `None` when nobody listens any more.
-    pub(crate) fn answers(&self) -> Option<mpsc::Sender<Answer>> {
-        self.answers.upgrade()
     }
 }
 

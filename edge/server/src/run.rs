@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use broker::{Event, Formation, Node, Stop};
 use tokio::net::TcpSocket;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::boot::{self, Belonging, Opened, Refusal};
 use crate::clock::Clock;
@@ -61,10 +62,11 @@ fn start(options: &Options) -> Result<(), Refusal> {
     for warning in warnings {
         tracing::warn!(detail = warning, "configuration");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Refusal::Fix(format!("cannot start the runtime: {error}")))?;
+    let runtime = match config.connection_threads {
+        0 => Builder::new_current_thread().enable_all().build(),
+        threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+    };
+    let runtime = runtime.map_err(|error| Refusal::Fix(format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(serve(config));
     // Whatever is still running has had its time.
     runtime.shutdown_background();
@@ -146,8 +148,8 @@ async fn serve_node(
     if let Some(joined) = joined {
         joined.leave().await;
     }
-    if let Some(thread) = served.thread {
-        end_core(thread).await;
+    if let Some(closed) = served.closed {
+        end_core(closed).await;
     }
     served.result
 }
@@ -183,8 +185,8 @@ fn open_tls(config: &Config) -> Result<Option<Arc<Tls>>, Refusal> {
 /// How serving ended.
 struct Served {
     result: Result<(), Refusal>,
-    /// The core's, when it is worth waiting for.
-    thread: Option<std::thread::JoinHandle<()>>,
+    /// The core's end, when it is worth waiting for.
+    closed: Option<oneshot::Receiver<()>>,
 }
 
 async fn serve_clients(
@@ -196,8 +198,8 @@ async fn serve_clients(
     stop: &mut Stopper,
     ends: &mut Ends,
 ) -> Served {
-    let Running { core, mut state, thread } = running;
-    let early = |result| Served { result, thread: None };
+    let Running { core, mut state, closed } = running;
+    let early = |result| Served { result, closed: None };
     let recovered = tokio::select! {
         recovered = wait_for(&mut state, |state| *state != State::Recovering) => recovered,
         () = stop.asked() => return early(Ok(())),
@@ -239,7 +241,7 @@ async fn serve_clients(
         clients.abort();
         tracing::warn!("connections were closed with work in flight");
     }
-    Served { result, thread: Some(thread) }
+    Served { result, closed: Some(closed) }
 }
 
 /// What this node leads is led by others from now on, as far as there is time for that.
@@ -265,9 +267,8 @@ async fn settle(config: &Config, belonging: Belonging) -> Result<(), Refusal> {
 }
 
 /// The core ends once no connection is left; the disks are closed with it.
-async fn end_core(thread: std::thread::JoinHandle<()>) {
-    let ended = tokio::task::spawn_blocking(move || thread.join());
-    if tokio::time::timeout(Duration::from_secs(10), ended).await.is_err() {
+async fn end_core(closed: oneshot::Receiver<()>) {
+    if tokio::time::timeout(Duration::from_secs(10), closed).await.is_err() {
         tracing::warn!("the core did not end in time");
     }
 }

@@ -44,6 +44,11 @@ pub use names::Side;
 use machine::Machine;
 use queue::Queue;
 
+/// What a store fills its flushes up to in the run of a seed: nothing, or blocks of less and of more than a sector.
+pub(crate) fn block_bytes(seed: u64) -> u64 {
+    [1, 1, 64, 1, 640][(seed % 5) as usize]
+}
+
 /// A volume with one data directory, and the process that has it open.
 ///
 /// A clone is an independent copy that goes on exactly as the original would: with it a test can cut one

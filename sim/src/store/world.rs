@@ -77,6 +77,7 @@ impl World {
             seed,
             open_copies_max: rng.random_range(1..4),
             tail_cache_bytes: [0, 300, 1 << 20][rng.random_range(0..3)],
+            block_bytes: crate::disk::block_bytes(seed),
             preallocate_bytes: [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)],
             preallocate_below_bytes: 2000,
             recycled_files_max: rng.random_range(0..3),

@@ -478,6 +478,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.snapshot_entries = [10, 100_000][rng.random_range(0..2)];
     config.store.tail_cache_bytes = [0, 500][rng.random_range(0..2)];
     config.store.open_copies_max = rng.random_range(1..5);
+    config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.preallocate_bytes = (0, 0);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;

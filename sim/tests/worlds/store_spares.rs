@@ -24,6 +24,8 @@ fn config() -> Config {
         spare_piece_bytes: 3000,
         preallocate_bytes: (2000, 4000),
         preallocate_below_bytes: 500,
+        // Lengths are told to the byte.
+        block_bytes: 1,
         ..Config::default()
     }
 }
@@ -138,6 +140,19 @@ fn a_growing_log_finds_room_when_it_goes_on() {
     assert_eq!(store.read_all(segment(0)).0.len(), 3);
 }
 
+/// So that the disk can hand it to the device as it is.
+#[test]
+fn a_flush_ends_with_zeros_where_a_block_does() {
+    let config = Config { block_bytes: 512, preallocate_bytes: (0, 0), ..config() };
+    let mut store = Single::start(SimDisk::new(7, Faults::none()), &config);
+    create(&mut store, 0, false);
+    for len in [1024, 2048, 2560] {
+        store.append(segment(0), &[1; 700]).expect("a healthy disk");
+        assert_eq!(log_len(&store, 0), len);
+    }
+    assert_eq!(store.after_power_loss().read_all(segment(0)).0.len(), 3);
+}
+
 /// Zeros that cannot be written are nobody's loss: the copy goes on taking appends.
 #[test]
 fn a_failure_behind_the_end_of_a_log_is_not_one_of_the_log() {
@@ -168,7 +183,7 @@ fn the_gauges_say_what_is_there() {
     let gauges = store.gauges();
     assert_eq!((gauges.copies, gauges.active, gauges.latched, gauges.stopped), (5, 3, 1, 0));
     assert_eq!((gauges.open_files, gauges.dirty, gauges.queued, gauges.unanswered), (5, 0, 0, 0));
-    assert_eq!((gauges.tail_cache_bytes, gauges.held_bytes, gauges.reads), (500, 0, 0));
+    assert_eq!((gauges.tail_cache_bytes, gauges.held_bytes, gauges.reads), (5 * (100 + 256), 0, 0));
     assert_eq!((gauges.spare_files, gauges.recycled_files), (2, 0));
     assert!(gauges.journal_usable && gauges.journal_copies == 0);
 }

@@ -22,6 +22,9 @@
 //! may run those that reach nothing in common in any order, step by step, and sync once what several of them want
 //! synced. Each sync starts after the steps before it in its job; the jobs are completed in the order of submission.
 //!
+//! **One writer.** While a file is written under one [`FileId`] it is changed under no other: a disk may remember what it
+//! wrote last.
+//!
 //! **Failure.** When a write, zeroing, truncation or sync of a file fails, the file is *poisoned*: the state
 //! of everything since its last completed sync is unknown, and every later step on that [`FileId`] other than
 //! [`Step::Close`] and [`Step::Read`] fails with [`ErrorKind::Poisoned`], a sync too: a failed sync is never

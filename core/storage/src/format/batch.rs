@@ -24,8 +24,10 @@
 //!
 //! `durable before` is what tells rot from a torn write; see `recovery`.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use types::{Compression, Epoch, Offset, SegmentId, WallTime, limits};
+
+use super::shift::shift;
 
 /// Bytes of a frame before its payload, the local ones included.
 pub const HEADER_BYTES: usize = 72;
@@ -75,9 +77,7 @@ impl Seed {
     /// received a body has hashed it before anybody knew which segment it would go to.
     #[must_use]
     pub fn combine(self, plain: u32, len: u64) -> u32 {
-        let mut hasher = self.hasher();
-        hasher.combine(&crc32fast::Hasher::new_with_initial_len(plain, len));
-        hasher.finalize()
+        shift(self.0, len) ^ plain
     }
 
     /// The plain CRC-32 that [`combine`](Self::combine) was given. That adds what depends on seed and length alone, so
@@ -215,20 +215,22 @@ impl Header {
     #[must_use]
     pub fn encode(&self, identity: Identity, durable_before: u64) -> Bytes {
         let (mut out, header_crc) = self.shared(identity.seed);
-        out.put_u64(durable_before);
-        out.put_u32(local_crc(identity, header_crc, durable_before));
-        out.freeze()
+        let mut local = &mut out[DURABLE_AT..];
+        local.put_u64(durable_before);
+        local.put_u32(local_crc(identity, header_crc, durable_before));
+        Bytes::copy_from_slice(&out)
     }
 
     /// The 60 bytes that are equal on every copy: what travels between nodes.
     #[must_use]
     pub fn encode_shared(&self, seed: Seed) -> Bytes {
-        self.shared(seed).0.freeze()
+        Bytes::copy_from_slice(&self.shared(seed).0[..SHARED_BYTES])
     }
 
     /// Those bytes, with room for the local ones, and the checksum at their end.
-    fn shared(&self, seed: Seed) -> (BytesMut, u32) {
-        let mut out = BytesMut::with_capacity(HEADER_BYTES);
+    fn shared(&self, seed: Seed) -> ([u8; HEADER_BYTES], u32) {
+        let mut header = [0; HEADER_BYTES];
+        let mut out = &mut header[..];
         out.put_slice(&MAGIC);
         out.put_u8(self.flags.bits());
         out.put_u32(self.payload_len);
@@ -240,9 +242,9 @@ impl Header {
         out.put_u32(self.producer.epoch);
         out.put_u32(self.producer.first_sequence);
         out.put_u32(self.payload_crc);
-        let header_crc = seed.crc(&out);
-        out.put_u32(header_crc);
-        (out, header_crc)
+        let header_crc = seed.crc(&header[..HEADER_CRC_AT]);
+        header[HEADER_CRC_AT..SHARED_BYTES].copy_from_slice(&header_crc.to_be_bytes());
+        (header, header_crc)
     }
 
     /// Reads a header and its `durable before`.

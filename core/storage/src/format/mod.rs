@@ -6,3 +6,4 @@ pub mod journal;
 pub mod meta;
 pub mod raft_log;
 pub mod raft_snapshot;
+mod shift;

@@ -95,7 +95,7 @@ pub(super) struct Desk {
 impl Desk {
     pub(super) fn new(config: Config) -> Self {
         let random = config.seed;
-        let journal = Journal::new(config.journal_bytes, config.has_bug(Bug::ReuseJournalEarly));
+        let journal = Journal::new(&config);
         Self {
             config,
             now: Instant::default(),

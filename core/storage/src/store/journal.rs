@@ -10,10 +10,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use types::SegmentId;
 
+use super::Config;
 use super::copy::Mark;
 use crate::disk::{FileId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::{HEADER_BYTES, Header, RECORDS_AT, SECOND_HEADER_AT, Spot, Stamp};
+use crate::planted::Bug;
 
 /// Frames of one copy, on their way to the journal.
 #[derive(Debug)]
@@ -51,6 +53,7 @@ struct Half {
 pub(super) struct Journal {
     pub(super) state: State,
     bytes_max: u64,
+    block_bytes: u64,
     /// A planted bug: nobody's needs keep a file from being used again.
     reckless: bool,
     halves: [Half; 2],
@@ -62,11 +65,13 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(bytes_max: u64, reckless: bool) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
+        let bytes_max = config.journal_bytes;
         Self {
             state: if bytes_max == 0 { State::Unusable } else { State::Absent },
             bytes_max,
-            reckless,
+            block_bytes: config.block_bytes,
+            reckless: config.has_bug(Bug::ReuseJournalEarly),
             halves: Default::default(),
             current: 1,
             at: u64::MAX,
@@ -158,6 +163,10 @@ impl Journal {
             half.owed.insert(part.segment);
         }
         steps.push(Step::Write { file, at: self.at, data });
+        let zeros = at.next_multiple_of(self.block_bytes).min(self.bytes_max).saturating_sub(at);
+        if zeros > 0 {
+            steps.push(Step::Zero { file, at, len: zeros });
+        }
         if sync {
             steps.push(Step::Sync(file));
         }

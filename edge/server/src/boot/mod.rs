@@ -87,12 +87,14 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<Opened, Refusal> 
         return Err(Refusal::Data("adopted, this node would form a second cluster; name another node of its cluster in MALACHI_LOG_NODES".to_owned()));
     }
     let options = disk::Options {
-        drops_behind: storage.drops_behind,
+        direct: storage.direct,
         headroom_bytes: types::limits::HEADROOM_BYTES,
         ..disk::Options::default()
     };
     let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
-    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &disk::Options::default()).map_err(fix)?;
+    // Its log is not written in whole blocks: zeros that passed the cache would have to be read before each append.
+    let options = disk::Options { direct: false, ..disk::Options::default() };
+    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(fix)?;
     if adopts()? {
         adoption::adopt(log_dir, raft_dir)?;
     }

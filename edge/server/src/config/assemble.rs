@@ -30,6 +30,7 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         cluster: cluster::cluster(values, &peer, ports.tcp),
         ports,
         connections: connections(values),
+        connection_threads: connection_threads(values),
         tls: tls::tls(values, environment),
         peer,
         storage: storage(values, environment),
@@ -83,6 +84,13 @@ fn ports(values: &mut Values) -> Ports {
         values.refuse(name, "is the port of both the clients and the dashboard");
     }
     ports
+}
+
+fn connection_threads(values: &Values) -> usize {
+    if values.is_set("CONNECTION_THREADS") {
+        return values.count("CONNECTION_THREADS");
+    }
+    std::thread::available_parallelism().map_or(0, |count| if count.get() > 2 { count.get() } else { 0 })
 }
 
 fn connections(values: &Values) -> Connections {
@@ -163,7 +171,7 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         prepares_segments: values.flag("SEGMENT_PREPARE"),
         adopts: values.flag("ADOPT_ORPHANED_LOG_DIR"),
         balances: values.flag("SEGMENT_BALANCE"),
-        drops_behind: values.flag("LOG_DROP_BEHIND"),
+        direct: values.flag("LOG_DIRECT_IO"),
         segment_age: values.millis("SEGMENT_MAX_AGE_MS").min(SEGMENT_AGE_MAX),
         orphans: match values.text("RETENTION_ORPHAN_SWEEP") {
             Some("report") => Sweep::Report,

@@ -67,6 +67,8 @@ pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
     pub(crate) ports: Ports,
     pub(crate) connections: Connections,
+    /// Threads for connections beside the core's; with none, they share the core's.
+    pub(crate) connection_threads: usize,
     /// `None` serves clients in plaintext.
     pub(crate) tls: Option<crate::tls::Settings>,
     /// How this node meets the others.
@@ -133,8 +135,8 @@ pub(crate) struct Storage {
     pub(crate) adopts: bool,
     /// Whether sealed copies move to emptier nodes.
     pub(crate) balances: bool,
-    /// Whether large writes leave the page cache once they are on the device.
-    pub(crate) drops_behind: bool,
+    /// Whether appends pass the page cache.
+    pub(crate) direct: bool,
     /// Age at which it is.
     pub(crate) segment_age: Duration,
     /// What becomes of copies nobody lists.

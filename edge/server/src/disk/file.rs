@@ -1,9 +1,9 @@
 //! One open file: positional reads, writes and syncs, all or an error.
 
 use std::io::IoSlice;
-use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use rustix::fs::Advice;
@@ -12,6 +12,7 @@ use storage::disk::{ErrorKind, Path};
 use types::limits;
 
 use super::counters::Counters;
+use super::direct;
 use super::failure::Failure;
 
 /// Slices one call takes (`IOV_MAX` on Linux).
@@ -20,15 +21,10 @@ const SLICES_MAX: usize = 1024;
 /// Places in a file are signed in system calls.
 const FILE_END_MAX: u64 = i64::MAX as u64;
 
-/// Bytes that start for the device together while the next are copied, where writes pass the cache.
-const PIECE_BYTES: u64 = 512 * 1024;
-/// A smaller write is not worth the call that sends it ahead of its sync.
-const PIECE_BYTES_MIN: u64 = 64 * 1024;
-
 /// What zeroing writes from, again and again.
 static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
 
-/// An open file. Only the storage thread writes to it; readers share it.
+/// An open file. One thread writes to it at a time; readers share it.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
@@ -36,18 +32,58 @@ pub(super) struct OpenFile {
     /// The volume is read-only; the file was opened so that it can still be read.
     pub(super) read_only: bool,
     poisoned: AtomicBool,
+    /// Where the last write's data ended, and what its block holds before that; of direct writes only.
+    head: Mutex<Option<(u64, Vec<u8>)>>,
+}
+
+/// Bytes that lie back to back in a file: slices, none of them empty, then zeros.
+#[derive(Debug)]
+pub(super) struct Extent {
+    pub(super) at: u64,
+    pub(super) slices: Vec<Bytes>,
+    /// Where the slices end, exclusive.
+    pub(super) data_end: u64,
+    /// Where the zeros do.
+    pub(super) end: u64,
+}
+
+impl Extent {
+    /// Nothing yet.
+    pub(super) fn at(at: u64) -> Self {
+        Self { at, slices: Vec::new(), data_end: at, end: at }
+    }
+
+    /// Puts data behind the slices, over the zeros that were to be there.
+    pub(super) fn add_data(&mut self, data: &[Bytes]) {
+        self.slices.extend(data.iter().filter(|slice| !slice.is_empty()).cloned());
+        self.data_end += len_of(data);
+        self.end = self.end.max(self.data_end);
+    }
+
+    /// Has at least so many zeros follow the slices.
+    pub(super) fn add_zeros(&mut self, len: u64) {
+        self.end = self.end.max(self.data_end + len);
+    }
+}
+
+/// Bytes of all slices.
+pub(super) fn len_of(data: &[Bytes]) -> u64 {
+    data.iter().map(|slice| slice.len() as u64).sum()
 }
 
 /// How far a write came before it failed.
+#[derive(Debug)]
 pub(super) struct Unwritten {
-    /// Bytes in place.
-    pub(super) done: u64,
+    /// Its bytes before this place in the file are written.
+    pub(super) end: u64,
     pub(super) failure: Failure,
+    /// The file system does not take it so, which says nothing about the device.
+    pub(super) is_misaligned: bool,
 }
 
 impl OpenFile {
     pub(super) fn new(fd: OwnedFd, path: Path, read_only: bool) -> Self {
-        Self { fd, path, read_only, poisoned: AtomicBool::new(false) }
+        Self { fd, path, read_only, poisoned: AtomicBool::new(false), head: Mutex::default() }
     }
 
     /// Takes no more writes and syncs. Cached pages that did not reach the device are dropped, as far as the
@@ -80,81 +116,80 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Writes slices back to back; none of them is empty.
-    pub(super) fn write(&self, at: u64, slices: &[Bytes], counters: &Counters) -> Result<(), Unwritten> {
-        let mut slices: Vec<_> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
-        self.write_slices(at, &mut slices, counters)
-    }
-
-    /// The same piece by piece. The advice behind each has the kernel begin to write it, and let go of the pages before
-    /// it that are written. It drops nothing that the device lacks, and a failure is still told by the sync.
-    pub(super) fn write_past_cache(
+    /// Writes an extent, its zeros as real blocks: by `direct` if there is one and the file system takes it so.
+    pub(super) fn write(
         &self,
-        at: u64,
-        slices: &[Bytes],
+        extent: &Extent,
+        direct: Option<&OwnedFd>,
         counters: &Counters,
     ) -> Result<(), Unwritten> {
-        let (mut first, mut done, mut bytes) = (0, 0, 0);
-        for (last, slice) in slices.iter().enumerate() {
-            bytes += slice.len() as u64;
-            if bytes < PIECE_BYTES && last + 1 < slices.len() {
-                continue;
-            }
-            self.write(at + done, &slices[first..=last], counters)
-                .map_err(|unwritten| Unwritten { done: done + unwritten.done, ..unwritten })?;
-            done += bytes;
-            // The last pages are about to be written to again.
-            let behind = NonZeroU64::new((at + done) / PIECE_BYTES_MIN * PIECE_BYTES_MIN);
-            if bytes >= PIECE_BYTES_MIN {
-                let _ = rustix::fs::fadvise(&self.fd, 0, behind, Advice::DontNeed);
-            }
-            (first, bytes) = (last + 1, 0);
+        if let Some(written) = direct.and_then(|fd| direct::write(self, fd, extent, counters)) {
+            return written;
+        }
+        *self.head() = None;
+        let zeros = (extent.data_end..extent.end).step_by(ZEROS.len()).map(|at| {
+            &ZEROS[..usize::try_from(extent.end - at).map_or(ZEROS.len(), |left| left.min(ZEROS.len()))]
+        });
+        let mut slices = extent.slices.iter().map(|slice| &slice[..]).chain(zeros).map(IoSlice::new);
+        let mut at = extent.at;
+        while at < extent.end {
+            let mut call: Vec<_> = slices.by_ref().take(SLICES_MAX).collect();
+            let len: u64 = call.iter().map(|slice| slice.len() as u64).sum();
+            self.write_slices(&self.fd, at, &mut call, counters)?;
+            at += len;
         }
         Ok(())
     }
 
-    /// Writes real zeros, so that later writes there change neither the length nor the allocation.
-    pub(super) fn zero(&self, at: u64, len: u64, counters: &Counters) -> Result<(), Unwritten> {
-        let mut done = 0;
-        while done < len {
-            let slices_full = ((len - done) / ZEROS.len() as u64).min(64);
-            let mut slices: Vec<_> = (0..slices_full).map(|_| IoSlice::new(&ZEROS)).collect();
-            if slices.is_empty() {
-                let rest = usize::try_from(len - done).expect("less than one buffer");
-                slices.push(IoSlice::new(&ZEROS[..rest]));
-            }
-            let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-            self.write_slices(at + done, &mut slices, counters)
-                .map_err(|unwritten| Unwritten { done: done + unwritten.done, ..unwritten })?;
-            done += bytes;
-        }
-        Ok(())
-    }
-
-    fn write_slices(
+    /// Writes no more slices than one call takes, by either descriptor of this file.
+    pub(super) fn write_slices(
         &self,
-        at: u64,
-        slices: &mut [IoSlice<'_>],
+        fd: &OwnedFd,
+        mut at: u64,
+        mut slices: &mut [IoSlice<'_>],
         counters: &Counters,
     ) -> Result<(), Unwritten> {
-        let (mut left, mut done) = (slices, 0);
-        while !left.is_empty() {
-            let call = &left[..left.len().min(SLICES_MAX)];
-            let errno = match rustix::io::pwritev(&self.fd, call, at + done) {
+        while !slices.is_empty() {
+            let errno = match rustix::io::pwritev(fd, slices, at) {
                 Ok(0) => Errno::IO,
                 Ok(bytes) => {
                     counters.wrote(bytes);
-                    done += bytes as u64;
-                    IoSlice::advance_slices(&mut left, bytes);
+                    at += bytes as u64;
+                    IoSlice::advance_slices(&mut slices, bytes);
                     continue;
                 }
                 Err(Errno::INTR) => continue,
                 Err(errno) => errno,
             };
-            let what = format_args!("{} at {}", self.path, at + done).to_string();
-            return Err(Unwritten { done, failure: Failure::from_errno(what, errno) });
+            let failure = Failure::from_errno(format_args!("{} at {at}", self.path), errno);
+            return Err(Unwritten { end: at, failure, is_misaligned: errno == Errno::INVAL });
         }
         Ok(())
+    }
+
+    fn head(&self) -> MutexGuard<'_, Option<(u64, Vec<u8>)>> {
+        // It is only ever replaced whole.
+        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What the block of `at` holds before it: as it was kept, or else read. `None` when it cannot be read.
+    pub(super) fn take_head(&self, at: u64, counters: &Counters) -> Option<Vec<u8>> {
+        let len = (at % limits::BLOCK_BYTES) as usize;
+        match self.head().take() {
+            Some((end, head)) if end == at => Some(head),
+            Some(_) | None if len == 0 => Some(Vec::new()),
+            Some(_) | None => {
+                let mut head = self.read(at - len as u64, len, counters).ok()?.to_vec();
+                // Behind the end of the file.
+                head.resize(len, 0);
+                Some(head)
+            }
+        }
+    }
+
+    /// Keeps it for a write at `at`, unless another change of the file comes first.
+    pub(super) fn keep_head(&self, at: u64, head: Vec<u8>) {
+        *self.head() = Some((at, head));
     }
 
     /// Makes contents and length durable. Linux persists with `fdatasync` all of a file's metadata that is
@@ -172,6 +207,7 @@ impl OpenFile {
 
     pub(super) fn truncate(&self, len: u64) -> Result<(), Failure> {
         self.check_extent(len, 0)?;
+        *self.head() = None;
         rustix::fs::ftruncate(&self.fd, len)
             .map_err(|errno| Failure::from_errno(format_args!("truncation of {} to {len}", self.path), errno))
     }

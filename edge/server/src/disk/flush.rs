@@ -3,7 +3,7 @@
 //! ```text
 //! waiting:  [W a, S a] [W a, S a] [W b, S b] [W a, S a] [Create c] ...
 //!           └────────────── one flush ────────────────┘
-//! calls:    pwritev a (three writes joined), pwritev b, fdatasync a beside fdatasync b, four completions
+//! calls:    pwritev a (three writes joined), fdatasync a; beside these pwritev b, fdatasync b; four completions
 //! ```
 //!
 //! Invariants
@@ -15,16 +15,15 @@
 //!   which tells the truth about their bytes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use storage::disk::{Completion, Error, FileId, Job, JobId, Output, Step};
 use types::limits;
 
 use super::abreast;
 use super::failure::Failure;
-use super::file::OpenFile;
-use super::syncers::Target;
+use super::file::{Extent, OpenFile, len_of};
+use super::syncers::{Pending, Target};
 use super::volume::Volume;
 
 /// Runs the next job of `waiting`, with all behind it that can share its syncs or run beside it. `waiting` is not
@@ -54,7 +53,7 @@ fn written_by(job: &Job) -> u64 {
         .steps
         .iter()
         .filter_map(|step| if let Step::Write { data, .. } = step { Some(data) } else { None });
-    writes.flatten().map(|slice| slice.len() as u64).sum()
+    writes.map(|data| len_of(data)).sum()
 }
 
 fn is_write(step: &Step) -> bool {
@@ -132,10 +131,17 @@ fn file_of(step: &Step) -> Option<FileId> {
 /// Writes to one file that lie back to back and are not written yet.
 struct Run {
     file: Arc<OpenFile>,
-    at: u64,
-    end: u64,
-    slices: Vec<Bytes>,
+    extent: Extent,
     parts: Vec<Part>,
+}
+
+impl Run {
+    /// What is to be written, and whose it is.
+    fn ready(self, volume: &mut Volume, id: FileId) -> (Pending, Vec<Part>) {
+        let Self { file, extent, parts } = self;
+        let direct = volume.direct(id, &file, &extent);
+        (Pending { file, extent, direct, failed: OnceLock::new() }, parts)
+    }
 }
 
 /// One step's share of a run.
@@ -165,8 +171,7 @@ impl Flush {
                 None => self.write_apart(volume, at),
             }
         }
-        self.write_runs(volume);
-        self.sync(volume);
+        self.write_and_sync(volume);
         let counters = &volume.shared.counters;
         counters.flushed(self.members.len());
         for member in self.members {
@@ -181,10 +186,15 @@ impl Flush {
     fn write_joined(&mut self, volume: &mut Volume, at: usize, file: FileId) {
         let steps = std::mem::take(&mut self.members[at].steps);
         for (index, step) in steps.iter().enumerate() {
+            let part = |place: u64, len: u64| {
+                (place, Part { member: at, step: index, end: place.saturating_add(len) })
+            };
             let result = if let Step::Write { at: place, data, .. } = step {
-                self.add(volume, file, Part { member: at, step: index, end: *place }, data)
+                self.add(volume, file, part(*place, len_of(data)), |extent| extent.add_data(data))
+            } else if let Step::Zero { at: place, len, .. } = step {
+                self.add(volume, file, part(*place, *len), |extent| extent.add_zeros(*len))
             } else if is_write(step) {
-                // Zeroing brings its own buffers, and a truncation none: they join nothing.
+                // A truncation joins nothing.
                 self.write_run(volume, file);
                 if self.members[at].result.is_err() { Ok(()) } else { volume.run(step).map(|_| ()) }
             } else {
@@ -201,17 +211,16 @@ impl Flush {
         self.members[at].steps = steps;
     }
 
-    /// Puts one write behind the run of its file, or starts a new run with it. `part.end` comes in as the
-    /// place of the write.
+    /// Puts one write or zeroing, from its place to the end of its part, behind the data of its file's run, or starts a new
+    /// run with it.
     fn add(
         &mut self,
         volume: &mut Volume,
         id: FileId,
-        mut part: Part,
-        data: &[Bytes],
+        (place, part): (u64, Part),
+        fill: impl FnOnce(&mut Extent),
     ) -> Result<(), Failure> {
-        let place = part.end;
-        if self.runs.get(&id).is_some_and(|run| run.end != place) {
+        if self.runs.get(&id).is_some_and(|run| run.extent.data_end != place) {
             self.write_run(volume, id);
             if self.members[part.member].result.is_err() {
                 return Ok(());
@@ -219,13 +228,10 @@ impl Flush {
         }
         let file = volume.shared.file(id)?;
         file.check_writable()?;
-        let len = data.iter().map(|slice| slice.len() as u64).sum();
-        volume.admit(&file, place, len).inspect_err(|_| file.poison())?;
-        let new = || Run { file, at: place, end: place, slices: Vec::new(), parts: Vec::new() };
+        volume.admit(&file, place, part.end - place).inspect_err(|_| file.poison())?;
+        let new = || Run { file, extent: Extent::at(place), parts: Vec::new() };
         let run = self.runs.entry(id).or_insert_with(new);
-        run.end += len;
-        part.end = run.end;
-        run.slices.extend(data.iter().filter(|slice| !slice.is_empty()).cloned());
+        fill(&mut run.extent);
         run.parts.push(part);
         Ok(())
     }
@@ -247,43 +253,58 @@ impl Flush {
         }
     }
 
-    fn write_runs(&mut self, volume: &Volume) {
+    fn write_runs(&mut self, volume: &mut Volume) {
         while let Some((file, _)) = self.runs.first_key_value() {
             let file = *file;
             self.write_run(volume, file);
         }
     }
 
-    /// Writes what is gathered for one file, and fails the jobs whose bytes are not in place.
-    fn write_run(&mut self, volume: &Volume, file: FileId) {
-        let Some(run) = self.runs.remove(&file) else { return };
-        let write = volume.writer();
-        let Err(unwritten) = write(&run.file, run.at, &run.slices, &volume.shared.counters) else { return };
-        run.file.poison();
-        let mut failure = unwritten.failure;
-        for part in run.parts.iter().filter(|part| part.end > run.at + unwritten.done) {
+    /// Writes what is gathered for one file.
+    fn write_run(&mut self, volume: &mut Volume, id: FileId) {
+        let Some((pending, parts)) = self.runs.remove(&id).map(|run| run.ready(volume, id)) else { return };
+        pending.write(&volume.shared.counters);
+        self.written(&pending, &parts);
+    }
+
+    /// Fails the first job of a run whose bytes are not in place, and all behind it.
+    fn written(&mut self, pending: &Pending, parts: &[Part]) {
+        let Some(unwritten) = pending.failed.get() else { return };
+        let mut failure = unwritten.failure.clone();
+        for part in parts.iter().skip_while(|part| part.end <= unwritten.end) {
             self.members[part.member].fail(part.step, failure);
-            failure = run.file.check_writable().expect_err("poisoned above");
+            failure = pending.file.check_writable().expect_err("a failed write poisons");
         }
     }
 
-    /// Syncs each file once for all jobs whose writes succeeded. A later job of the flush may have poisoned it
-    /// since; the bytes of these are in place all the same.
-    fn sync(&mut self, volume: &Volume) {
+    /// Writes what is gathered, and syncs each file once for all jobs whose writes succeeded. A later job of the flush may
+    /// have poisoned it; the bytes of these are in place all the same.
+    fn write_and_sync(&mut self, volume: &mut Volume) {
         let written = self.members.iter().filter(|member| member.result.is_ok());
         let wanted: BTreeSet<_> = written.flat_map(Member::syncs).map(|(_, file)| file).collect();
-        let (mut ids, mut files, mut results) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut ids, mut targets, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut results = BTreeMap::new();
         for id in wanted {
-            match volume.shared.file(id) {
-                Ok(file) => {
+            let target = match self.runs.remove(&id).map(|run| run.ready(volume, id)) {
+                Some((pending, parts)) => {
+                    let pending = Arc::new(pending);
+                    runs.push((pending.clone(), parts));
+                    Ok(Target::Written(pending))
+                }
+                None => volume.shared.file(id).map(Target::File),
+            };
+            match target {
+                Ok(target) => {
                     ids.push(id);
-                    files.push(Target::File(file));
+                    targets.push(target);
                 }
                 Err(failure) => drop(results.insert(id, Err(failure))),
             }
         }
-        let synced = volume.syncers.sync_all(files, &volume.shared.counters);
+        self.write_runs(volume);
+        let synced = volume.syncers.sync_all(targets, &volume.shared.counters);
         results.extend(ids.into_iter().zip(synced));
+        runs.iter().for_each(|(pending, parts)| self.written(pending, parts));
         for member in self.members.iter_mut().filter(|member| member.result.is_ok()) {
             let failed = member.syncs().find_map(|(index, file)| {
                 let result = results.get(&file).expect("every file wanted has its result");

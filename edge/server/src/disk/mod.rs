@@ -19,6 +19,7 @@
 mod abreast;
 mod channel;
 mod counters;
+mod direct;
 mod failure;
 mod file;
 mod flush;
@@ -50,15 +51,15 @@ pub struct Options {
     pub readers: usize,
     /// Threads that help the storage thread when one flush syncs several files; they sleep otherwise.
     pub sync_helpers: usize,
-    /// Whether large writes start for the device at once, and leave the page cache when they are there.
-    pub drops_behind: bool,
+    /// Whether writes that end with a block pass the page cache, where the file system allows it.
+    pub direct: bool,
     /// Bytes of the volume that logs of copies leave free; an eighth of it at the most.
     pub headroom_bytes: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15, drops_behind: false, headroom_bytes: 0 }
+        Self { readers: 4, sync_helpers: 15, direct: true, headroom_bytes: 0 }
     }
 }
 
@@ -127,7 +128,7 @@ impl RealDisk {
     fn spawn_storage(&mut self, options: &Options, complete: Complete) -> io::Result<()> {
         let jobs = self.jobs.clone();
         let mut volume = Volume::new(self.shared.clone());
-        volume.drops_behind = options.drops_behind;
+        volume.direct = options.direct.then(Default::default);
         volume.headroom = headroom::Headroom::new(options.headroom_bytes);
         let syncers = volume.syncers.clone();
         self.spawn("storage".to_owned(), move || {

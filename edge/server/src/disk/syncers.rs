@@ -2,20 +2,20 @@
 //!
 //! A sync is mostly waiting for the device, and the device answers several together: file systems and block
 //! layers merge cache flushes that wait. So the storage thread shares out the files of a flush among a few
-//! helpers and itself, and goes on when the last is done.
+//! helpers and itself, and goes on when the last is done. A direct write waits for the device too, and goes with its sync.
 //!
 //! - One batch at a time: only the storage thread calls [`Syncers::sync_all`].
 //! - A batch of one wakes nobody.
 //! - Without helper threads everything still works: the caller does it all.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use storage::disk::{Dir, Name};
 
 use super::counters::Counters;
 use super::failure::Failure;
-use super::file::OpenFile;
+use super::file::{Extent, OpenFile, Unwritten};
 
 /// What one sync gave.
 pub(super) type Synced = Result<(), Failure>;
@@ -25,8 +25,29 @@ pub(super) type Synced = Result<(), Failure>;
 pub(super) enum Target {
     /// Its contents and length. Poisoned when that fails.
     File(Arc<OpenFile>),
+    /// The same, after a write to it; also when that failed, for what it did write.
+    Written(Arc<Pending>),
     /// The names in it. What a failure means for it is the caller's.
     Dir(Arc<OwnedFd>, Dir),
+}
+
+/// A write that has yet to be made.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) file: Arc<OpenFile>,
+    pub(super) extent: Extent,
+    pub(super) direct: Option<Arc<OwnedFd>>,
+    /// Set when it fails, which poisons the file.
+    pub(super) failed: OnceLock<Unwritten>,
+}
+
+impl Pending {
+    pub(super) fn write(&self, counters: &Counters) {
+        if let Err(unwritten) = self.file.write(&self.extent, self.direct.as_deref(), counters) {
+            self.file.poison();
+            self.failed.get_or_init(|| unwritten);
+        }
+    }
 }
 
 impl Target {
@@ -34,6 +55,10 @@ impl Target {
     fn sync(&self, counters: &Counters) -> Synced {
         match self {
             Self::File(file) => file.sync(counters).inspect_err(|_| file.poison()),
+            Self::Written(pending) => {
+                pending.write(counters);
+                Self::File(pending.file.clone()).sync(counters)
+            }
             Self::Dir(fd, name) => sync_dir(fd, name.as_ref().map_or(".", Name::as_str), counters),
         }
     }

@@ -12,8 +12,9 @@ use rustix::io::Errno;
 use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output, Path, Step};
 
 use super::counters::Counters;
+use super::direct::{self, Descriptors};
 use super::failure::Failure;
-use super::file::{OpenFile, Unwritten};
+use super::file::{Extent, OpenFile, len_of};
 use super::headroom::Headroom;
 use super::root::{LOCK_NAME, Root};
 use super::syncers::{self, Synced, Syncers, Target};
@@ -125,8 +126,8 @@ pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
 /// The storage thread's hold on the directory.
 #[derive(Debug)]
 pub(super) struct Volume {
-    /// See [`Options`](super::Options).
-    pub(super) drops_behind: bool,
+    /// `None` leaves all writes to the page cache.
+    pub(super) direct: Option<Descriptors>,
     pub(super) headroom: Headroom,
     pub(super) shared: Arc<Shared>,
     pub(super) syncers: Arc<Syncers>,
@@ -143,14 +144,14 @@ impl Volume {
         self.headroom.admit(file, at, len)
     }
 
-    /// How files are written here.
-    pub(super) fn writer(&self) -> fn(&OpenFile, u64, &[bytes::Bytes], &Counters) -> Result<(), Unwritten> {
-        if self.drops_behind { OpenFile::write_past_cache } else { OpenFile::write }
+    /// The descriptor by which an extent of a file passes the page cache, if it is to.
+    pub(super) fn direct(&mut self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
+        self.direct.as_mut().filter(|_| direct::suits(extent))?.of(id, file)
     }
 
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
-            drops_behind: false,
+            direct: None,
             headroom: Headroom::default(),
             shared,
             syncers: Arc::default(),
@@ -162,20 +163,14 @@ impl Volume {
     /// Runs one step; a failed change of a file poisons it.
     pub(super) fn run(&mut self, step: &Step) -> Result<Output, Failure> {
         match step {
-            Step::Write { file, at, data } => self.change(*file, |file, counters| {
-                let data: Vec<_> = data.iter().filter(|slice| !slice.is_empty()).cloned().collect();
-                self.admit(file, *at, data.iter().map(|slice| slice.len() as u64).sum())?;
-                self.writer()(file, *at, &data, counters).map_err(|unwritten| unwritten.failure)
-            }),
-            Step::Zero { file, at, len } => self.change(*file, |file, counters| {
-                self.admit(file, *at, *len)?;
-                file.zero(*at, *len, counters).map_err(|unwritten| unwritten.failure)
-            }),
+            Step::Write { file, at, data } => self.write(*file, *at, len_of(data), |it| it.add_data(data)),
+            Step::Zero { file, at, len } => self.write(*file, *at, *len, |it| it.add_zeros(*len)),
             Step::Truncate { file, len } => self.change(*file, |file, _| file.truncate(*len)),
             Step::Sync(file) => self.change(*file, |file, counters| file.sync(counters)),
             Step::Close(file) => {
                 let mut files = self.shared.files.write().unwrap_or_else(PoisonError::into_inner);
                 files.remove(file);
+                self.direct.iter_mut().for_each(|direct| direct.close(*file));
                 Ok(Output::Done)
             }
             Step::Open { file, path } => self.open(*file, path),
@@ -187,6 +182,24 @@ impl Volume {
             Step::Rename { from, to } => self.rename(from, to),
             Step::Remove(path) => self.remove(path),
         }
+    }
+
+    fn write(
+        &mut self,
+        id: FileId,
+        at: u64,
+        len: u64,
+        fill: impl FnOnce(&mut Extent),
+    ) -> Result<Output, Failure> {
+        let file = self.shared.file(id)?;
+        file.check_writable()?;
+        self.admit(&file, at, len).inspect_err(|_| file.poison())?;
+        let mut extent = Extent::at(at);
+        fill(&mut extent);
+        let direct = self.direct(id, &file, &extent);
+        self.change(id, |file, counters| {
+            file.write(&extent, direct.as_deref(), counters).map_err(|unwritten| unwritten.failure)
+        })
     }
 
     fn change(

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use broker::{Fetched, Form, Reply};
 use bytes::Bytes;
-use tokio::sync::mpsc;
 use wire::{ApiKey, BatchPage, Payload, Reason, Response};
 
 use super::connection::{Connection, Input};
@@ -16,6 +15,7 @@ use super::in_work::{Slot, Then};
 use super::translate::{self, NewPassword};
 use crate::audit::Change;
 use crate::identity::Overloaded;
+use crate::inbox::Address;
 use crate::line::Answer;
 use crate::metrics::Doing;
 
@@ -89,7 +89,7 @@ impl Connection<'_> {
 
     fn hash(&mut self, slot: Slot, password: Bytes) {
         let asked = Asked { correlation_id: slot.correlation_id, operation: slot.operation };
-        let Some(answers) = self.line.answers() else { return };
+        let answers = self.line.inbox.address();
         let number = self.in_work.start_alone(slot);
         let hashing = self.shared.doors.pool.hash(password, move |hash| tell(&answers, number, hash));
         if hashing == Err(Overloaded) {
@@ -146,7 +146,7 @@ impl Connection<'_> {
 }
 
 /// From the hashing threads: the inbox has room for what a connection may have in work.
-fn tell(answers: &mpsc::Sender<Answer>, number: u64, hash: Option<Arc<str>>) {
+fn tell(answers: &Address<Answer>, number: u64, hash: Option<Arc<str>>) {
     // The connection may be gone.
-    drop(answers.try_send(Answer::Hashed { number, hash }));
+    answers.put(Answer::Hashed { number, hash });
 }

@@ -28,7 +28,7 @@ use wire::frame::{self, PREFIX_BYTES};
 use wire::request::Envelope;
 use wire::{ApiKey, Gather, Reason, Response};
 
-use super::in_work::{IN_FLIGHT_MAX, InWork, Slot, Then};
+use super::in_work::{InWork, Slot, Then};
 use super::room::{Place, Room, Share};
 use super::socket::{self, READ_BYTES_MIN, Socket};
 use super::streams::Streams;
@@ -200,8 +200,8 @@ impl Connection<'_> {
             let overdue = self.share.as_ref().map(Share::until);
             tokio::select! {
                 biased;
-                received = self.line.inbox.recv_many(&mut answers, IN_FLIGHT_MAX) => {
-                    if received == 0 {
+                goes_on = self.line.inbox.take_all(&mut answers) => {
+                    if !goes_on {
                         return End::Lost;
                     }
                     self.now = Instant::now();
@@ -246,8 +246,9 @@ impl Connection<'_> {
     ///
     /// `true` when it stopped only to give other connections their turn: a few packed bytes can be much work to check.
     fn dispatch(&mut self) -> bool {
-        let began = Instant::now();
-        while !self.in_work.is_opening() {
+        let mut began = None;
+        while !self.in_work.is_opening() && (self.next.is_some() || !self.buffer.is_empty()) {
+            let began = *began.get_or_insert_with(Instant::now);
             let Some(next) = self.next.take().or_else(|| self.decode()) else { break };
             match next {
                 Next::Ask(slot, mut request) if self.in_work.admits(&request) => {
@@ -287,7 +288,7 @@ impl Connection<'_> {
         let connection = self.line.id;
         let pushed = |number| Event::Pushed { stream: RequestId { connection, number } };
         self.events.extend(self.streams.written().map(pushed));
-        self.events.is_empty() || self.line.core.send_all(std::mem::take(&mut self.events)).await
+        self.events.is_empty() || self.line.core.send_all(&mut self.events).await
     }
 
     /// The next whole frame, decoded.

@@ -3,8 +3,9 @@
 //! Owns the socket's options and the last word: a socket that is closed with unread input takes back what was
 //! written to it, so the peer gets a moment to read.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -108,7 +109,12 @@ pub(super) async fn write(socket: &mut Socket, out: &mut Gather, limit: Duration
         // TLS keeps what it could not send.
         socket.flush().await
     };
-    matches!(timeout(limit, write).await, Ok(Ok(())))
+    // Most writes are over at once, and need no timer.
+    let mut write = pin!(write);
+    match poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await {
+        Poll::Ready(written) => written.is_ok(),
+        Poll::Pending => matches!(timeout(limit, write).await, Ok(Ok(()))),
+    }
 }
 
 /// Writes one last refusal and closes.

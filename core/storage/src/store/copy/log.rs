@@ -20,6 +20,10 @@ use crate::segment::index::Sparse;
 use crate::store::desk::{Desk, Owner};
 use crate::store::{FailReason, RequestId};
 
+/// What a cached batch takes beside its records: its header, its entries here and at the desk, the rest of its request. Of
+/// small batches that is most.
+const CACHED_OVERHEAD_BYTES: usize = 256;
+
 /// A place between two frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) struct Mark {
@@ -197,7 +201,11 @@ impl Log {
         self.written = mark;
         while self.held.front().is_some_and(|held| held.mark.position <= mark.position) {
             let Some(held) = self.held.pop_front() else { break };
-            desk.cache(segment, held.batch.header.base_offset, held.batch.payload.len());
+            desk.cache(
+                segment,
+                held.batch.header.base_offset,
+                held.batch.payload.len() + CACHED_OVERHEAD_BYTES,
+            );
             self.cache.push_back(held.batch);
         }
     }
@@ -249,13 +257,15 @@ impl Log {
         let (least, most) = desk.config.preallocate_bytes;
         let (end, len) = (self.appended.position, self.appended.position.clamp(least, most));
         let fit = self.has_file() && self.is_settled() && self.stopped.is_none() && !self.unproven;
-        (fit && len > 0 && self.allocated.saturating_sub(end) < len / 2).then_some(len)
+        (fit && len > 0 && self.allocated.saturating_sub(end) < len / 2)
+            .then(|| len.next_multiple_of(desk.config.block_bytes))
     }
 
-    /// Zeros to write behind a flush that ends at `end`, so that later ones need not grow the file.
+    /// Zeros to write behind a flush that ends at `end`: to the end of a block, and so that later ones need not grow the file.
     pub(super) fn zeros_ahead(&self, desk: &Desk, end: u64, flush_bytes: u64) -> u64 {
         let (least, most) = desk.config.preallocate_bytes;
-        let grows = end > self.allocated;
-        if !grows || flush_bytes >= desk.config.preallocate_below_bytes { 0 } else { end.clamp(least, most) }
+        let grows = end > self.allocated && flush_bytes < desk.config.preallocate_below_bytes;
+        let ahead = if grows { end.clamp(least, most) } else { 0 };
+        (end + ahead).next_multiple_of(desk.config.block_bytes) - end
     }
 }

@@ -1,6 +1,8 @@
 //! Shared syncs and failures that need a device that fails: `/dev/full` takes no write, `/dev/null` no
 //! sync, and a sealed memory file nothing past its end.
 
+mod direct;
+
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, mpsc};
@@ -45,14 +47,14 @@ const DONE: Outcome = Ok(Output::Done);
 /// A volume driven by hand.
 struct Bench {
     volume: Volume,
-    _root: TempDir,
+    root: TempDir,
 }
 
 impl Bench {
     fn new() -> Self {
         let root = tempfile::tempdir().expect("a temporary directory can be made");
         let opened = root::open(root.path()).expect("it can be opened");
-        Self { volume: Volume::new(Arc::new(Shared::new(opened))), _root: root }
+        Self { volume: Volume::new(Arc::new(Shared::new(opened))), root }
     }
 
     fn hold(&self, file: FileId, fd: OwnedFd) {
@@ -79,7 +81,7 @@ impl Bench {
     }
 
     fn content(&mut self, file: FileId) -> Bytes {
-        match self.run(vec![vec![Step::Read { file, at: 0, len: 1 << 20 }]]).remove(0) {
+        match self.run(vec![vec![Step::Read { file, at: 0, len: 1 << 30 }]]).remove(0) {
             Ok(Output::Data(data)) => data,
             other => panic!("a read gave {other:?}"),
         }
@@ -101,7 +103,7 @@ fn waiting_appends_are_one_write_and_one_sync() {
     assert!(bench.run(jobs).iter().all(|outcome| *outcome == DONE));
     let after = bench.volume.shared.counters.snapshot();
     assert_eq!((after.flushes - before.flushes, after.flushed_jobs - before.flushed_jobs), (1, 52));
-    assert_eq!((after.write_calls - before.write_calls, after.syncs - before.syncs), (3, 2));
+    assert_eq!((after.write_calls - before.write_calls, after.syncs - before.syncs), (2, 2));
     assert_eq!(after.written_bytes - before.written_bytes, 150 + 2 + 5);
     assert_eq!(bench.content(A), "abc".repeat(50));
     assert_eq!(bench.content(B), "bb\0\0\0\0\0");
@@ -133,13 +135,13 @@ fn a_joined_write_that_breaks_off_fails_from_there_on() {
 }
 
 #[test]
-fn so_does_one_that_passes_the_cache_piece_by_piece() {
+fn so_does_a_direct_one() {
     breaks_off(true);
 }
 
-fn breaks_off(drops_behind: bool) {
+fn breaks_off(direct: bool) {
     let mut bench = Bench::new();
-    bench.volume.drops_behind = drops_behind;
+    bench.volume.direct = direct.then(Default::default);
     bench.hold(A, sealed_file());
     let piece = |n: u64| vec![write(A, n * PIECE as u64, &vec![1; PIECE]), Step::Sync(A)];
     let outcomes = bench.run((0..4).map(piece).collect());
