@@ -21,6 +21,7 @@
 #   make restart                three processes: how long one takes to serve after a kill; SEGMENTS=n
 #   make copies                 three processes: what is acknowledged a second with three copies, and what it costs; SECONDS_EACH=n
 #   make slow-follower          what one follower with a slow disk does to everybody: SLOW_MS=n, ROUNDS=n; needs strace
+#   make failover               how long a producer waits when its primary is killed: ROUNDS=n
 #   make groups                 a group whose members are restarted, 1,000 groups, 1,000 members; GROUPS_SECONDS=n, GROUPS_SCALE=10
 #   make metadata               three processes, one group: commands a second; SECONDS_EACH=n, VNODES=n
 #   make scale-sim              a hundred nodes, 1,024 vnodes, 100,000 topics, simulated
@@ -48,7 +49,7 @@ PROFILE := --profile
 endif
 SIM := $(CARGO) run --release --locked --quiet -p malachi-sim --
 
-.PHONY: help run test verify fix sim bugs e2e drill-chaos drill-storage fuzz bench compare speed costs scale restart groups copies slow-follower metadata scale-sim format lint unit seeds docs
+.PHONY: help run test verify fix sim bugs e2e drill-chaos drill-storage fuzz bench compare speed costs scale restart groups copies slow-follower failover metadata scale-sim format lint unit seeds docs
 
 help:
 	@sed -n '3,/^$$/s/^# *//p' Makefile
@@ -170,7 +171,7 @@ compare:
 	    $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH)) $(ARGS)
 
 # Each fails when anything that was acknowledged is not read back. The connections of both sides are open files.
-speed costs scale restart groups copies slow-follower metadata:
+speed costs scale restart groups copies slow-follower failover metadata:
 	$(CARGO) build --release --locked -p malachi-cli -p malachi-probe
 	ulimit -n 16384; $(TARGET)/release/malachi-probe $(TARGET)/release/malachi $@
 

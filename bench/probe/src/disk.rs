@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::num::NonZeroU64;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use rustix::fs::OFlags;
 
 /// Does something with every file below a directory; gives the sum of what that gave.
 fn each_file(dir: &Path, with: &impl Fn(File) -> io::Result<usize>) -> io::Result<usize> {
@@ -38,43 +40,74 @@ pub(crate) fn read(dir: &Path) -> f64 {
     each_file(dir, &read).expect("the files are ours") as f64 / 1e6 / began.elapsed().as_secs_f64()
 }
 
-/// Starts what was written for the device, and lets go of what has arrived there.
-fn pass_on(mut file: &File) -> io::Result<()> {
-    let whole_pages = NonZeroU64::new(file.stream_position()? >> 16 << 16);
-    Ok(rustix::fs::fadvise(file, 0, whole_pages, rustix::fs::Advice::DontNeed)?)
+/// Blocks for direct writes, which are the fastest way to the device that was found.
+struct Blocks {
+    memory: Vec<u8>,
 }
 
-/// MB/s at which a new file grows in the fastest way found: pieces sent ahead, a sync for every four, no page kept.
-pub(crate) fn streamed(dir: &Path, seconds: u64) -> io::Result<f64> {
-    let path = dir.join(format!("malachi-streamed-{}", std::process::id()));
-    let (mut file, piece, began) = (File::create(&path)?, vec![0xa5; 512 * 1024], Instant::now());
-    while began.elapsed().as_secs() < seconds {
-        (0..4).try_for_each(|_| file.write_all(&piece).and_then(|()| pass_on(&file)))?;
-        file.sync_data()?;
+impl Blocks {
+    const BYTES: usize = 4096;
+    const MOST: usize = 4 << 20;
+
+    fn new() -> Self {
+        Self { memory: vec![0xa5; Self::MOST + Self::BYTES] }
     }
-    let rate = file.stream_position()? as f64 / 1e6 / began.elapsed().as_secs_f64();
-    std::fs::remove_file(path)?;
-    Ok(rate)
+
+    /// A new file that takes them.
+    fn file(path: &Path) -> io::Result<File> {
+        File::options()
+            .write(true)
+            .create_new(true)
+            .custom_flags(OFlags::DIRECT.bits().cast_signed())
+            .open(path)
+    }
+
+    /// Appends so many bytes, filled up to whole blocks, and syncs them.
+    fn append(&self, mut file: &File, bytes: usize) -> io::Result<()> {
+        let aligned = &self.memory[self.memory.as_ptr().addr().wrapping_neg() % Self::BYTES..];
+        let bytes = bytes.next_multiple_of(Self::BYTES);
+        for at in (0..bytes).step_by(Self::MOST) {
+            file.write_all(&aligned[..Self::MOST.min(bytes - at)])?;
+        }
+        file.sync_data()
+    }
 }
 
-/// MB/s at which so many files grow in turn, by a block and a sync each, sixteen at a time.
+/// MB/s at which a file is written with a sync for every 4 MiB, two thirds of what P3 has under way: as it grows, and then
+/// over what it has.
+pub(crate) fn streamed(dir: &Path, seconds: u64) -> io::Result<[f64; 2]> {
+    let path = dir.join(format!("malachi-streamed-{}", std::process::id()));
+    let (mut file, blocks, began) = (Blocks::file(&path)?, Blocks::new(), Instant::now());
+    let mut count = 0;
+    while began.elapsed().as_secs() < seconds {
+        blocks.append(&file, Blocks::MOST)?;
+        count += 1;
+    }
+    let grown = began.elapsed();
+    file.rewind()?;
+    (0..count).try_for_each(|_| blocks.append(&file, Blocks::MOST))?;
+    let rates =
+        [grown, began.elapsed() - grown].map(|took| (count * Blocks::MOST) as f64 / 1e6 / took.as_secs_f64());
+    std::fs::remove_file(path)?;
+    Ok(rates)
+}
+
+/// MB/s at which so many files grow in turn, by a block and a sync each, thirty-two at a time.
 pub(crate) fn scattered(dir: &Path, files: usize, block_bytes: usize, seconds: u64) -> io::Result<f64> {
-    const THREADS: usize = 16;
+    const THREADS: usize = 32;
     let dir = dir.join(format!("malachi-scattered-{}", std::process::id()));
     std::fs::create_dir(&dir)?;
     let create = |number: usize| {
         // A directory for each, as copies have: where a file lies decides what its sync writes.
         let own = dir.join(number.to_string());
-        let file = std::fs::create_dir(&own).and_then(|()| File::create(own.join("log")))?;
+        let file = std::fs::create_dir(&own).and_then(|()| Blocks::file(&own.join("log")))?;
         file.sync_all().map(|()| file)
     };
     let all = (0..files).map(create).collect::<io::Result<Vec<File>>>()?;
-    let (block, began) = (vec![0xa5; block_bytes], Instant::now());
+    let (blocks, began) = (Blocks::new(), Instant::now());
     let grow = |files: &[File]| {
         let mut turns = files.iter().cycle().take_while(|_| began.elapsed().as_secs() < seconds);
-        turns.try_for_each(|mut file| {
-            file.write_all(&block).and_then(|()| file.sync_data()).and_then(|()| pass_on(file))
-        })
+        turns.try_for_each(|file| blocks.append(file, block_bytes))
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> =
@@ -91,7 +124,7 @@ pub(crate) fn scattered(dir: &Path, files: usize, block_bytes: usize, seconds: u
 /// Gives p99 and p99.9 from due to synced, milliseconds.
 pub(crate) fn paced(dir: &Path, block_bytes: usize, per_second: u32, seconds: u32) -> io::Result<[f64; 2]> {
     let path = dir.join("paced");
-    let (mut file, block) = (File::create(&path)?, vec![0xa5; block_bytes]);
+    let (file, blocks) = (Blocks::file(&path)?, Blocks::new());
     let (began, count) = (Instant::now(), per_second * seconds);
     let due = |number: u32| began + Duration::from_secs(1) * number / per_second;
     let (mut times, mut next) = (Vec::new(), 0);
@@ -99,11 +132,9 @@ pub(crate) fn paced(dir: &Path, block_bytes: usize, per_second: u32, seconds: u3
         std::thread::sleep(due(next).saturating_duration_since(Instant::now()));
         let (first, now) = (next, Instant::now());
         while next < count && due(next) <= now {
-            file.write_all(&block)?;
             next += 1;
         }
-        pass_on(&file)?;
-        file.sync_data()?;
+        blocks.append(&file, (next - first) as usize * block_bytes)?;
         times.extend((first..next).map(|number| due(number).elapsed()));
     }
     std::fs::remove_file(path)?;

@@ -9,6 +9,7 @@ mod cluster;
 mod copies;
 mod costs;
 mod disk;
+mod failover;
 mod groups;
 mod load;
 mod metadata;
@@ -40,6 +41,7 @@ enum What {
     Restart,
     Copies,
     SlowFollower,
+    Failover,
     Groups,
     Metadata,
 }
@@ -59,6 +61,7 @@ async fn main() -> Result<(), client::Error> {
         What::Restart => restart::run(&program).await,
         What::Copies => copies::run(&program, false).await,
         What::SlowFollower => copies::run(&program, true).await,
+        What::Failover => failover::run(&program).await,
         What::Groups => groups::run(&program).await,
         What::Metadata => metadata::run(&program).await,
     }

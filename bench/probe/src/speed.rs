@@ -101,7 +101,7 @@ fn bare(connections: usize, block_bytes: usize, followers: usize) -> bare::Reach
     bare::measure(&std::env::temp_dir(), connections, block_bytes, followers).expect("the volume has room")
 }
 
-fn streamed() -> f64 {
+fn streamed() -> [f64; 2] {
     disk::streamed(&std::env::temp_dir(), 2).expect("the volume has room")
 }
 
@@ -129,12 +129,13 @@ async fn large(program: &str, table: &mut Table) -> f64 {
     for (name, load) in [("P3", P3), ("P4", P4)] {
         let told = alone(program, &[], &with_baseline(load)).await;
         let (what, mb_per_s) = (format!("{name}, MB/s"), told.number("/mb_per_s"));
-        table.add(&what, mb_per_s, "a new file, streamed", streamed());
+        let [grown, written_over] = streamed();
+        table.add(&what, mb_per_s, "a new file, streamed", grown);
         table.add(&what, mb_per_s, "1 MiB syncs, written over", told.number("/baseline/disk_mb_per_s"));
         reached.push(mb_per_s);
         let recycling = alone(program, RECYCLING, &format!("{load} --no-verify")).await.number("/mb_per_s");
         let what = format!("{name} at its retention (not read back), MB/s");
-        table.add(&what, recycling, "1 MiB syncs, written over", told.number("/baseline/disk_mb_per_s"));
+        table.add(&what, recycling, "a file, streamed over", written_over);
     }
     for (name, more) in
         [("P5", "--topics 1000"), ("P3, lz4", "--compression lz4"), ("P3, zstd", "--compression zstd")]
@@ -262,6 +263,6 @@ async fn replicated(program: &str, table: &mut Table) {
         "R1 as P3, MB/s",
         told.number("/mb_per_s"),
         "a third of a new file, streamed",
-        streamed() / 3.0,
+        streamed()[0] / 3.0,
     );
 }

@@ -108,7 +108,7 @@ impl Command {
             Self::Reshard(args) => client_command(reshard::run(args)),
             Self::Rebalance(args) => client_command(rebalance::run(args)),
             Self::Flag(command) => client_command(flag::run(command)),
-            Self::Loadtest(args) => client_command(loadtest::run(*args)),
+            Self::Loadtest(args) => on_threads(args.threads(), loadtest::run(*args)),
             #[cfg(feature = "server")]
             Self::Config(command) => finish(config::run(command)),
             Self::Completions(args) => finish(completions::run(&args)),
@@ -117,7 +117,14 @@ impl Command {
 }
 
 fn client_command(command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    on_threads(2, command)
+}
+
+fn on_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    let runtime = match threads {
+        1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
+        _ => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+    };
     finish(match runtime {
         Ok(runtime) => runtime.block_on(command),
         Err(error) => Err(error.into()),

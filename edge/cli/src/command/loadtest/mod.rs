@@ -30,6 +30,7 @@ use self::mark::{Marks, Shape};
 use self::report::Report;
 use self::stats::{Latencies, Tally};
 use self::work::Work;
+use self::worker::Worker;
 use crate::connect::{self, Connect};
 use crate::print;
 
@@ -66,6 +67,9 @@ pub(crate) struct Args {
     /// Connections
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
+    /// Threads that make the load; half as many as there are processors unless given
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    threads: Option<u16>,
     /// Seconds measured
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     duration: u64,
@@ -135,6 +139,12 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// The other half of the processors is left to a broker that may run beside it.
+    pub(crate) fn threads(&self) -> usize {
+        let half = || std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2));
+        self.threads.map_or_else(half, usize::from)
+    }
+
     /// Whether connection number `n` appends.
     fn appends(&self, n: u32) -> bool {
         match self.scenario {
@@ -258,19 +268,23 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             work.name(id, now_ms);
         }
     }
+    let mut workers = Vec::with_capacity(works.len());
+    for work in works {
+        workers.push(Worker::connect(&run, work).await.map_err(|error| run.args.connect.explain(error))?);
+    }
     if run.args.warmup > 0 {
         progress.say(&"warming up");
-        works = load(&run, works, Duration::from_secs(run.args.warmup)).await?.0;
+        workers = load(&run, workers, Duration::from_secs(run.args.warmup)).await?.0;
         run.latencies.clear();
         run.saturated.store(false, std::sync::atomic::Ordering::Relaxed);
     }
     progress.say(&"measuring");
-    let (works, tally) = load(&run, works, Duration::from_secs(run.args.duration)).await?;
+    let (workers, tally) = load(&run, workers, Duration::from_secs(run.args.duration)).await?;
     let verified = if run.args.no_verify || !(0..run.args.connections).any(|n| run.args.appends(n)) {
         None
     } else {
         progress.say(&"reading back");
-        let marks: Vec<Marks> = works.into_iter().filter_map(Work::into_marks).collect();
+        let marks: Vec<Marks> = workers.into_iter().filter_map(|worker| worker.work.into_marks()).collect();
         Some(verify::read_back(&run, &client, marks).await?)
     };
     progress.finish();
@@ -301,27 +315,21 @@ async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Resul
     })
 }
 
-/// All connections at work for a time; each begins with a new socket.
-async fn load(run: &Arc<Run>, works: Vec<Work>, time: Duration) -> anyhow::Result<(Vec<Work>, Tally)> {
-    let sockets = worker::connect_all(run, &works).await.map_err(|error| run.args.connect.explain(error))?;
+/// All connections at work for a time.
+async fn load(run: &Arc<Run>, workers: Vec<Worker>, time: Duration) -> anyhow::Result<(Vec<Worker>, Tally)> {
     let begin = Instant::now();
     let until = begin + time;
-    let pacer = (run.args.rate > 0).then(|| pacer::Pacer::start(run, &works, begin, until));
+    let pacer = (run.args.rate > 0).then(|| pacer::Pacer::start(run, &workers, begin, until));
     let mut tasks = JoinSet::new();
-    for (n, (work, socket)) in works.into_iter().zip(sockets).enumerate() {
-        let run = Arc::clone(run);
-        match (socket, pacer.as_ref().and_then(|pacer| pacer.beat(n))) {
-            (None, _) => tasks.spawn(stream::run(run, work, until)),
-            (Some(socket), None) => tasks.spawn(worker::closed_loop(run, work, socket, until)),
-            (Some(socket), Some(beat)) => tasks.spawn(worker::open_loop(run, work, socket, beat, until)),
-        };
+    for (n, worker) in workers.into_iter().enumerate() {
+        tasks.spawn(worker.run(Arc::clone(run), pacer.as_ref().and_then(|pacer| pacer.beat(n)), until));
     }
-    let (mut works, mut tally) = (Vec::new(), Tally::default());
+    let (mut workers, mut tally) = (Vec::new(), Tally::default());
     while let Some(done) = tasks.join_next().await {
-        let (work, part) = done?;
-        works.push(work);
+        let (worker, part) = done?;
+        workers.push(worker);
         tally.add(part);
     }
-    works.sort_by_key(Work::connection);
-    Ok((works, tally))
+    workers.sort_by_key(|worker| worker.work.connection());
+    Ok((workers, tally))
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use super::Run;
-use super::work::Work;
+use super::worker::Worker;
 
 /// Shortest sleep: what is due within it is sent together.
 const TICK: Duration = Duration::from_micros(100);
@@ -28,20 +28,20 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Spreads the rate evenly over the connections that send requests.
-    pub(super) fn start(run: &Run, works: &[Work], begin: Instant, until: Instant) -> Self {
-        let senders = works.iter().filter(|work| !work.streams()).count().max(1);
+    pub(super) fn start(run: &Run, workers: &[Worker], begin: Instant, until: Instant) -> Self {
+        let senders = workers.iter().filter(|worker| !worker.work.streams()).count().max(1);
         let gap = Duration::from_secs(1).div_f64(run.args.rate as f64);
         let every = Duration::from_secs(senders as u64).div_f64(run.args.rate as f64);
         let mut first = begin;
-        let beat = |work: &Work| {
-            if work.streams() {
+        let beat = |worker: &Worker| {
+            if worker.work.streams() {
                 return None;
             }
             let beat = Beat { first, every, due: Arc::new(Notify::new()) };
             first += gap;
             Some(beat)
         };
-        let beats: Vec<Option<Beat>> = works.iter().map(beat).collect();
+        let beats: Vec<Option<Beat>> = workers.iter().map(beat).collect();
         let paced: Vec<Beat> = beats.iter().flatten().cloned().collect();
         std::thread::spawn(move || pace(paced, until));
         Self { beats }

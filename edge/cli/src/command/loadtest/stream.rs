@@ -1,6 +1,5 @@
 //! Connections that have records pushed.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::{Client, Error, Subscription};
@@ -8,18 +7,17 @@ use types::record::Walk;
 
 use super::mark::Mark;
 use super::stats::{Recorder, Tally};
-use super::work::Work;
 use super::{Run, Scenario};
 
 /// Receives until the time is over. A stream that has had everything written in advance is begun again for
 /// another group; one that follows appends tells how old each record is when it comes.
-pub(super) async fn run(run: Arc<Run>, work: Work, until: Instant) -> (Work, Tally) {
+pub(super) async fn run(run: &Run, connection: u32, until: Instant) -> Tally {
     let mut tally = Tally::default();
-    if let Err(error) = receive(&run, work.connection(), until, &mut tally).await {
+    if let Err(error) = receive(run, connection, until, &mut tally).await {
         tally.lost += 1;
         tally.fail(error.to_string());
     }
-    (work, tally)
+    tally
 }
 
 async fn receive(run: &Run, connection: u32, until: Instant, tally: &mut Tally) -> Result<(), Error> {

@@ -50,6 +50,11 @@ impl<T> Wire<T> {
         self.stream.flush().await.map_err(network)
     }
 
+    /// Bytes that wait to be sent.
+    pub(super) fn unsent_bytes(&mut self) -> usize {
+        self.link.outgoing().len()
+    }
+
     /// Requests without an answer.
     pub(super) fn in_flight(&self) -> usize {
         self.link.in_flight()

@@ -1,178 +1,162 @@
 //! Connections at work, in a closed or an open loop.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client::Error;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, sleep_until};
 
-use super::Run;
 use super::pacer::Beat;
 use super::stats::{Recorder, Tally};
 use super::wire::Wire;
 use super::work::{Ticket, Work};
+use super::{Run, stream};
 
 /// A closed loop's pause after a refusal.
 const AFTER_ERROR: Duration = Duration::from_millis(5);
 /// How long the answers to what was sent last are waited for.
 const LAST_ANSWERS: Duration = Duration::from_secs(30);
+/// Bytes that an open loop has made and not sent. What is due beyond them is made when there is room: to make it all would
+/// take memory, and so time, the more the further it is behind.
+const UNSENT_BYTES_MAX: usize = 256 * 1024;
 
-/// A socket for each connection that sends requests, opened a few at a time.
-pub(super) async fn connect_all(run: &Run, works: &[Work]) -> Result<Vec<Option<Wire<Ticket>>>, Error> {
-    let mut sockets = Vec::with_capacity(works.len());
-    for work in works {
-        sockets.push(if work.streams() { None } else { Some(Wire::open(&run.options).await?) });
-    }
-    Ok(sockets)
+/// One connection's task, and its socket if it sends requests and has not lost it.
+pub(super) struct Worker {
+    pub(super) work: Work,
+    wire: Option<Wire<Ticket>>,
 }
 
-/// Keeps so many requests under way, and sends another for each answer. Answers that come after the time are not
-/// counted, but how long they took is, and what they acknowledge.
-pub(super) async fn closed_loop(
-    run: Arc<Run>,
-    mut work: Work,
-    mut wire: Wire<Ticket>,
-    until: Instant,
-) -> (Work, Tally) {
-    let (mut tally, mut late) = (Tally::default(), Tally::default());
-    let mut recorder = Recorder::new(&run.latencies);
-    let in_flight_max = run.args.in_flight as usize;
-    loop {
-        while wire.in_flight() < in_flight_max && Instant::now() < until {
-            let (request, ticket) = work.request(Instant::now());
-            wire.send(&request, ticket);
-        }
-        if wire.in_flight() == 0 {
-            break;
-        }
-        let exchange = async {
-            wire.flush().await?;
-            wire.answer().await
-        };
-        let mut answer = match timeout(LAST_ANSWERS, exchange).await.unwrap_or(Err(Error::TimedOut)) {
-            Ok(answer) => Some(answer),
-            Err(error) => {
+impl Worker {
+    pub(super) async fn connect(run: &Run, work: Work) -> Result<Self, Error> {
+        let wire = if work.streams() { None } else { Some(Wire::open(&run.options).await?) };
+        Ok(Self { work, wire })
+    }
+
+    /// Works until a time, by a beat or as fast as it is answered, and waits for the last answers.
+    pub(super) async fn run(mut self, run: Arc<Run>, beat: Option<Beat>, until: Instant) -> (Self, Tally) {
+        let mut tally = Tally::default();
+        let Some(wire) = &mut self.wire else {
+            if self.work.streams() {
+                tally = stream::run(&run, self.work.connection(), until).await;
+            } else {
+                // In the warm-up.
                 tally.lost += 1;
-                tally.fail(error.to_string());
-                break;
+            }
+            return (self, tally);
+        };
+        let recorder = Recorder::new(&run.latencies);
+        let mut shift = Shift { run: &run, work: &mut self.work, wire, tally: &mut tally, recorder, until };
+        let work = async {
+            match beat {
+                Some(beat) => shift.open_loop(&beat).await,
+                None => shift.closed_loop().await,
             }
         };
-        // What came with it is taken in before anything else is sent.
-        let mut ok = true;
-        while let Some((ticket, response)) = answer {
-            let end = Instant::now();
-            if let Some(ticket) = ticket {
-                let counted = if end <= until { &mut tally } else { &mut late };
-                let succeeded = work.settle(ticket, response, counted);
-                if succeeded && run.times_answers() {
-                    recorder.add(end - ticket.at);
-                }
-                ok &= succeeded;
+        // One timer for the whole time: one for each request would be a part of what is measured.
+        let ended = tokio::select! {
+            biased;
+            ended = work => ended,
+            () = pin!(sleep_until((until + LAST_ANSWERS).into())) => Err(Error::TimedOut),
+        };
+        drop(shift);
+        if let (Err(error), Some(wire)) = (&ended, self.wire.take_if(|_| ended.is_err())) {
+            tally.lost += 1;
+            (0..wire.in_flight().max(1)).for_each(|_| tally.fail(error.to_string()));
+            if run.args.rate > 0 {
+                run.in_flight.fetch_sub(wire.in_flight(), Ordering::Relaxed);
             }
-            answer = match wire.ready() {
-                Ok(answer) => answer,
-                Err(error) => {
-                    tally.lost += 1;
-                    tally.fail(error.to_string());
-                    return (work, tally);
-                }
-            };
         }
-        if !ok {
-            sleep(AFTER_ERROR).await;
-        }
+        (self, tally)
     }
-    (work, tally)
 }
 
-/// Sends when it is time to, whatever was answered. Latency counts from the time a request was due.
-pub(super) async fn open_loop(
-    run: Arc<Run>,
-    mut work: Work,
-    mut wire: Wire<Ticket>,
-    beat: Beat,
+/// One time of work.
+struct Shift<'a> {
+    run: &'a Run,
+    work: &'a mut Work,
+    wire: &'a mut Wire<Ticket>,
+    tally: &'a mut Tally,
+    recorder: Recorder<'a>,
     until: Instant,
-) -> (Work, Tally) {
-    let mut tally = Tally::default();
-    let mut recorder = Recorder::new(&run.latencies);
-    let mut due = beat.first;
-    // Reaching the bound on what is under way ends the sending: what came after would measure only us.
-    let mut sending = true;
-    let failed = loop {
-        let now = Instant::now();
-        if now >= until {
-            break None;
-        }
-        while sending && due <= now {
-            if run.in_flight.load(Ordering::Relaxed) >= run.args.max_inflight {
-                run.saturated.store(true, Ordering::Relaxed);
-                sending = false;
-                break;
+}
+
+impl Shift<'_> {
+    /// Keeps so many requests under way, and sends another for each answer. Answers that come after the time are not
+    /// counted, but how long they took is, and what they acknowledge.
+    async fn closed_loop(&mut self) -> Result<(), Error> {
+        let (mut late, mut now) = (Tally::default(), Instant::now());
+        loop {
+            while self.wire.in_flight() < self.run.args.in_flight as usize && now < self.until {
+                let (request, ticket) = self.work.request(now);
+                self.wire.send(&request, ticket);
             }
-            let (request, ticket) = work.request(due);
-            wire.send(&request, ticket);
-            run.in_flight.fetch_add(1, Ordering::Relaxed);
-            due += beat.every;
+            if self.wire.in_flight() == 0 {
+                return Ok(());
+            }
+            self.wire.flush().await?;
+            let mut answer = Some(self.wire.answer().await?);
+            now = Instant::now();
+            // What came with it is taken in before anything else is sent.
+            let mut ok = true;
+            while let Some((ticket, response)) = answer {
+                if let Some(ticket) = ticket {
+                    let counted = if now <= self.until { &mut *self.tally } else { &mut late };
+                    let succeeded = self.work.settle(ticket, response, counted);
+                    if succeeded && self.run.times_answers() {
+                        self.recorder.add(now - ticket.at);
+                    }
+                    ok &= succeeded;
+                }
+                answer = self.wire.ready()?;
+            }
+            if !ok {
+                sleep(AFTER_ERROR).await;
+                now = Instant::now();
+            }
         }
-        let moved = tokio::select! {
-            () = beat.due.notified() => Ok(()),
-            moved = wire.transfer() => moved,
-        };
-        if let Err(error) = settle(&run, &mut work, &mut wire, &mut tally, &mut recorder).and(moved) {
-            break Some(error);
-        }
-    };
-    let failed = match failed {
-        Some(error) => Some(error),
-        None => {
-            let failed = last_answers(&run, &mut work, &mut wire, &mut tally, &mut recorder).await.err();
-            tally.overtime = until.elapsed();
-            failed
-        }
-    };
-    if let Some(error) = failed {
-        tally.lost += 1;
-        for _ in 0..wire.in_flight().max(1) {
-            tally.fail(error.to_string());
-        }
-        run.in_flight.fetch_sub(wire.in_flight(), Ordering::Relaxed);
     }
-    drop(recorder);
-    (work, tally)
-}
 
-/// Takes in what has arrived.
-fn settle(
-    run: &Run,
-    work: &mut Work,
-    wire: &mut Wire<Ticket>,
-    tally: &mut Tally,
-    recorder: &mut Recorder<'_>,
-) -> Result<(), Error> {
-    while let Some((ticket, response)) = wire.ready()? {
-        let Some(ticket) = ticket else { continue };
-        run.in_flight.fetch_sub(1, Ordering::Relaxed);
-        if work.settle(ticket, response, tally) && run.times_answers() {
-            recorder.add(ticket.at.elapsed());
+    /// Sends when it is time to, whatever was answered. Latency counts from the time a request was due, and what was due
+    /// in time counts whenever it is sent and answered: leaving it out would leave out the slowest.
+    async fn open_loop(&mut self, beat: &Beat) -> Result<(), Error> {
+        let (mut due, mut until) = (beat.first, self.until);
+        while due < until || self.wire.in_flight() > 0 {
+            let now = Instant::now();
+            let behind = now.saturating_duration_since(due).as_nanos() / beat.every.as_nanos().max(1);
+            let waiting = self.run.in_flight.load(Ordering::Relaxed) as u128 + behind;
+            if due <= now && due < until && waiting >= self.run.args.max_inflight as u128 {
+                // What came after would measure only us.
+                self.run.saturated.store(true, Ordering::Relaxed);
+                until = due;
+                continue;
+            }
+            while due <= now && due < until && self.wire.unsent_bytes() < UNSENT_BYTES_MAX {
+                let (request, ticket) = self.work.request(due);
+                self.wire.send(&request, ticket);
+                self.run.in_flight.fetch_add(1, Ordering::Relaxed);
+                due += beat.every;
+            }
+            let moved = tokio::select! {
+                () = beat.due.notified() => Ok(()),
+                moved = self.wire.transfer() => moved,
+            };
+            self.settle().and(moved)?;
         }
+        self.tally.overtime = self.until.elapsed();
+        Ok(())
     }
-    Ok(())
-}
 
-/// What was sent in time counts whenever it is answered: leaving it out would leave out the slowest.
-async fn last_answers(
-    run: &Run,
-    work: &mut Work,
-    wire: &mut Wire<Ticket>,
-    tally: &mut Tally,
-    recorder: &mut Recorder<'_>,
-) -> Result<(), Error> {
-    let deadline = tokio::time::Instant::now() + LAST_ANSWERS;
-    while wire.in_flight() > 0 {
-        let moved = timeout_at(deadline, wire.transfer()).await.unwrap_or(Err(Error::TimedOut));
-        settle(run, work, wire, tally, recorder)?;
-        moved?;
+    /// Takes in what has arrived.
+    fn settle(&mut self) -> Result<(), Error> {
+        while let Some((ticket, response)) = self.wire.ready()? {
+            let Some(ticket) = ticket else { continue };
+            self.run.in_flight.fetch_sub(1, Ordering::Relaxed);
+            if self.work.settle(ticket, response, self.tally) && self.run.times_answers() {
+                self.recorder.add(ticket.at.elapsed());
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
