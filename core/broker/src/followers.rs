@@ -335,7 +335,7 @@ impl Node {
     pub(crate) fn next_look_at_followers(&self) -> Option<Instant> {
         let better = self.has_better_to_look_for().then_some(self.looks.better_at);
         let look = (!self.replicated.is_empty()).then_some(self.looks.at);
-        better.map(|at| at.max(self.looks.at)).into_iter().chain(look).min()
+        better.map(|at| at.max(self.looks.at)).into_iter().chain(look).min().filter(|_| self.serves())
     }
 
     fn has_better_to_look_for(&self) -> bool {

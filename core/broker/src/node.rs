@@ -368,6 +368,7 @@ impl Node {
                 self.seed_users();
                 self.serve_when_recovered();
             }
+            Decided::Leads => self.heal_led(),
             Decided::Cluster(decided) => {
                 self.cluster_decided(decided);
                 self.serve_when_recovered();

@@ -22,7 +22,7 @@ impl World {
         self.say(|| "everything heals".to_owned());
         self.calm_network();
         for id in self.ids() {
-            self.node(id).paused_until = self.node(id).paused_until.min(self.now);
+            // Whoever stands still goes on at its time: woken now, it would hear new things before those that wait for it.
             let is_hopeless = self.nodes[&id].process.as_ref().is_some_and(|process| process.is_hopeless);
             // What a disk failed to do may be told of only later.
             let life = self.nodes[&id].life;

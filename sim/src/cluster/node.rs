@@ -16,7 +16,7 @@ use super::network::carried;
 use super::records::platter::Memo;
 use super::world::{Happening, World};
 use crate::disk::{Faults, SimDisk};
-use crate::invariants::{Violation, ensure, inv_39, inv_50};
+use crate::invariants::{Violation, ensure, inv_39, inv_50, rest};
 
 /// The wall clock at the beginning.
 const WALL_MS: u64 = 1_700_000_000_000;
@@ -35,6 +35,8 @@ pub(super) struct Process {
     /// It was asked to hand over.
     pub(super) is_leaving: bool,
     wake_at: Option<u64>,
+    /// See [`rest`].
+    restless: u32,
     busy: [bool; 2],
     /// Whom the node wants to be connected to.
     pub(super) peers: BTreeSet<NodeId>,
@@ -132,6 +134,7 @@ impl World {
         let attempts_max = std::num::NonZeroU32::MAX;
         config.lockout =
             LockoutRules { attempts_max, duration_ms: 1, progressive: false, forget_ms: 1_000_000_000_000 };
+        config.store.block_bytes = crate::disk::block_bytes(seed as u64);
         config.store.preallocate_bytes = (0, 0);
         config.store.journal_bytes = 100_000;
         config.store.spare_bytes = 3000;
@@ -161,6 +164,7 @@ impl World {
             is_hopeless: false,
             is_leaving: false,
             wake_at: None,
+            restless: 0,
             busy: [false; 2],
             peers: BTreeSet::new(),
             up: BTreeMap::new(),
@@ -304,6 +308,7 @@ impl World {
             }
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(self.process(id).clock).max(self.now);
+                rest::sleeps(id, at - self.now, &mut self.process(id).restless)?;
                 self.process(id).wake_at = Some(at);
                 self.say(|| format!("node {id} wakes at {at}"));
                 self.at(at, Happening::Wake(life, at));

@@ -192,6 +192,8 @@ impl World {
         if is_ready {
             known.led_at = now;
             self.look_at_voters(id, group)?;
+        } else if leads {
+            self.look_at_reach(id, group);
         }
         let known = self.views.groups.entry(group).or_default();
         if begins {

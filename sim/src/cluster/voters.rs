@@ -73,14 +73,7 @@ impl World {
             parts.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
         };
         let (voters, learners) = (with(Part::Voter), with(Part::Learner));
-        // A learner that was there a moment ago is believed in as a voter.
-        for node in voters.union(&learners).copied().collect::<Vec<_>>() {
-            if self.reaches(id, node, group) {
-                self.voters.reached.insert((group, node), now);
-            } else {
-                self.voters.missed.insert((group, node), now);
-            }
-        }
+        self.look_at_reach(id, group);
         let Some(wanted) = self.wanted(id, group) else { return Ok(()) };
         // Who leads anew may have to apply what another leader did already: its members are those of earlier.
         if self.voters.groups.get(&group).is_some_and(|seen| applied < seen.applied) {
@@ -131,6 +124,20 @@ impl World {
             Seen { voters, learners, applied, placed, term, at: now, began, wanted: seen.wanted },
         );
         Ok(())
+    }
+
+    /// Notes whom a leader reaches; also one that is not ready yet, since it believes later what it hears now.
+    pub(super) fn look_at_reach(&mut self, id: NodeId, group: VnodeId) {
+        let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
+        let Some(replica) = process.and_then(|process| process.node.replica(group)) else { return };
+        // A learner that was there a moment ago is believed in as a voter.
+        for node in replica.members().iter().map(|(member, _)| member.node).collect::<Vec<_>>() {
+            if self.reaches(id, node, group) {
+                self.voters.reached.insert((group, node), self.now);
+            } else {
+                self.voters.missed.insert((group, node), self.now);
+            }
+        }
     }
 
     /// How many voters a group shall have, as a node has the tables; `None` for one that is on its way out.

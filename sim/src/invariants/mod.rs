@@ -61,6 +61,7 @@ pub mod inv_53;
 pub mod one_cluster;
 pub mod p_37;
 pub mod p_38;
+pub mod rest;
 
 use std::fmt;
 

@@ -67,7 +67,7 @@ pub(crate) struct Healing {
     next: u64,
     /// Nodes whose connection was lost, and since when.
     parted: BTreeMap<NodeId, Instant>,
-    /// The earliest of those that was not acted upon.
+    /// When the segments of those are looked for next.
     away_at: Option<Instant>,
     pass_at: Instant,
     /// When this node began to serve.
@@ -171,6 +171,15 @@ impl Node {
         self.healing.away_at.get_or_insert(self.core.now.plus(AWAY_AFTER));
     }
 
+    /// A vnode is led here from now on. Primaries of its segments may have been lost while nobody led it, and their
+    /// ends could not be recorded.
+    pub(crate) fn heal_led(&mut self) {
+        self.retry_seals_soon();
+        if !self.healing.parted.is_empty() {
+            self.healing.away_at = Some(self.core.now);
+        }
+    }
+
     /// Does what is due.
     pub(crate) fn keep_healing(&mut self) {
         if !self.serves() {
@@ -181,7 +190,8 @@ impl Node {
         self.retry_seals();
         self.resume_fills();
         if self.healing.away_at.is_some_and(|at| at <= now) {
-            self.healing.away_at = None;
+            let lost_at = self.healing.parted.values().map(|since| since.plus(AWAY_AFTER));
+            self.healing.away_at = lost_at.filter(|at| *at > now).min();
             self.end_lost();
         }
         if self.healing.pass_at <= now {
@@ -197,7 +207,7 @@ impl Node {
         let pass = self.has_others().then_some(healing.pass_at);
         let pace = healing.fills.values().any(fill::Fill::is_held_back).then_some(healing.pace_at);
         let due = [self.next_seal(), pass, pace, healing.away_at];
-        due.into_iter().flatten().min()
+        due.into_iter().flatten().min().filter(|_| self.serves())
     }
 
     /// One that was removed counts while it is connected: it may have begun a segment before it heard of that.

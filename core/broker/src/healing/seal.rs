@@ -317,7 +317,7 @@ impl Node {
         }
     }
 
-    /// A node is back: what waits may go on.
+    /// A node is back, or a leader: what waits may go on.
     pub(super) fn retry_seals_soon(&mut self) {
         let now = self.core.now;
         self.healing.resting.values_mut().for_each(|resting| resting.at = now);

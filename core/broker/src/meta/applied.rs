@@ -36,6 +36,17 @@ impl Meta {
         self.news.insert(group);
     }
 
+    /// Tells the node when it has come to lead a group and applied all that came before.
+    pub(super) fn tell_led(&mut self) {
+        let (host, mut has_risen) = (&self.host, false);
+        self.rising.retain(|group| {
+            let led = host.group(*group).filter(|group| group.role() == raft::Role::Leader);
+            has_risen |= led.is_some_and(raft::Group::is_ready);
+            led.is_some_and(|group| !group.is_ready())
+        });
+        self.decided.extend(has_risen.then_some(Decided::Leads));
+    }
+
     /// Another node's replica has applied an entry, which may carry no command.
     pub(super) fn apply_followed(&mut self, group: VnodeId, entry: Entry) {
         if entry.data.is_empty() {

@@ -25,6 +25,8 @@ pub(crate) enum Decided {
     Recovered,
     /// The same of the cluster's tables.
     ClusterRecovered,
+    /// This node has come to lead a group, and has everything that was decided before.
+    Leads,
     /// Something of the cluster group.
     Cluster(cluster::Decided),
     /// A group went on to a version this build does not have.

@@ -196,6 +196,8 @@ pub(crate) struct Meta {
     /// Groups something was applied in of which followers were not told. They are once the tables are as far as the
     /// group: until then a state would be handed out as one that has entries it lacks.
     news: BTreeSet<VnodeId>,
+    /// Groups whose role has changed, until this node leads them in full or not at all.
+    rising: BTreeSet<VnodeId>,
     /// Nodes there is a connection to.
     up: BTreeSet<NodeId>,
     /// The tables of the cluster said something about nodes or the ring that was not looked at yet.
@@ -257,6 +259,7 @@ impl Meta {
             served: serve::Served::default(),
             answers: Vec::new(),
             news: BTreeSet::new(),
+            rising: BTreeSet::new(),
             up: BTreeSet::new(),
             cluster_changed: false,
             next_ask: 0,
@@ -414,6 +417,7 @@ impl Meta {
             self.said(said, out);
             return self.settle(out);
         }
+        self.tell_led();
         self.tell_ready();
         self.tell_confirmed();
     }
@@ -467,7 +471,8 @@ impl Meta {
                 self.tell_reader(id, reply);
             }
             Said::Left { group } => self.left_group(group),
-            Said::MembersChanged { .. } | Said::RoleChanged { .. } => {}
+            Said::RoleChanged { group, .. } => drop(self.rising.insert(group)),
+            Said::MembersChanged { .. } => {}
         }
     }
 

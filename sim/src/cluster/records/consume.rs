@@ -57,7 +57,9 @@ impl World {
         if reader.waits {
             return Ok(());
         }
-        let Some(id) = reader.only.or_else(|| self.some_running()) else { return Ok(()) };
+        // A node that was drained may be removed at any time.
+        let only = reader.only.filter(|only| self.nodes.contains_key(only));
+        let Some(id) = only.or_else(|| self.some_running()) else { return Ok(()) };
         if self.nodes.get(&id).is_none_or(|node| node.process.is_none()) {
             return Ok(());
         }

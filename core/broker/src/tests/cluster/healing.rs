@@ -518,3 +518,23 @@ fn volumes_with_room_for_copies_and_none_for_records_refuse_and_rest() {
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.ask(0, produce("t", &[&value])), Reply::Stored(1));
 }
+
+/// Not only with the next pass, which is up to five seconds away.
+#[test]
+fn whoever_comes_to_lead_late_ends_at_once_what_was_lost_meanwhile() {
+    for seconds in 0..5 {
+        let (mut cluster, primary) = with_active();
+        cluster.pass(Duration::from_secs(seconds));
+        let [one, other] = [1, 2].map(|step| (primary + step) % 3);
+        cluster.cut_off(primary);
+        cluster.cut(one, other);
+        cluster.pass(Duration::from_secs(4));
+        cluster.connect(one, other);
+        let leads = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.meta.leads(VNODE);
+        cluster.until("one of them leads", |cluster| leads(cluster, one) || leads(cluster, other));
+        cluster.pass(Duration::from_millis(300));
+        let (segment, listed) = &cluster.segments(one, "t")[0];
+        let ending = [one, other].map(|node| cluster.nodes[node].node.healing.ending_of(*segment));
+        assert!(!listed.is_active(), "after {seconds} s: {ending:?}");
+    }
+}
