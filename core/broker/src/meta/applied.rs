@@ -73,7 +73,7 @@ impl Meta {
     }
 
     fn cluster_applied(&mut self, origin: Option<Origin>, applied: Applied<metadata::cluster::Reply>) {
-        let Applied { reply, left_behind } = applied;
+        let Applied { reply, left_behind, .. } = applied;
         let origin = self.plant_own(origin);
         let then = origin.and_then(|origin| self.asked_cluster.heard(origin));
         self.release(CLUSTER, origin);
@@ -90,8 +90,11 @@ impl Meta {
         command: &Bytes,
         applied: Applied<Reply>,
     ) {
-        let Applied { reply, left_behind } = applied;
-        self.note_topics(group, command, &reply);
+        let Applied { reply, is_past, left_behind } = applied;
+        // Its topic may have moved on since, or be gone.
+        if !is_past {
+            self.note_topics(group, command, &reply);
+        }
         self.release(group, origin);
         if let Some(proposed) = origin.and_then(|origin| self.asked.heard(origin)) {
             if origin.is_some_and(|origin| origin.led.is_some()) {

@@ -126,6 +126,8 @@ pub(crate) struct Tables<M> {
 /// What applying an entry came to.
 pub(crate) struct Applied<Reply> {
     pub(crate) reply: Reply,
+    /// The tables were beyond this entry before: only a replica that catches up has applied it now.
+    pub(crate) is_past: bool,
     /// The group goes on with this entry to a version this build does not have.
     pub(crate) left_behind: Option<Version>,
 }
@@ -155,9 +157,10 @@ impl<M: Machine> Tables<M> {
 
     /// The replica of this node applies an entry.
     pub(crate) fn apply(&mut self, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
+        let is_past = self.is_catching_up() && index <= self.machine.applied();
         let applied = apply(self.catching_up.as_mut().unwrap_or(&mut self.machine), index, command);
         self.catch_up();
-        applied
+        Applied { is_past, ..applied }
     }
 
     /// Another node's replica has applied an entry; `None` when these tables have, too.
@@ -209,5 +212,5 @@ impl<M: Machine> Tables<M> {
 fn apply<M: Machine>(machine: &mut M, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
     let followed = machine.beyond_build().is_none();
     let reply = machine.apply(index, command);
-    Applied { reply, left_behind: machine.beyond_build().filter(|_| followed) }
+    Applied { reply, is_past: false, left_behind: machine.beyond_build().filter(|_| followed) }
 }

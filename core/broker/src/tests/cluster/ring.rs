@@ -355,3 +355,30 @@ fn old_tables_of_a_vnode_that_once_had_a_topic_do_not_take_it_back_in_time() {
     cluster.pass(Duration::from_secs(2));
     assert_eq!(ranges(&cluster), 3 * TOPICS.len());
 }
+
+/// Seed 9000524 of the world `records`: a new replica applies its log from the beginning, behind tables that were followed
+/// to the end, and took the topics that were once made there for on their way again.
+#[test]
+fn what_a_new_replica_catches_up_on_brings_no_topic_back() {
+    let mut cluster = Cluster::of(4);
+    for node in 0..4 {
+        cluster.nodes[node].config.snapshot_entries = 1_000_000;
+        cluster.restart(node);
+        cluster.until("it serves", |cluster| cluster.nodes[node].ready);
+    }
+    for topic in TOPICS {
+        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+    }
+    cluster.reshard(4);
+    for topic in TOPICS {
+        assert_eq!(cluster.ask(0, Request::Admin(Admin::DeleteTopic { topic: name(topic) })), Reply::Done);
+    }
+    let is_member =
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.meta.group(VNODE).is_some();
+    let outside = (0..4).find(|node| !is_member(&cluster, *node)).unwrap();
+    let drain = super::operator::change((outside + 1) % 4, wire::request::NodeChange::Drain, false);
+    assert!(matches!(cluster.ask(outside, drain), Reply::NodeChanged(_)));
+    cluster.until("it is a member", |cluster| is_member(cluster, outside));
+    cluster.pass(Duration::from_secs(10));
+    assert_eq!(cluster.nodes[outside].node.core.meta.all_topics().count(), 0);
+}
