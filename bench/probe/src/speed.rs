@@ -137,9 +137,9 @@ async fn large(program: &str, table: &mut Table) -> f64 {
         let what = format!("{name} at its retention (not read back), MB/s");
         table.add(&what, recycling, "a file, streamed over", written_over);
     }
-    for (name, more) in
-        [("P5", "--topics 1000"), ("P3, lz4", "--compression lz4"), ("P3, zstd", "--compression zstd")]
-    {
+    // Packing is the client's work, and more than one thread does.
+    let (lz4, zstd) = ("--threads 2 --compression lz4", "--threads 2 --compression zstd");
+    for (name, more) in [("P5", "--topics 1000"), ("P3, lz4", lz4), ("P3, zstd", zstd)] {
         let told = alone(program, &[], &format!("{P3} {more}")).await;
         table.add(&format!("{name}, MB/s"), told.number("/mb_per_s"), "P3", reached[0]);
         if name == "P5" {

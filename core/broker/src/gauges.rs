@@ -7,6 +7,7 @@ use crate::action::Cause;
 use crate::node::Node;
 use crate::producers::Repeats;
 use crate::segments::State;
+use crate::trouble::Failures;
 
 /// Numbers at one instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +40,10 @@ pub struct Gauges {
     pub producers: (usize, usize),
     /// Requests that bear a stamp, since the start.
     pub repeats: Repeats,
+    /// Appends, since the start.
+    pub quorums: Quorums,
+    /// Of the store of segment copies, since the start.
+    pub failures: Failures,
     /// Copies that are here and that no topic lists, those on their way out included.
     pub unlisted_copies: usize,
     /// The store of segment copies.
@@ -49,6 +54,15 @@ pub struct Gauges {
     pub cluster: ClusterGauges,
     /// What lies in too few failure domains.
     pub crowded: Crowded,
+}
+
+/// Appends that this node was primary of, by what became of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Quorums {
+    /// A quorum of the copies has synced them.
+    pub reached: u64,
+    /// Too few copies answered in time.
+    pub missed: u64,
 }
 
 /// How this node's groups are, and whom it reaches.
@@ -95,9 +109,11 @@ impl Node {
             raft_log: self.core.meta.log_gauges(),
             cluster: self.core.meta.cluster_gauges(),
             crowded: self.core.crowded(),
+            repeats: self.repeats,
+            quorums: self.quorums,
+            failures: self.core.trouble.failures,
             ..Gauges::default()
         };
-        gauges.repeats = self.repeats;
         for range in self.ranges.values() {
             let (producers, requests) = range.producers.len();
             gauges.producers = (gauges.producers.0 + producers, gauges.producers.1 + requests);

@@ -93,9 +93,10 @@ pub use event::{
     Admin, AskId, CallId, Commit, ConnectionId, Event, Fetch, Form, Login, Membership, OfCluster, PeerEvent,
     Policies, Produce, Request, RequestId, Right, StreamAck, Subscribe, Users, Volume,
 };
-pub use gauges::{ClusterGauges, Gauges};
+pub use gauges::{ClusterGauges, Gauges, Quorums};
 pub use lag::{GroupLags, LaggingGroup};
 pub use metadata::cluster::{LockoutRules, Policy, Setting};
 pub use node::Node;
 pub use producers::Repeats;
 pub use spread::Crowded;
+pub use trouble::Failures;

@@ -27,6 +27,7 @@ use crate::explain::Explains;
 use crate::fetch::Parked;
 use crate::followers::Looks;
 use crate::gather::Gathered;
+use crate::gauges::Quorums;
 use crate::groups::{Attending, Groups};
 use crate::healing::Healing;
 use crate::lag::Lags;
@@ -84,6 +85,7 @@ pub struct Node {
     pub(crate) seeks: Seeks,
     pub(crate) lags: Lags,
     pub(crate) repeats: Repeats,
+    pub(crate) quorums: Quorums,
     /// Requests that know more than the tables here.
     pub(crate) late: Late,
     /// Where the keyless records of a topic's next request look for a range.
@@ -186,6 +188,7 @@ impl Node {
             seeks: Seeks::new(),
             lags: Lags::default(),
             repeats: Repeats::default(),
+            quorums: Quorums::default(),
             late: Late::default(),
             keyless_turns: BTreeMap::new(),
             reading_turn: 0,
@@ -311,7 +314,7 @@ impl Node {
         match action {
             store::Action::Disk(job) => self.core.out.push(Action::Disk(Volume::Log, job)),
             store::Action::Reply(id, reply) => {
-                self.core.trouble.heard(self.core.now, &reply);
+                self.core.trouble.heard(self.core.now, id, &reply);
                 if let Some(owner) = self.core.owners.remove(&id) {
                     self.store_reply(owner, reply);
                 }
@@ -320,7 +323,10 @@ impl Node {
             store::Action::StartFailed(error) => {
                 self.stop(Stop::Unreadable { volume: Volume::Log, detail: error.to_string() });
             }
-            store::Action::Notice(notice) => self.core.notice(Notice::Store(notice)),
+            store::Action::Notice(notice) => {
+                self.core.trouble.noticed(&notice);
+                self.core.notice(Notice::Store(notice));
+            }
         }
     }
 
@@ -617,6 +623,7 @@ impl Core {
         let id = store::RequestId(self.request_next);
         self.request_next += 1;
         self.owners.insert(id, owner);
+        self.trouble.asked(self.now, id, &request);
         self.store.request(self.now, id, request, &mut self.store_actions);
     }
 

@@ -53,6 +53,9 @@ pub enum Bug {
     MergeOneSide,
     /// Whoever is responsible for a slice of a range gets all of its records.
     ReadSiblings,
+    /// Whoever is responsible for a slice of a range that came of a merge gets all of its records, and so does whoever has
+    /// the rest.
+    MergedUnfiltered,
     /// The place of a record without a key is worked out from the reader's slice, not from its range's.
     KeylessElsewhere,
     /// A reader leaves a split or merged range before its last record.
@@ -111,12 +114,15 @@ pub enum Bug {
     CountRebuilding,
     /// Between copies: a segment ends where the copy ends that reaches least far, not furthest.
     SealShortest,
-    /// Between copies: a copy that is not there counts like one that never held anything. Found by its story alone.
+    /// Between copies: a copy that is not there counts like one that never held anything. Not found by seeds yet: the
+    /// mark beside a copy says that it was there.
     CountNothing,
     /// Between copies: a copy that is brought to the length of its segment loses more than it has too much.
     TrimBelowSeal,
     /// Between copies: a copy goes before the tables say that others hold its segment.
     DeleteBeforeCommit,
+    /// Between copies: copies that lie in fewer failure domains than they could stay there.
+    NeverSpread,
     /// Between copies: a copy that is out of service counts when a segment ends. Found by its story alone.
     CountLatched,
     /// Between copies: a copy of a segment that ended is made again for the primary that was not told. Found by its
@@ -168,7 +174,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 73] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -186,6 +192,7 @@ impl Bug {
         Self::ForgetWaiting,
         Self::MergeOneSide,
         Self::ReadSiblings,
+        Self::MergedUnfiltered,
         Self::KeylessElsewhere,
         Self::LeaveEarly,
         Self::IgnoreCredit,
@@ -218,6 +225,7 @@ impl Bug {
         Self::CountNothing,
         Self::TrimBelowSeal,
         Self::DeleteBeforeCommit,
+        Self::NeverSpread,
         Self::CountLatched,
         Self::CreateEnded,
         Self::EchoSealed,

@@ -490,9 +490,10 @@ impl Node {
     /// Which records of the tile's range are the reader's; `None` when all are.
     fn filter(&self, range: RangeId, tile: Tile) -> Option<Filter> {
         let vnode = self.core.meta.of(range.topic);
-        let (topic, whole) = (vnode.topic(range.topic)?, vnode.range(range)?.span);
-        let (keyspace, hash) = (topic.keyspace, topic.key_hash);
-        if self.core.config.has_bug(Bug::ReadSiblings) {
+        let (topic, listed) = (vnode.topic(range.topic)?, vnode.range(range)?);
+        let (keyspace, hash, whole) = (topic.keyspace, topic.key_hash, listed.span);
+        let unfiltered = self.core.config.has_bug(Bug::MergedUnfiltered) && listed.parents.len() > 1;
+        if unfiltered || self.core.config.has_bug(Bug::ReadSiblings) {
             return None;
         }
         let elsewhere = self.core.config.has_bug(Bug::KeylessElsewhere);

@@ -133,7 +133,7 @@ pub enum Scrubbed {
     Repaired,
     /// It is not, and another node has a copy.
     Damaged,
-    /// It is not, and nobody else has one: nothing is deleted.
+    /// It is not, and no other copy is: nothing is deleted.
     Unrepairable,
     /// It could not be looked at now.
     Skipped,

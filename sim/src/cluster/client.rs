@@ -15,6 +15,7 @@ use wire::Reason;
 
 use super::model::{ADDRESS, Told};
 use super::node::ADMIN;
+use super::policies::Change;
 use super::records;
 use super::world::{Happening, World};
 use crate::invariants::{Violation, ensure};
@@ -47,6 +48,7 @@ pub(super) enum Op {
     },
     Produce(String),
     Fetch(String),
+    Administer(Change),
 }
 
 #[derive(Debug)]
@@ -99,7 +101,9 @@ impl World {
             return Ok(());
         }
         let op = self.sample();
-        self.request(id, op)
+        self.request(id, op)?;
+        // It may have ended over that.
+        if self.nodes[&id].process.is_some() { self.administer(id) } else { Ok(()) }
     }
 
     fn sample(&mut self) -> Op {
@@ -196,6 +200,7 @@ impl World {
             Op::Reshard(to) => Request::Cluster(OfCluster::Reshard { to: *to, dry_run: false }),
             Op::Look { of_ring: true } => Request::Cluster(OfCluster::Ring { from_token: 0, max: 1000 }),
             Op::Look { of_ring: false } => Request::Cluster(OfCluster::Status { after: None, max: 1 }),
+            Op::Administer(change) => change.request(),
             Op::Produce(topic) => Request::Produce(one_record(topic)),
             Op::Fetch(topic) => Request::Fetch(Fetch {
                 topic: Some(bytes(topic)),
@@ -313,6 +318,10 @@ impl World {
                 self.model.user(name).failures.note(told);
                 true
             }
+            Op::Administer(change) => {
+                self.administrators.told(change, told);
+                true
+            }
             Op::Seek(..)
             | Op::Reshard(_)
             | Op::Look { .. }
@@ -375,6 +384,7 @@ impl World {
             }
             (Op::Look { .. }, reply) => self.told_standing(id, &reply)?,
             (Op::Reshard(_), Reply::Resharding(_))
+            | (Op::Administer(_), Reply::Done | Reply::Rebalancing(_) | Reply::FlagEnabled(_))
             | (Op::Produce(_), Reply::Stored(1))
             | (Op::Fetch(_), Reply::Fetched(_)) => {}
             (op, reply) => {

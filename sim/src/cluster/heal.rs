@@ -198,6 +198,7 @@ impl World {
             let vnodes =
                 vnodes.filter_map(|vnode| Some((*vnode, process.node.vnode_tables(*vnode)?))).collect();
             self.model.check(cluster, &vnodes)?;
+            self.administrators.check(cluster, &vnodes)?;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ mod model;
 mod network;
 mod node;
 mod operator;
+mod policies;
 mod probes;
 pub mod records;
 mod ring;

@@ -13,6 +13,7 @@ use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
 use super::detect::{Heard, first_incarnation};
 use super::network::carried;
+use super::policies::FLAG;
 use super::records::platter::Memo;
 use super::world::{Happening, World};
 use crate::disk::{Faults, SimDisk};
@@ -121,8 +122,8 @@ impl World {
             name: node.name.as_str().into(),
             peer: format!("{}:4043", node.name).into(),
             client: Some(format!("{}:4040", node.name).into()),
-            attributes: inv_50::attributes(node.life),
-            flags: BTreeSet::new(),
+            attributes: inv_50::attributes(id, node.life),
+            flags: BTreeSet::from([FLAG.into()]),
             incarnation: first_incarnation(node.life),
         };
         config.formation = formation;

@@ -16,6 +16,7 @@ use super::model::Model;
 use super::network::{Network, Parcel};
 use super::node::Node;
 use super::operator::Operator;
+use super::policies::Administrators;
 use super::probes::Probes;
 use super::records::Records;
 use super::ring::Moves;
@@ -99,6 +100,7 @@ pub(super) struct World {
     pub(super) clients: Clients,
     pub(super) model: Model,
     pub(super) operator: Operator,
+    pub(super) administrators: Administrators,
     pub(super) probes: Probes,
     pub(super) records: Records,
     pub(super) setup: Setup,
@@ -169,6 +171,7 @@ impl World {
             clients: Clients::default(),
             model: Model::default(),
             operator: Operator::default(),
+            administrators: Administrators::new(seed),
             probes: Probes::default(),
             records: Records::default(),
             setup,

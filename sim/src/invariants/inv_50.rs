@@ -12,10 +12,20 @@ use types::NodeId;
 
 use super::{Violation, ensure};
 
+/// The attribute that is the same in all lives of a node.
+pub const RACK: &str = "rack";
+
+/// Its value.
+#[must_use]
+pub fn rack(node: NodeId) -> u128 {
+    node.0 % 3
+}
+
 /// What a node says about itself in a life.
 #[must_use]
-pub fn attributes(life: u64) -> BTreeMap<Arc<str>, Arc<str>> {
-    let mut attributes = BTreeMap::from([(Arc::from("life"), Arc::from(life.to_string()))]);
+pub fn attributes(node: NodeId, life: u64) -> BTreeMap<Arc<str>, Arc<str>> {
+    let said = [("life", life.to_string()), (RACK, rack(node).to_string())];
+    let mut attributes = BTreeMap::from(said.map(|(key, value)| (Arc::from(key), Arc::from(value))));
     if life % 2 == 1 {
         attributes.insert(Arc::from("odd"), Arc::from("yes"));
     }
@@ -24,7 +34,7 @@ pub fn attributes(life: u64) -> BTreeMap<Arc<str>, Arc<str>> {
 
 /// Judges what is listed of a node as of a life.
 pub fn of_this_life(node: NodeId, life: u64, listed: &BTreeMap<Arc<str>, Arc<str>>) -> Result<(), Violation> {
-    ensure(*listed == attributes(life), "INV-50", || {
+    ensure(*listed == attributes(node, life), "INV-50", || {
         format!("node {node} is listed in its life {life} with {listed:?}")
     })
 }

@@ -54,6 +54,7 @@ fn every_planted_bug_is_found() {
         (Bug::ForgetWaiting, 150),
         (Bug::MergeOneSide, 100),
         (Bug::ReadSiblings, 100),
+        (Bug::MergedUnfiltered, 300),
         (Bug::KeylessElsewhere, 100),
         (Bug::LeaveEarly, 100),
         (Bug::IgnoreCredit, 250),

@@ -24,7 +24,9 @@ fn twelve_seeds_lose_no_record() {
 /// What each of them found is in docs/simulation.md.
 #[test]
 fn seeds_that_found_bugs_of_the_product_stay_clean() {
-    for seed in [0, 3, 4, 12, 34, 51, 71, 114, 175, 20005, 120_039, 130_072, 140_049] {
+    for seed in
+        [0, 3, 4, 12, 34, 51, 71, 114, 175, 3128, 20005, 100_147, 120_039, 130_072, 140_049, 9_000_524]
+    {
         records::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
@@ -111,6 +113,9 @@ fn every_planted_bug_of_replication_is_found() {
         (Bug::ResumeSegment, 5..15),
         (Bug::SealShortest, 0..15),
         (Bug::TrimBelowSeal, 0..15),
+        (Bug::ReadPastCommitted, 0..60),
+        (Bug::DeleteBeforeCommit, 0..60),
+        (Bug::NeverSpread, 0..120),
         (Bug::ForgetProducers, 3..30),
         (Bug::AcceptForgotten, 3..30),
         (Bug::ForgetParents, 0..60),

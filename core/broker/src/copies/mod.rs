@@ -252,6 +252,10 @@ impl Node {
     pub(crate) fn served_copy(&mut self, owner: Owner, reply: store::Reply) {
         let Owner::Served { node, call, segment, bulk, bytes } = owner else { return };
         self.core.copies.settle(node, bytes);
+        if let store::Reply::Failed(store::Error::Damaged(_) | store::Error::Storage(_)) = reply {
+            // Whoever asked goes to another copy, and nobody else would look at this one before its turn.
+            self.scrub_first(segment);
+        }
         let reply = translate::reply_to_peer(segment, reply);
         let most = if bulk { limits::COPY_BULK_BYTES_MAX } else { limits::COPY_FRAME_BYTES_MAX };
         let reply = match translate::reply_bytes(&reply) {

@@ -29,6 +29,7 @@ use crate::meta;
 use crate::node::Node;
 use crate::planted::Bug;
 use crate::segments::EPOCH_FIRST;
+use crate::upkeep::{self, Scrubbed};
 
 /// Nodes outside the set of a segment that are asked for a copy at one time.
 const OTHERS_MAX: usize = 8;
@@ -302,8 +303,14 @@ impl Node {
             Some(Failure::NoSource | Failure::Target) if job.is(node, Found::Damaged) => Found::Damaged,
             Some(Failure::NoSource | Failure::Target) => Found::Failed,
         };
-        job.found.insert(node, found);
+        let was_damaged = job.found.insert(node, found) == Some(Found::Damaged);
         let carried = job.carried;
+        let is_hopeless = failure == Some(Failure::NoSource)
+            && job.found.values().all(|found| matches!(found, Found::Damaged | Found::Broken));
+        if was_damaged && (failure.is_none() || is_hopeless) {
+            let result = if is_hopeless { Scrubbed::Unrepairable } else { Scrubbed::Repaired };
+            self.core.upkeep(upkeep::Notice::Scrubbed { segment, result });
+        }
         match failure {
             None if carried => self.tell(Notice::Mended { segment, node }),
             None => {}
@@ -320,6 +327,7 @@ impl Node {
         let segment = key.0;
         let (living, rf) = (self.living(), self.core.config.segment_replicas.max(1));
         let domains = self.core.segment_domains(segment.range.topic);
+        let spreads = !self.core.config.has_bug(Bug::NeverSpread);
         let Some(job) = self.mend_job(key) else { return };
         let broken: BTreeSet<NodeId> =
             job.found.iter().filter(|(_, found)| **found == Found::Broken).map(|(node, _)| *node).collect();
@@ -336,7 +344,7 @@ impl Node {
         let healed = placing::healed(item, &keep, &alive, rf, domains.as_ref());
         // Whole ones move only once nothing else is wrong with the set.
         let is_well = job.replicas.iter().all(|node| keep.contains(node) && job.is(*node, Found::Whole));
-        let domains = domains.filter(|_| is_well);
+        let domains = domains.filter(|_| is_well && spreads);
         let apart = domains.and_then(|domains| placing::spread_out(item, &healed, &alive, &domains));
         let may = |it: &Move| {
             is_well && healed.contains(&it.from) && !healed.contains(&it.to) && alive.contains(&it.to)

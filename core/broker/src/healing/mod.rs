@@ -36,7 +36,7 @@ pub(crate) use seal::Progress;
 /// Segments being ended at one time.
 const SEALS_MAX: usize = 64;
 /// Segments whose copies are looked at, or made whole, at one time.
-const MENDS_MAX: usize = 16;
+pub(crate) const MENDS_MAX: usize = 16;
 /// Segments that wait for that; more are found by the next pass.
 const MENDS_WAITING_MAX: usize = 8_192;
 /// A primary without a connection for so long has lost its segments.
@@ -80,7 +80,7 @@ pub(crate) struct Healing {
     quiet: quiet::Quiet,
     quorums: quorum::Quorums,
     /// Reads for repairs wait until then.
-    pace_at: Instant,
+    pub(crate) pace_at: Instant,
 }
 
 /// What a question to a copy is for.

@@ -217,6 +217,8 @@ impl Node {
         if self.core.config.has_bug(Bug::AckEarly) {
             return;
         }
+        self.quorums.reached += u64::from(result.is_ok());
+        self.quorums.missed += u64::from(result == Err(produce::Error::NoQuorum));
         self.produced(append.asker, append.bytes, result);
         for echo in &append.echoes {
             self.produced(echo.asker, echo.bytes(), result.map(|_| echo.records.count));

@@ -158,3 +158,19 @@ async fn subscriptions_of_one_client_share_a_connection_and_outlive_their_broker
         assert_eq!(client.describe_group("t", &group).await.unwrap().lag, 0);
     }
 }
+
+#[test]
+fn a_load_of_packed_batches_with_headers_is_read_back() {
+    let place = Place::new();
+    let _broker = place.start();
+    for compression in ["lz4", "zstd"] {
+        let line = format!(
+            "loadtest --json --duration 1 --connections 2 --batch 20 --headers 2 --ranges 2 --max-errors 0 \
+             --topic {compression} --compression {compression}"
+        );
+        let told = crate::policies::malachi(&place, "admin", &line.split(' ').collect::<Vec<_>>()).unwrap();
+        let verified = &serde_json::from_str::<serde_json::Value>(&told).unwrap()["verified"];
+        assert!(verified["ok"] == true && verified["by_content"] == true, "{told}");
+        assert!(verified["found"].as_u64() > Some(0), "{told}");
+    }
+}

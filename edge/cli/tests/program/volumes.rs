@@ -41,6 +41,29 @@ fn records_leave_room_and_a_node_starts_without_any() {
     wait_for("records to be taken again", || admin(&place, "produce kept 1").is_ok());
 }
 
+/// The same permission. Nobody removes anything by hand: a policy makes the room.
+#[test]
+fn on_a_full_volume_positions_are_committed_and_segments_expire() {
+    if std::env::var_os("E2E_HOSTS").is_none() {
+        return;
+    }
+    let place = Place::new()
+        .with("MALACHI_SEGMENT_MAX_BYTES", "1000000")
+        .with("MALACHI_RETENTION_INTERVAL_MS", "100");
+    let _volume = Volume::new(&place.log_dir(), 16);
+    let _broker = start(&place);
+    admin(&place, "produce kept 5 --create").unwrap();
+    let load = "loadtest --topic large --duration 1 --connections 1 --record-size 100000";
+    wait_for("the volume to be full", || admin(&place, load).unwrap().contains("storage"));
+    let read = |line| admin(&place, line).unwrap().lines().count();
+    assert_eq!((read("consume kept --group g --limit 2"), read("consume kept --group g")), (2, 3));
+    admin(&place, "policy define brief --max-bytes 0").unwrap();
+    admin(&place, "policy bind large brief").unwrap();
+    let taken =
+        "loadtest --topic after --duration 1 --connections 1 --record-size 100000 --rate 20 --max-errors 0";
+    wait_for("records to be taken again", || admin(&place, taken).is_ok());
+}
+
 #[test]
 fn files_removed_under_a_broker_are_missed_and_made_anew() {
     let nodes = three();

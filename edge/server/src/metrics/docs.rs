@@ -32,7 +32,8 @@ behind, of which there are at most `MALACHI_LAG_METRICS_MAX_GROUPS`.
 
 What is counted since the start ends in `_total`; everything else but the histograms (`_seconds` with `_bucket`, \
 `_sum` and `_count`) is a number of the moment. Those of the core, the store and the Raft log are asked for when \
-somebody looks; `malachi_core_seen_seconds` tells how old they are.
+somebody looks; `malachi_core_seen_seconds` tells how old they are. Flushes are counted by volume \
+(`malachi_disk_*`); the ranges, segments and bytes of one topic are told by `malachi topic describe`.
 
 | series | labels | means |
 |---|---|---|

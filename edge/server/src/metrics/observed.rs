@@ -198,6 +198,8 @@ mod tests {
             unlisted_copies: 2,
             producers: (3, 8),
             repeats: broker::Repeats { answered: 5, ..Default::default() },
+            quorums: broker::Quorums { reached: 6, missed: 1 },
+            failures: broker::Failures { enospc: 2, ..Default::default() },
             store,
             raft_log,
             ..Gauges::default()
@@ -221,6 +223,9 @@ mod tests {
                 "malachi_producers 3",
                 r#"malachi_producer_requests_total{outcome="repeated"} 5"#,
                 r#"malachi_producer_requests_total{outcome="ahead"} 0"#,
+                r#"malachi_replication_commits_total{result="no_quorum"} 1"#,
+                r#"malachi_storage_failures_total{reason="enospc"} 2"#,
+                r#"malachi_storage_failures_total{reason="eio"} 0"#,
                 "malachi_raft_log_entry_bytes 13",
                 r#"malachi_disk_flushes_total{volume="log"} 7"#,
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000004"} 0"#,

@@ -16,10 +16,17 @@ pub(super) fn core_series(make: &Maker<'_>) -> Vec<(IntGauge, OfCore)> {
 
 /// What the core counts, registered.
 pub(super) fn core_counters(make: &Maker<'_>) -> Vec<(IntCounter, OfCore)> {
-    let repeats = make.counters(REPEATS.0, REPEATS.1, &["outcome"]);
-    let by_outcome =
-        REPEATS_BY.iter().map(|(outcome, value)| (repeats.with_label_values(&[*outcome]), *value));
-    by_outcome.chain([(make.counter(READS.0, READS.1), READS.2)]).collect()
+    let mut all = vec![(make.counter(READS.0, READS.1), READS.2)];
+    let labelled: [(_, _, &[_]); 3] = [
+        (REPEATS, "outcome", &REPEATS_BY),
+        (COMMITS, "result", &COMMITS_BY),
+        (FAILURES, "reason", &FAILURES_BY),
+    ];
+    for ((name, help), label, values) in labelled {
+        let counters = make.counters(name, help, &[label]);
+        all.extend(values.iter().map(|(word, value)| (counters.with_label_values(&[*word]), *value)));
+    }
+    all
 }
 
 #[rustfmt::skip]
@@ -64,6 +71,7 @@ const STORE: &[Series] = &[
     ("malachi_store_stopped_copies", "Copies a write failed on since the start", |o| count(o.gauges.store.stopped)),
     ("malachi_store_latched_copies", "Damaged copies, out of service until a person has looked", |o| count(o.gauges.store.latched)),
     ("malachi_store_unreadable_copies", "Copies whose copy.meta cannot be read", |o| count(o.gauges.store.unreadable)),
+    ("malachi_storage_failed_copies", "Copies that are stopped, latched or unreadable", |o| count(o.gauges.store.stopped + o.gauges.store.latched + o.gauges.store.unreadable)),
     ("malachi_store_unlisted_copies", "Copies that no topic lists, those being removed included", |o| count(o.gauges.unlisted_copies)),
     ("malachi_store_open_files", "Log files of copies that are open", |o| count(o.gauges.store.open_files)),
     ("malachi_store_dirty_copies", "Copies with appends that were not sent to the disk yet", |o| count(o.gauges.store.dirty)),
@@ -104,6 +112,26 @@ pub(super) const REPEATS_BY: [(&str, OfCore); 6] = [
     ("fenced", |o| o.gauges.repeats.fenced),
     ("ahead", |o| o.gauges.repeats.ahead),
     ("unread", |o| o.gauges.repeats.unread),
+];
+
+const COMMITS: (&str, &str) = (
+    "malachi_replication_commits_total",
+    "Appends this node was primary of: `ok` were synced on a quorum of the copies, `no_quorum` were not in time",
+);
+
+const COMMITS_BY: [(&str, OfCore); 2] =
+    [("ok", |o| o.gauges.quorums.reached), ("no_quorum", |o| o.gauges.quorums.missed)];
+
+const FAILURES: (&str, &str) = (
+    "malachi_storage_failures_total",
+    "Requests to copies here that failed in storage, by why; a copy taken out of service for damage counts as `other`",
+);
+
+const FAILURES_BY: [(&str, OfCore); 4] = [
+    ("enospc", |o| o.gauges.failures.enospc),
+    ("eio", |o| o.gauges.failures.eio),
+    ("erofs", |o| o.gauges.failures.erofs),
+    ("other", |o| o.gauges.failures.other),
 ];
 
 /// Reads of earlier segments for what they say of producers.

@@ -77,7 +77,7 @@ impl UpkeepSeries {
             ),
             scrubbed: make.counters(
                 "malachi_storage_scrub_segments_total",
-                "Sealed copies verified, by what came of it",
+                "Sealed copies verified, by what came of it; of several copies `repaired` and `unrepairable` are counted by the node that mends them",
                 &["result"],
             ),
             damaged: make.counter(

@@ -280,6 +280,9 @@ impl World {
                 if let Some(short) = inv_34::short(segment, &listed.replicas, wanted) {
                     return Ok(Some(short));
                 }
+                if let Some(crowded) = self.crowded(tables, segment, &listed.replicas) {
+                    return Ok(Some(crowded));
+                }
                 for id in &listed.replicas {
                     let held = disks.get(id).and_then(|disk| disk.get(&segment));
                     if let Some(what) = inv_35::settled(held.map(|held| &held.extent), end) {

@@ -59,6 +59,8 @@ struct Mix {
     segment_bytes: u64,
     prepares_segments: bool,
     segment_age: Option<Duration>,
+    /// How long a copy may be behind before its segment goes on elsewhere.
+    behind_max: Duration,
     tail_cache_bytes: usize,
     journal_bytes: u64,
     flush_bytes: u64,
@@ -159,6 +161,7 @@ impl Records {
             open_copies_max: rng.random_range(2..8),
             // Nothing is drawn for these: seeds of before go on as they were.
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
+            behind_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
             audits: if seed.is_multiple_of(5) { 12 } else { 30 },
             much: [Some(2), None, Some(6), None][(seed % 4) as usize],
         };
@@ -194,6 +197,7 @@ impl Records {
         config.orphan_sweep.min_age = Duration::from_secs(10);
         config.orphan_sweep.sightings = 2;
         config.segment_age = mix.segment_age;
+        config.behind_max = mix.behind_max;
         config.store.tail_cache_bytes = mix.tail_cache_bytes;
         config.store.journal_bytes = mix.journal_bytes;
         config.store.flush_bytes = mix.flush_bytes;

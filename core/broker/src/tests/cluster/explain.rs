@@ -102,6 +102,44 @@ fn a_follower_that_is_away_is_named() {
 }
 
 #[test]
+fn a_follower_whose_disk_is_slow_is_short_and_says_why() {
+    let (mut cluster, holders) = with_record(3);
+    cluster.nodes[holders[2]].log.hold = true;
+    assert_eq!(cluster.ask(holders[0], produce("t", &["b"])), Reply::Stored(1));
+    let told = cluster.why(holders[0], of_range(0));
+    let healths: Vec<CopyHealth> = told.segment.unwrap().copies.iter().map(|copy| copy.health).collect();
+    assert_eq!(healths, [CopyHealth::Intact, CopyHealth::Intact, CopyHealth::Short]);
+    cluster.pass(Duration::from_secs(3));
+    for (node, cause) in [(holders[1], "alive"), (holders[2], "slow_disk")] {
+        assert_eq!(text(&cluster.why(node, of_node(node)).cause), cause);
+    }
+    cluster.nodes[holders[2]].log.hold = false;
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(text(&cluster.why(holders[2], of_node(holders[2])).cause), "alive");
+}
+
+#[test]
+fn a_copy_that_is_made_anew_is_said_to_be() {
+    let (mut cluster, holders) = with_record(3);
+    cluster.restart(holders[0]);
+    cluster.until("it ended and is whole", |cluster| cluster.is_healed(0, "t", 3));
+    let (segment, _) = cluster.segments(0, "t")[0].clone();
+    // Nothing is carried for now.
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.node.healing.pace_at = node.now.plus(Duration::from_secs(40)));
+    cluster.nodes[1].latch(segment, FailReason::Other);
+    cluster
+        .until("it is begun", |cluster| cluster.extent(1, segment).is_some_and(|extent| extent.rebuilding));
+    assert_eq!(cluster.healths(0, 0, Depth::Copies)[1], CopyHealth::Rebuilding);
+    // That it was being made is on its disk.
+    cluster.restart(1);
+    cluster.until("it is whole", |cluster| cluster.is_healed(0, "t", 3));
+    assert_eq!(cluster.read_all(1, "t"), ["a"]);
+}
+
+#[test]
 fn records_without_a_quorum_are_explained_by_who_lacks_them() {
     let (mut cluster, holders) = with_record(3);
     cluster.cut_off(holders[0]);
@@ -284,6 +322,8 @@ fn a_full_volume_is_called_full_until_it_has_room_again() {
     assert_eq!((text(&told.cause), told.verdict), ("full", Verdict::Stands));
     assert!(text(&told.text).contains("n0") && told.since_ms.is_some(), "{}", text(&told.text));
     assert_eq!(text(&cluster.why(0, of_range(0)).cause), "full");
+    let gauges = cluster.nodes[0].node.gauges();
+    assert!(gauges.failures.enospc > 0 && gauges.quorums.reached == 1, "{gauges:?}");
     let Reply::Fetched(fetched) = cluster.ask(0, Request::Fetch(fetch("t"))) else { panic!("it is there") };
     assert_eq!(Page::of(fetched).values, ["a"], "reads go on");
     cluster.nodes[0].log.fail_writes = None;

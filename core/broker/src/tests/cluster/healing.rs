@@ -8,6 +8,7 @@ use wire::request::NodeChange;
 
 use super::operator::change;
 use super::*;
+use crate::upkeep::Scrubbed;
 
 impl Cluster {
     /// The segments of a topic, as a node knows them.
@@ -26,6 +27,12 @@ impl Cluster {
             Some(store::Status::Here(extent)) => Some(extent),
             _ => None,
         }
+    }
+
+    /// How often the nodes have told that of a copy.
+    pub(super) fn scrubbed(&self, wanted: Scrubbed) -> usize {
+        let is_it = |notice: &&Notice| matches!(notice, Notice::Upkeep(crate::upkeep::Notice::Scrubbed { result, .. }) if *result == wanted);
+        self.nodes.iter().flat_map(|node| &node.notices).filter(is_it).count()
     }
 
     pub(super) fn is_whole(&self, node: usize, (segment, listed): &(SegmentId, Segment)) -> bool {
@@ -163,6 +170,7 @@ fn a_copy_out_of_service_because_of_damage_is_made_anew_from_a_whole_one() {
         cluster.until("it is whole again", |cluster| cluster.is_healed(0, "t", 3));
     }
     assert_eq!(cluster.read_all(1, "t"), ["a", "b"]);
+    assert_eq!((cluster.scrubbed(Scrubbed::Repaired), cluster.scrubbed(Scrubbed::Unrepairable)), (3, 0));
 }
 
 /// Its directory is in the way of the copy that is to come.
@@ -196,6 +204,7 @@ fn damage_everywhere_is_kept() {
         let extent = cluster.extent(node, segment).expect("it is kept");
         assert_eq!((extent.end, extent.state), (types::Offset(2), State::Latched(store::FailReason::Other)));
     }
+    assert!(cluster.scrubbed(Scrubbed::Unrepairable) > 0 && cluster.scrubbed(Scrubbed::Repaired) == 0);
 }
 
 #[test]
@@ -444,6 +453,30 @@ fn the_end_comes_soon_after_the_connection_is_lost() {
     let took = cluster.nodes[third].now.since(before);
     assert!(took <= Duration::from_millis(500), "{took:?}");
     assert_eq!(cluster.read_all(third, topic), ["a", "b"]);
+}
+
+#[test]
+fn copies_are_carried_no_faster_than_they_may_be() {
+    let mut cluster = Cluster::of(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_bytes = 1);
+    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
+    for _ in 0..40 {
+        assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
+    }
+    cluster.until("all are whole", |cluster| cluster.is_healed(0, "t", 3));
+    let segments = cluster.segments(0, "t");
+    cluster.nodes[2].log.wipe();
+    cluster.restart(2);
+    // One segment in a second.
+    let bytes = segments[0].1.sealed_bytes();
+    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.mend_bytes_per_second = bytes);
+    let whole = |cluster: &Cluster| segments.iter().filter(|segment| cluster.is_whole(2, segment)).count();
+    cluster.until("it has begun", |cluster| whole(cluster) > 0);
+    cluster.pass(Duration::from_secs(20));
+    // Those that are looked at at one time may all begin at once.
+    let carried = whole(&cluster);
+    assert!((15..=20 + crate::healing::MENDS_MAX).contains(&carried), "{carried}");
+    cluster.until("all are whole again", |cluster| cluster.is_healed(0, "t", 3));
 }
 
 #[test]

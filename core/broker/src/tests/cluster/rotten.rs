@@ -24,6 +24,17 @@ fn with_ended() -> (Cluster, Vec<usize>) {
 /// A byte of the header of the second batch: one record takes 72 bytes and 18.
 const IN_B: usize = 100;
 
+/// Its turn in the scrub would be days away.
+#[test]
+fn damage_that_another_node_came_upon_is_mended() {
+    let (mut cluster, holders) = with_ended();
+    let reader = cluster.join();
+    cluster.until("it knows", |cluster| cluster.nodes[reader].ready && cluster.knows(reader, "t"));
+    cluster.nodes[holders[0]].log.flip(".log", IN_B);
+    assert_eq!(cluster.read_all(reader, "t"), ["a", "b"]);
+    cluster.until("it is mended", |cluster| cluster.scrubbed(crate::upkeep::Scrubbed::Repaired) == 1);
+}
+
 #[test]
 fn what_a_node_that_is_away_may_have_is_waited_for_and_mends_the_others() {
     let (mut cluster, holders) = with_ended();

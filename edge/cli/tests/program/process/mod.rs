@@ -89,7 +89,7 @@ impl Place {
             // A test logs in more often than people do.
             .env("MALACHI_AUTH_RATE_LIMIT", "100000")
             // Both ways to run, whatever this machine would choose; the nodes of a cluster mostly differ.
-            .env("MALACHI_CONNECTION_THREADS", if self.port / 2 % 3 == 0 { "2" } else { "0" })
+            .env("MALACHI_CONNECTION_THREADS", if (self.port / 2).is_multiple_of(3) { "2" } else { "0" })
             .env("MALACHI_TCP_PORT", self.port.to_string())
             .env("MALACHI_DASHBOARD_PORT", self.dashboard.to_string())
             .env("MALACHI_LOG_DATA_DIR", self.log_dir())
