@@ -7,6 +7,7 @@
 //! A member that was told that its leader cannot be reached does not wait for that: the leader's silence counts from
 //! then on as one that has lasted, so that whoever asks for its vote is heard, and the members stand one after the other
 //! in the order of their numbers. One that is mistaken asks in vain: those who hear the leader do not listen to it.
+//! Two that stood at the same moment all the same refuse each other, and take their turns again.
 
 use types::NodeId;
 
@@ -74,7 +75,9 @@ impl Group {
 
     /// How many ticks this member waits in the part it has, once. In a hurry, its turn.
     fn patience(&mut self) -> usize {
-        if !std::mem::take(&mut self.election.hurries) {
+        let raft = &self.engine.raft;
+        let is_refused = raft.state == StateRole::Candidate && raft.prs().tally_votes().1 > 0;
+        if !std::mem::take(&mut self.election.hurries) && !is_refused {
             return self.election.timeout;
         }
         let followed = self.followed_replica();
@@ -84,6 +87,7 @@ impl Group {
         match self.engine.raft.state {
             StateRole::Follower => self.election.timeout.min(self.config.election_ticks as usize + 1 + turn),
             StateRole::PreCandidate => self.election.timeout.min(TURN_TICKS + turn),
+            StateRole::Candidate if is_refused => self.election.timeout.min(TURN_TICKS + turn),
             // Votes are on their way, or it leads.
             StateRole::Candidate | StateRole::Leader => self.election.timeout,
         }

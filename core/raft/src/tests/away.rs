@@ -47,6 +47,21 @@ fn whoever_is_told_later_is_waited_for_by_asking_again() {
     assert!(others.contains(&cluster.leader().unwrap()));
 }
 
+/// The first asks again just when it is the turn of the second: both stand, and each has its own vote alone.
+#[test]
+fn two_that_stood_at_once_do_not_wait_for_long() {
+    let (mut cluster, gone) = Cluster::led(3);
+    let before = term(&mut cluster, gone);
+    let others = cluster.others(gone);
+    cluster.cut_off = vec![gone, others[0]];
+    tick(&mut cluster, &others);
+    cluster.cut_off = vec![gone];
+    (0..2).for_each(|_| tick(&mut cluster, &others));
+    assert!(cluster.leader().is_none() && others.iter().all(|id| term(&mut cluster, *id) > before));
+    (0..SOON).for_each(|_| tick(&mut cluster, &others));
+    assert!(others.contains(&cluster.leader().unwrap()));
+}
+
 #[test]
 fn the_first_is_not_waited_for_when_it_is_away_as_well() {
     let (mut cluster, gone) = Cluster::led(5);
