@@ -267,6 +267,7 @@ impl World {
             }
         };
         self.summary.messages += 1;
+        self.voters.hear(from, id, self.now);
         self.say(|| format!("node {id} from {from}: {}", shown(&event)));
         self.step(id, Event::Peer(from, event))
     }

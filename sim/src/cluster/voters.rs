@@ -46,9 +46,16 @@ pub(super) struct Voters {
     reached: BTreeMap<(VnodeId, NodeId), u64>,
     /// When it could not.
     missed: BTreeMap<(VnodeId, NodeId), u64>,
+    /// When something of the first node came to the second last.
+    heard: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 impl Voters {
+    /// A link that carries for a moment brings all it held, and may be cut again before anybody looks.
+    pub(super) fn hear(&mut self, from: NodeId, by: NodeId, now: u64) {
+        self.heard.insert((from, by), now);
+    }
+
     fn of(&self, group: VnodeId, voters: &BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
         let is_reached =
             |node: &&NodeId| self.reached.get(&(group, **node)).is_some_and(|at| at + BELIEVED >= now);
@@ -136,6 +143,12 @@ impl World {
                 self.voters.reached.insert((group, node), self.now);
             } else {
                 self.voters.missed.insert((group, node), self.now);
+                if let Some(heard) =
+                    self.voters.heard.get(&(node, id)).filter(|_| self.takes_part(node, group))
+                {
+                    let reached = self.voters.reached.entry((group, node)).or_default();
+                    *reached = (*reached).max(*heard);
+                }
             }
         }
     }
@@ -153,10 +166,12 @@ impl World {
 
     /// Whether a leader can reach a member of its group.
     fn reaches(&self, leader: NodeId, node: NodeId, group: VnodeId) -> bool {
-        let Some(process) = self.nodes.get(&node).and_then(|node| node.process.as_ref()) else {
-            return false;
-        };
-        let takes_part = process.node.replica(group).is_some_and(|replica| replica.role() != Role::Stopped);
-        takes_part && (node == leader || self.is_heard(node, leader))
+        self.takes_part(node, group) && (node == leader || self.is_heard(node, leader))
+    }
+
+    fn takes_part(&self, node: NodeId, group: VnodeId) -> bool {
+        let process = self.nodes.get(&node).and_then(|node| node.process.as_ref());
+        let replica = process.and_then(|process| process.node.replica(group));
+        replica.is_some_and(|replica| replica.role() != Role::Stopped)
     }
 }
