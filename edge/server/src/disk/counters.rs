@@ -3,9 +3,44 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Number of buckets of sync durations: bucket `n` counts syncs that took less than `2^n` microseconds and
-/// no bucket before it counts; the last one counts the rest.
-pub const SYNC_BUCKETS: usize = 25;
+/// Number of buckets of [`Durations`].
+pub const DURATION_BUCKETS: usize = 25;
+
+/// How long each of many took.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Durations {
+    /// Bucket `n` counts what took less than `2^n` microseconds and no bucket before it counts; the last one counts the rest.
+    pub buckets: [u64; DURATION_BUCKETS],
+    /// All of them together.
+    pub sum: Duration,
+}
+
+impl Durations {
+    /// How many there were.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.buckets.iter().sum()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Histogram {
+    buckets: [AtomicU64; DURATION_BUCKETS],
+    micros: AtomicU64,
+}
+
+impl Histogram {
+    fn observe(&self, took: Duration) {
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let bits = usize::try_from(u64::BITS - micros.leading_zeros()).unwrap_or(usize::MAX);
+        add(&self.micros, micros);
+        add(&self.buckets[bits.min(DURATION_BUCKETS - 1)], 1);
+    }
+
+    fn snapshot(&self) -> Durations {
+        Durations { buckets: self.buckets.each_ref().map(get), sum: Duration::from_micros(get(&self.micros)) }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -13,9 +48,8 @@ pub(super) struct Counters {
     flushed_jobs: AtomicU64,
     flushed_bytes: AtomicU64,
     write_calls: AtomicU64,
-    syncs: AtomicU64,
-    sync_micros: AtomicU64,
-    sync_buckets: [AtomicU64; SYNC_BUCKETS],
+    syncs: Histogram,
+    durable_flushes: Histogram,
     reads: AtomicU64,
     read_bytes: AtomicU64,
     failures: AtomicU64,
@@ -34,10 +68,10 @@ pub struct Snapshot {
     pub write_calls: u64,
     /// Syncs of files and directories, failed ones included.
     pub syncs: u64,
-    /// Time spent in them.
-    pub sync_time: Duration,
-    /// How long each took; see [`SYNC_BUCKETS`].
-    pub sync_buckets: [u64; SYNC_BUCKETS],
+    /// How long each of them took.
+    pub sync_durations: Durations,
+    /// The same of flushes that wrote something and synced it without a failure, from the first write to the last sync.
+    pub flush_durations: Durations,
     /// Reads.
     pub reads: u64,
     /// Bytes they gave.
@@ -49,6 +83,10 @@ pub struct Snapshot {
 fn add(counter: &AtomicU64, amount: u64) {
     // Each counter stands alone, so no ordering between them is needed.
     counter.fetch_add(amount, Ordering::Relaxed);
+}
+
+fn get(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
 }
 
 impl Counters {
@@ -63,11 +101,11 @@ impl Counters {
     }
 
     pub(super) fn synced(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bits = usize::try_from(u64::BITS - micros.leading_zeros()).unwrap_or(usize::MAX);
-        add(&self.syncs, 1);
-        add(&self.sync_micros, micros);
-        add(&self.sync_buckets[bits.min(SYNC_BUCKETS - 1)], 1);
+        self.syncs.observe(took);
+    }
+
+    pub(super) fn made_durable(&self, took: Duration) {
+        self.durable_flushes.observe(took);
     }
 
     pub(super) fn read(&self, bytes: usize) {
@@ -80,15 +118,15 @@ impl Counters {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let sync_durations = self.syncs.snapshot();
         Snapshot {
             flushes: get(&self.flushes),
             flushed_jobs: get(&self.flushed_jobs),
             written_bytes: get(&self.flushed_bytes),
             write_calls: get(&self.write_calls),
-            syncs: get(&self.syncs),
-            sync_time: Duration::from_micros(get(&self.sync_micros)),
-            sync_buckets: std::array::from_fn(|at| get(&self.sync_buckets[at])),
+            syncs: sync_durations.count(),
+            sync_durations,
+            flush_durations: self.durable_flushes.snapshot(),
             reads: get(&self.reads),
             read_bytes: get(&self.read_bytes),
             failures: get(&self.failures),
@@ -106,9 +144,9 @@ mod tests {
         for (micros, bucket) in
             [(0, 0), (1, 1), (2, 2), (3, 2), (4, 3), (1023, 10), (1024, 11), (1 << 40, 24)]
         {
-            let before = counters.snapshot().sync_buckets[bucket];
+            let before = counters.snapshot().sync_durations.buckets[bucket];
             counters.synced(Duration::from_micros(micros));
-            assert_eq!(counters.snapshot().sync_buckets[bucket], before + 1, "{micros} us");
+            assert_eq!(counters.snapshot().sync_durations.buckets[bucket], before + 1, "{micros} us");
         }
     }
 }

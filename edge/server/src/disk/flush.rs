@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use storage::disk::{Completion, Error, FileId, Job, JobId, Output, Step};
 use types::limits;
@@ -101,6 +102,11 @@ impl Member {
             .filter_map(|(index, step)| if let Step::Sync(file) = step { Some((index, *file)) } else { None })
     }
 
+    /// Whether it writes bytes of its own, not only zeros, and syncs.
+    fn is_append(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Write { .. })) && self.syncs().next().is_some()
+    }
+
     /// The first failure is the job's.
     fn fail(&mut self, step: usize, failure: Failure) {
         if self.result.is_ok() {
@@ -165,6 +171,7 @@ impl Flush {
     }
 
     fn run(mut self, volume: &mut Volume, complete: &dyn Fn(Completion)) {
+        let started = Instant::now();
         for at in 0..self.members.len() {
             match self.members[at].only_file() {
                 Some(file) => self.write_joined(volume, at, file),
@@ -174,6 +181,11 @@ impl Flush {
         self.write_and_sync(volume);
         let counters = &volume.shared.counters;
         counters.flushed(self.members.len());
+        if self.members.iter().all(|member| member.result.is_ok())
+            && self.members.iter().any(Member::is_append)
+        {
+            counters.made_durable(started.elapsed());
+        }
         for member in self.members {
             if member.result.is_err() {
                 counters.failed();

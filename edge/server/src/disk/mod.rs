@@ -39,7 +39,7 @@ use std::thread::JoinHandle;
 use storage::disk::{Completion, Job, Step};
 
 pub use channel::ChannelDisk;
-pub use counters::{SYNC_BUCKETS, Snapshot};
+pub use counters::{DURATION_BUCKETS, Durations, Snapshot};
 
 use queue::Queue;
 use volume::{Shared, Volume};

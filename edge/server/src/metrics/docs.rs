@@ -6,7 +6,7 @@ use std::path::Path;
 
 use prometheus::core::Desc;
 
-use super::observed::SYNC_SECONDS;
+use super::observed::DURATIONS;
 use super::{Metrics, lag};
 
 /// What one series is called and means.
@@ -41,8 +41,11 @@ somebody looks; `malachi_core_seen_seconds` tells how old they are. Flushes are 
 
 fn page() -> String {
     let mut all = Metrics::new().described;
-    let (name, help) = SYNC_SECONDS;
-    all.push(Described { name: name.to_owned(), labels: vec!["volume".to_owned()], help: help.to_owned() });
+    all.extend(DURATIONS.map(|(name, help, _)| Described {
+        name: name.to_owned(),
+        labels: vec!["volume".to_owned()],
+        help: help.to_owned(),
+    }));
     let labels: Vec<String> = lag::LABELS.map(str::to_owned).to_vec();
     all.extend(lag::OF_GROUP.iter().map(|(name, help, _)| Described {
         name: (*name).to_owned(),

@@ -13,7 +13,7 @@ use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge};
 use super::process::Process;
 use super::series::{OfCore, core_counters, core_series};
 use super::{Maker, volume};
-use crate::disk::{SYNC_BUCKETS, Snapshot};
+use crate::disk::{DURATION_BUCKETS, Durations, Snapshot};
 
 /// The core and its disks at one instant.
 #[derive(Clone, Debug)]
@@ -108,7 +108,7 @@ impl Seen {
             }
         }
         let mut families = super::lag::families(&observed.lags);
-        families.push(sync_seconds(&disks));
+        families.extend(DURATIONS.map(|timed| durations(timed, &disks)));
         families
     }
 }
@@ -130,32 +130,42 @@ fn disk_series(make: &Maker<'_>) -> Vec<(IntCounterVec, OfDisk)> {
     series.into_iter().map(|(name, help, value)| (make.counters(name, help, &["volume"]), value)).collect()
 }
 
-/// Built anew from what the disks count: its name and help.
-pub(super) const SYNC_SECONDS: (&str, &str) =
-    ("malachi_disk_sync_duration_seconds", "Duration of syncs of files and directories");
+/// A histogram that the disks keep: its name, its help, and where it is.
+type Timed = (&'static str, &'static str, fn(&Snapshot) -> Durations);
 
-/// How long the syncs of each disk took.
-fn sync_seconds(disks: &[(Volume, Snapshot)]) -> MetricFamily {
+/// Built anew from what the disks count.
+pub(super) const DURATIONS: [Timed; 2] = [
+    ("malachi_disk_sync_duration_seconds", "Duration of syncs of files and directories", |s| {
+        s.sync_durations
+    }),
+    (
+        "malachi_storage_flush_duration_seconds",
+        "Duration of flushes that wrote something and succeeded, write and sync",
+        |s| s.flush_durations,
+    ),
+];
+
+fn durations((name, help, of): Timed, disks: &[(Volume, Snapshot)]) -> MetricFamily {
     let mut family = MetricFamily::default();
-    family.set_name(SYNC_SECONDS.0.to_owned());
-    family.set_help(SYNC_SECONDS.1.to_owned());
+    family.set_name(name.to_owned());
+    family.set_help(help.to_owned());
     family.set_field_type(MetricType::HISTOGRAM);
     let metrics = disks.iter().map(|(disk, snapshot)| {
         let mut label = LabelPair::default();
         label.set_name("volume".to_owned());
         label.set_value(volume(*disk).to_owned());
         let mut metric = Metric::from_label(vec![label]);
-        metric.set_histogram(histogram(snapshot));
+        metric.set_histogram(histogram(&of(snapshot)));
         metric
     });
     family.set_metric(metrics.collect());
     family
 }
 
-fn histogram(snapshot: &Snapshot) -> Histogram {
+fn histogram(durations: &Durations) -> Histogram {
     let mut cumulative = 0;
     // The last one counts the rest: it is what the count says.
-    let buckets = snapshot.sync_buckets[..SYNC_BUCKETS - 1].iter().zip(0..).map(|(count, power)| {
+    let buckets = durations.buckets[..DURATION_BUCKETS - 1].iter().zip(0..).map(|(count, power)| {
         cumulative += count;
         let mut bucket = Bucket::default();
         bucket.set_upper_bound(1e-6 * 2_f64.powi(power));
@@ -165,8 +175,8 @@ fn histogram(snapshot: &Snapshot) -> Histogram {
     let buckets = buckets.collect();
     let mut histogram = Histogram::default();
     histogram.set_bucket(buckets);
-    histogram.set_sample_count(snapshot.syncs);
-    histogram.set_sample_sum(snapshot.sync_time.as_secs_f64());
+    histogram.set_sample_count(durations.count());
+    histogram.set_sample_sum(durations.sum.as_secs_f64());
     histogram
 }
 
@@ -181,15 +191,11 @@ mod tests {
     fn the_core_is_shown_as_it_was_seen_last() {
         let metrics = Metrics::new();
         assert!(!metrics.text(None, 0).contains("malachi_disk_sync_duration_seconds"), "nothing was seen");
-        let mut sync_buckets = [0; SYNC_BUCKETS];
-        (sync_buckets[3], sync_buckets[SYNC_BUCKETS - 1]) = (2, 1);
-        let log = Snapshot {
-            flushes: 7,
-            syncs: 3,
-            sync_time: Duration::from_millis(5),
-            sync_buckets,
-            ..Snapshot::default()
-        };
+        let mut buckets = [0; DURATION_BUCKETS];
+        (buckets[3], buckets[DURATION_BUCKETS - 1]) = (2, 1);
+        let sync_durations = Durations { buckets, sum: Duration::from_millis(5) };
+        let flush_durations = Durations { buckets, sum: Duration::from_millis(8) };
+        let log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
         let store = storage::store::Gauges { held_bytes: 12, journal_usable: true, ..Default::default() };
         let raft_log = storage::raft_log::Gauges { entry_bytes: 13, ..Default::default() };
         let gauges = Gauges {
@@ -233,6 +239,7 @@ mod tests {
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="+Inf"} 3"#,
                 r#"malachi_disk_sync_duration_seconds_sum{volume="log"} 0.005"#,
                 r#"malachi_disk_sync_duration_seconds_count{volume="raft"} 0"#,
+                r#"malachi_storage_flush_duration_seconds_sum{volume="log"} 0.008"#,
             ] {
                 assert!(text.lines().any(|shown| shown == line), "{line}\n{text}");
             }

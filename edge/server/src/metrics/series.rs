@@ -69,7 +69,7 @@ const STORE: &[Series] = &[
     ("malachi_store_copies", "Segment copies, whatever became of them", |o| count(o.gauges.store.copies)),
     ("malachi_store_active_copies", "Copies that take appends, as far as is known without opening them", |o| count(o.gauges.store.active)),
     ("malachi_store_stopped_copies", "Copies a write failed on since the start", |o| count(o.gauges.store.stopped)),
-    ("malachi_store_latched_copies", "Damaged copies, out of service until a person has looked", |o| count(o.gauges.store.latched)),
+    ("malachi_store_latched_copies", "Damaged copies, out of service until they are made anew from another", |o| count(o.gauges.store.latched)),
     ("malachi_store_unreadable_copies", "Copies whose copy.meta cannot be read", |o| count(o.gauges.store.unreadable)),
     ("malachi_storage_failed_copies", "Copies that are stopped, latched or unreadable", |o| count(o.gauges.store.stopped + o.gauges.store.latched + o.gauges.store.unreadable)),
     ("malachi_store_unlisted_copies", "Copies that no topic lists, those being removed included", |o| count(o.gauges.unlisted_copies)),

@@ -110,6 +110,22 @@ fn waiting_appends_are_one_write_and_one_sync() {
 }
 
 #[test]
+fn only_flushes_that_make_something_durable_are_timed() {
+    let mut bench = Bench::new();
+    bench.create(A);
+    bench.hold(B, device("/dev/full"));
+    for (steps, timed) in [
+        (vec![write(A, 0, b"a")], 0),
+        (vec![Step::Zero { file: A, at: 1, len: 5 }, Step::Sync(A)], 0),
+        (vec![write(B, 0, b"b"), Step::Sync(B)], 0),
+        (vec![write(A, 1, b"a"), Step::Sync(A)], 1),
+    ] {
+        bench.run(vec![steps]);
+        assert_eq!(bench.volume.shared.counters.snapshot().flush_durations.count(), timed);
+    }
+}
+
+#[test]
 fn a_full_device_fails_its_jobs_and_no_others() {
     let mut bench = Bench::new();
     bench.hold(A, device("/dev/full"));
