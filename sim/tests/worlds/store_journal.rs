@@ -30,7 +30,10 @@ fn config() -> Config {
 fn fresh(seed: u64, config: &Config) -> Single {
     let mut store = Single::start(SimDisk::new(seed, Faults::none()), config);
     create(&mut store, 1000);
-    store.append(segment(1000), b"to the file").expect("a healthy disk");
+    // Where room is made ahead, the first append does that, and the second is the first that it would pay for.
+    for _ in 0..=usize::from(config.preallocate_bytes.1 > 0) {
+        store.append(segment(1000), b"to the file").expect("a healthy disk");
+    }
     store
 }
 
@@ -73,25 +76,43 @@ fn rot_before_frames_that_the_journal_holds_is_damage() {
 
 /// How far an append got after the rot, and what ends the reading one start later.
 fn rot_before_journaled_frames(bug: Option<Bug>) -> (Option<Offset>, Error) {
-    // The log has room for more when the volume has not.
     let config = Config { bug, preallocate_bytes: (1000, 1000), ..config() };
     let mut store = fresh(1, &config);
     create(&mut store, 0);
     create(&mut store, 1);
     store.append(segment(0), &[7; 500]).expect("to the file");
     store.append(segment(0), b"to the journal").expect("a healthy disk");
-    store.append(segment(1), b"to the journal").expect("a healthy disk");
+    for payload in [&b"to the file"[..], b"to the journal"] {
+        store.append(segment(1), payload).expect("a healthy disk");
+    }
     store.disk.kill();
     let mut disk = store.disk;
     // Of the first frame's payload, so that only what follows can speak for it.
     assert!(disk.flip_bit(&log_of(segment(0)), 100, 0));
-    disk.faults_mut().capacity_bytes = Some(0);
+    let path = Some(log_of(segment(1)));
+    disk.inject(Injection { path, times: u32::MAX, ..Injection::next(Class::Write, ErrorKind::Full) });
     let mut store = Single::start(disk, &config);
     assert!(matches!(store.inspect(segment(1)), Err(Error::Storage(_))), "the journal has to stay");
     let end = append(&mut store, 0, &[8; 500]).ok();
     let mut store = store.after_kill();
     let (_, error) = store.read_all(segment(0));
     (end, error)
+}
+
+#[test]
+fn what_was_acknowledged_is_read_after_a_start_on_a_full_volume() {
+    let config = Config { preallocate_bytes: (1000, 1000), ..config() };
+    for count in 1..40 {
+        let mut store = fresh(count, &config);
+        create(&mut store, 0);
+        for _ in 0..count {
+            store.append(segment(0), &[7; 100]).expect("a healthy disk");
+        }
+        assert!(count != 2 || store.gauges().held_bytes > 0, "the journal is used");
+        store.disk.faults_mut().capacity_bytes = Some(0);
+        let (records, end) = store.after_power_loss().read_all(segment(0));
+        assert_eq!((records.len() as u64, end), (count, Error::EndOfData { end: Offset(count) }));
+    }
 }
 
 /// Seed 5024745: a write failed on a full volume while another of the same copy was under way. Whoever waited until

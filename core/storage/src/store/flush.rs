@@ -98,7 +98,7 @@ impl Store {
         let is_small = |segment: &SegmentId| {
             self.copies.get(segment).is_some_and(|copy| {
                 let bytes = copy.unsent_bytes();
-                bytes > 0 && bytes <= most && copy.may_journal(use_sequence)
+                bytes > 0 && bytes <= most && copy.may_journal(&self.desk, use_sequence)
             })
         };
         waiting.into_iter().partition(is_small)

@@ -57,10 +57,10 @@ impl Copy {
 
     /// Whether what waits may go to the journal, now that it is at `use_sequence`: not while somebody waits until
     /// everything is in the file.
-    pub(in crate::store) fn may_journal(&self, use_sequence: u64) -> bool {
+    pub(in crate::store) fn may_journal(&self, desk: &Desk, use_sequence: u64) -> bool {
         self.queue.is_empty()
             && self.meta.born <= use_sequence
-            && self.log.as_ref().is_some_and(|log| log.may_journal())
+            && self.log.as_ref().is_some_and(|log| log.may_journal() && log.has_room(desk))
     }
 
     /// Sends what is not in the file to the file, as much as one flush takes, and syncs it.

@@ -133,6 +133,13 @@ impl Log {
         self.file_only <= self.synced.position
     }
 
+    /// Whether the file has blocks for everything that was accepted, or none are ever made ahead.
+    ///
+    /// The journal takes nothing else: a start has to bring its frames home before they can be read, on a full volume too.
+    pub(super) fn has_room(&self, desk: &Desk) -> bool {
+        self.appended.position <= self.allocated || desk.config.preallocate_bytes.1 == 0
+    }
+
     /// Bytes accepted and not yet sent to the disk.
     pub(in crate::store) fn unsent_bytes(&self) -> u64 {
         self.appended.position - self.submitted.position
