@@ -87,8 +87,8 @@ fn ports(values: &mut Values) -> Ports {
 }
 
 fn connection_threads(values: &Values) -> usize {
-    if values.is_set("CONNECTION_THREADS") {
-        return values.count("CONNECTION_THREADS");
+    if let Some(count) = values.bound("CONNECTION_THREADS") {
+        return usize::try_from(count).unwrap_or(usize::MAX);
     }
     std::thread::available_parallelism().map_or(0, |count| if count.get() > 2 { count.get() } else { 0 })
 }

@@ -222,3 +222,20 @@ fn environment_variables() -> impl Iterator<Item = (String, String)> {
         Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nonsense_in_any_setting_is_taken_or_refused_and_ends_nobody() {
+        for setting in list::SECTIONS.iter().flat_map(|section| section.settings) {
+            for text in ["", "x", "-1", "0", " 2", "99999999999999999999999"] {
+                let pairs = [("MALACHI_CONFIG_ENV".to_owned(), "dev"), (setting.variable(), text)];
+                let pairs = pairs.into_iter().map(|(name, text)| (name, text.to_owned()));
+                let problems = load_from(Sources::read(pairs, None)).err();
+                assert!(problems.is_none_or(|problems| !problems.is_empty()), "{}", setting.variable());
+            }
+        }
+    }
+}
