@@ -220,6 +220,8 @@ pub struct Fetched {
     pub runs: Vec<Run>,
     /// Where to go on: an encoded [`types::cursor::Cursor`].
     pub cursor: Bytes,
+    /// Offsets before that cursor that this reading was moved over because no copy has them intact.
+    pub lost: u64,
 }
 
 /// Records that lie together in one stored batch.

@@ -194,7 +194,7 @@ impl Node {
             return self.look_later(id, Wanted::Fetch(request, self.core.now));
         }
         let cursor = request.cursor.unwrap_or_else(|| Cursor::unborn().encode());
-        self.core.reply(id, Reply::Fetched(Fetched { count: 0, runs: Vec::new(), cursor }));
+        self.core.reply(id, Reply::Fetched(Fetched { count: 0, runs: Vec::new(), cursor, lost: 0 }));
     }
 
     /// The reading stopped: at the end of the data, at a limit, or because nothing could be read.

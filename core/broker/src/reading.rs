@@ -67,6 +67,8 @@ pub(crate) struct Reading {
     /// The range of its last read.
     asked: Option<RangeId>,
     runs: Vec<Run>,
+    /// Offsets it was moved over because no copy has them intact.
+    pub(crate) damaged: u64,
     failed: Option<fetch::Error>,
     /// Ranges that could not be read when it came to them last.
     lost: BTreeSet<RangeSeq>,
@@ -127,6 +129,7 @@ impl Reading {
             reads: 1,
             asked: None,
             runs: Vec::new(),
+            damaged: 0,
             failed: None,
             lost: BTreeSet::new(),
             fresh: None,
@@ -219,7 +222,8 @@ impl Reading {
             return None;
         }
         let cursor = Cursor { topic: self.id, member, tiles };
-        let fetched = Fetched { count: self.count, runs: self.runs, cursor: cursor.encode() };
+        let fetched =
+            Fetched { count: self.count, runs: self.runs, cursor: cursor.encode(), lost: self.damaged };
         Some((fetched, cursor.tiles))
     }
 
@@ -412,14 +416,14 @@ impl Node {
                         self.poll(range);
                     }
                     if let Some(end) = self.end_of_gone(range, tile.next) {
-                        self.skipped(&reading, tile, end);
+                        self.skipped(&mut reading, tile, end);
                         reading.move_to(end);
                     }
                     self.at_end(&mut reading);
                 }
                 Place::Segment { segment, from, .. } => {
                     if from > tile.next {
-                        self.skipped(&reading, tile, from);
+                        self.skipped(&mut reading, tile, from);
                     }
                     reading.move_to(from);
                     let Some(piece) = self.reads.rests.take(segment, from) else {

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - a move is counted once, however often the same group, or readers without one, come to it before a position is
 //!   committed; if more has expired meanwhile, only what is new is counted;
+//! - the reader itself is told of damage, each time it is moved over it;
 //! - what is remembered is bounded: a move that was forgotten counts again when it is read again.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -122,7 +123,7 @@ impl Node {
     }
 
     /// A reader that stands at `tile` goes on at `to`: what lies between is not stored any more.
-    pub(crate) fn skipped(&mut self, reading: &Reading, tile: Tile, to: Offset) {
+    pub(crate) fn skipped(&mut self, reading: &mut Reading, tile: Tile, to: Offset) {
         self.skip(reading, tile, to, false);
     }
 
@@ -154,8 +155,11 @@ impl Node {
         self.skips.rot.iter().copied().filter(of_range)
     }
 
-    fn skip(&mut self, reading: &Reading, tile: Tile, to: Offset, is_rot: bool) {
+    fn skip(&mut self, reading: &mut Reading, tile: Tile, to: Offset, is_rot: bool) {
         let (topic, group) = (reading.id(), reading.group().cloned());
+        let range = RangeId { topic, seq: tile.range };
+        let lost = if is_rot { to.since(tile.next) } else { self.lost_between(range, tile.next, to) };
+        reading.damaged = reading.damaged.saturating_add(lost);
         let slice = (tile.span.start(), tile.span.end());
         let place = Place { topic, group: group.clone(), range: tile.range, slice, from: tile.next };
         let (skips_max, every) =
@@ -164,8 +168,6 @@ impl Node {
         if offsets == 0 {
             return;
         }
-        let range = RangeId { topic, seq: tile.range };
-        let lost = if is_rot { offsets } else { self.lost_between(range, tile.next, to).min(offsets) };
         // Whoever reads a slice of a range would have been given only that slice's records.
         let exact = self.core.meta.of(topic).range(range).is_some_and(|range| range.span == tile.span);
         let line = self.skips.line((topic, group.clone()), self.core.now, every, skips_max);
@@ -175,7 +177,7 @@ impl Node {
             range,
             to,
             offsets,
-            lost,
+            lost: lost.min(offsets),
             origin: if reading.is_positioned() { Origin::Cursor } else { Origin::Start },
             exact,
             held_back: line,

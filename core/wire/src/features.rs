@@ -36,3 +36,5 @@ pub const COMPRESSION: u64 = 1 << 15;
 pub const STREAMS: u64 = 1 << 16;
 /// A request may name one that it must not overtake, and `routes` tells of every range: `produce_after`.
 pub const ORDER: u64 = 1 << 17;
+/// A reader is told of records that were lost to damage: `lost` of `fetch_packed` and `open_stream`. Both have to say it.
+pub const LOSSES: u64 = 1 << 18;

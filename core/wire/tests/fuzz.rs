@@ -243,12 +243,11 @@ fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let topic = (summary(), prop::collection::vec(range(), 0..3), any::<bool>())
         .prop_map(|(summary, ranges, more)| TopicInfo { summary, ranges, more });
     let way = prop::sample::select(&types::Compression::ALL[..]);
-    let packed = (batch(), way, bytes(40)).prop_map(|(batch, compression, next_cursor)| BatchPage {
-        batches: vec![Batch { compression, ..batch }],
-        next_cursor,
+    let packed = (batch(), way, bytes(40), 0..3_u64).prop_map(|(batch, compression, next_cursor, lost)| {
+        BatchPage { batches: vec![Batch { compression, ..batch }], next_cursor, lost }
     });
     let page = (prop::collection::vec(batch(), 0..4), bytes(40))
-        .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor });
+        .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor, lost: 0 });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
         packed.prop_map(Payload::Packed).prop_map(ok(ApiKey::FetchPacked)),
@@ -445,7 +444,7 @@ fn earlier_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let page = (records(), bytes(60)).prop_map(|(records, next_cursor)| {
         let Produce { records, count, .. } = Produce::of(b"", &records);
         let records = if count == 0 { Vec::new() } else { vec![records] };
-        Payload::Page(Page { count, records, next_cursor })
+        Payload::Page(Page { count, records, next_cursor, lost: 0 })
     });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
@@ -529,7 +528,7 @@ proptest! {
         let starts = [0].into_iter().chain(cuts.iter().copied());
         let ends = cuts.iter().copied().chain([bytes.len()]);
         let slices = starts.zip(ends).map(|(start, end)| bytes.slice(start..end)).collect();
-        let page = Page { count, records: slices, next_cursor: Bytes::from_static(b"c") };
+        let page = Page { count, records: slices, next_cursor: Bytes::from_static(b"c"), lost: 0 };
         let mut frame = encode_response(&Response::Ok(Payload::Page(page)), 1);
         let body = frame::take(&mut frame, FRAME_BYTES).unwrap().unwrap();
         match Reply::split(body).unwrap().decode(ApiKey::Fetch) {
@@ -636,7 +635,7 @@ fn a_batch_holds_what_it_counts_and_at_least_one_record() {
             crc: 0,
             records: records.clone(),
         };
-        let page = BatchPage { batches: vec![batch], next_cursor: Bytes::from_static(b"c") };
+        let page = BatchPage { batches: vec![batch], next_cursor: Bytes::from_static(b"c"), lost: 0 };
         let body = encode_response(&Response::Ok(Payload::Batches(page)), 1).freeze().slice(4..);
         Reply::split(body).unwrap().decode(ApiKey::FetchBatches)
     };

@@ -78,7 +78,12 @@ fn empty_key() -> Record {
 
 fn page(records: &[Record], next_cursor: &'static str) -> Response {
     let Produce { records: bytes, count, .. } = Produce::of(b"", records);
-    Response::Ok(Payload::Page(Page { count, records: vec![bytes], next_cursor: next_cursor.into() }))
+    Response::Ok(Payload::Page(Page {
+        count,
+        records: vec![bytes],
+        next_cursor: next_cursor.into(),
+        lost: 0,
+    }))
 }
 
 #[test]
@@ -265,9 +270,9 @@ fn later_responses_on_records_groups_and_users() {
     };
     let batches = vec![batch(1_700_000_000_100, &user_42()), batch(1_700_000_000_200, &keyless())];
     assert!(batches.iter().all(Batch::is_intact));
-    let page = BatchPage { batches, next_cursor: "c1".into() };
+    let page = BatchPage { batches, next_cursor: "c1".into(), lost: 0 };
     check_response("H21", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(page)));
-    let none = BatchPage { batches: Vec::new(), next_cursor: "c2".into() };
+    let none = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), lost: 0 };
     check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(none)));
     check_response("H23", 13, ApiKey::SeekTime, Response::Ok(Payload::Cursor("c9".into())));
     let groups = GroupNames { names: vec!["".into(), "workers".into()], more: false };

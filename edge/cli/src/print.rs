@@ -17,6 +17,16 @@ pub(crate) fn note(text: &dyn Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
+/// Says on standard error that a reader was moved over so many damaged records at most, unless they are none.
+pub(crate) fn loss(topic: &str, lost: u64) {
+    if lost > 0 {
+        let topic = printable(topic);
+        note(&format_args!(
+            "warning: up to {lost} records of {topic} were passed over: they are damaged in every copy"
+        ));
+    }
+}
+
 /// `Error: ...` on standard error.
 pub(crate) fn error(error: &anyhow::Error) {
     note(&format_args!("{} {error:#}", Style::Bad.on_stderr("Error:")));

@@ -40,5 +40,5 @@ pub fn unpack(page: BatchPage, mut bytes_max: usize) -> Result<Page, Error> {
         }
         records.push(plain);
     }
-    Ok(Page { count, records, next_cursor: page.next_cursor })
+    Ok(Page { count, records, next_cursor: page.next_cursor, lost: page.lost })
 }

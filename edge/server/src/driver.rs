@@ -40,6 +40,8 @@ const COMPLETIONS_MAX: usize = 16 * 1024;
 const OBSERVE_WAIT: Duration = Duration::from_millis(500);
 /// Events taken before actions are performed.
 const BATCH_MAX: usize = 256;
+/// After so long a burst takes no more of what clients asked: other nodes and the timer must not wait behind all of it.
+const BURST_MAX: Duration = Duration::from_millis(20);
 
 /// What comes from the connections.
 #[derive(Debug)]
@@ -294,8 +296,8 @@ impl Driver {
                 _ = completions.recv_many(&mut completed, BATCH_MAX) => {}
                 // Never the end: the thread holds a sender.
                 _ = peers.recv_many(&mut said, BATCH_MAX) => {}
-                // Something failed before it began.
-                () = std::future::ready(()), if self.around.others.has_unsent() => {}
+                // Something failed before it began, or was left by the last burst.
+                () = std::future::ready(()), if self.around.others.has_unsent() || !arrived.is_empty() => {}
                 count = inputs.recv_many(&mut arrived, BATCH_MAX) => {
                     if count == 0 {
                         break;
@@ -305,7 +307,7 @@ impl Driver {
             }
             let started = std::time::Instant::now();
             self.begin_burst();
-            if woken {
+            if woken || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.step_all([Event::Timer]);
             }
             if !completed.is_empty() {
@@ -327,12 +329,29 @@ impl Driver {
                 arrived.push(input);
             }
             self.waiting = (inputs.len(), completions.len());
-            arrived.drain(..).for_each(|input| self.input(input));
+            self.take_inputs(&mut arrived, started + BURST_MAX);
             self.end_burst();
             self.around.metrics.core_bursts.inc();
             self.around.metrics.core_busy.inc_by(started.elapsed().as_secs_f64());
+            if !arrived.is_empty() {
+                // Connections may share the thread.
+                tokio::task::yield_now().await;
+            }
         }
         self.disks
+    }
+
+    /// Takes them out in order, at least one, until it is too late.
+    fn take_inputs(&mut self, arrived: &mut Vec<Input>, until: std::time::Instant) {
+        let mut inputs = arrived.drain(..);
+        for input in inputs.by_ref() {
+            self.input(input);
+            if std::time::Instant::now() >= until {
+                break;
+            }
+        }
+        let left: Vec<Input> = inputs.collect();
+        arrived.extend(left);
     }
 
     fn observe(&self) -> Observed {

@@ -221,7 +221,8 @@ async fn serve_clients(
     let (stop_clients, clients_stopped) = watch::channel(false);
     let limits = config.connections;
     let room = Room::new(limits.receive_bytes_max, limits.frame_bytes_max, metrics.receiving.clone());
-    let shared = Shared { limits, doors, core: core.clone(), metrics, room, tls };
+    let unpacking = tokio::sync::Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers());
+    let shared = Shared { limits, doors, core: core.clone(), metrics, room, unpacking, tls };
     let mut clients = tokio::spawn(tcp::serve(listener, Arc::new(shared), clients_stopped));
     ready.set(true);
     tracing::info!(port = config.ports.tcp, "ready");

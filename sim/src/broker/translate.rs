@@ -132,7 +132,7 @@ fn member(member: broker::MemberInfo) -> response::MemberInfo {
 /// Records as a fetch answers them, and as they are pushed.
 pub(super) fn page(fetched: Fetched) -> Page {
     let records: Vec<Bytes> = fetched.runs.into_iter().map(|run| run.records).collect();
-    Page { count: fetched.count, records, next_cursor: fetched.cursor }
+    Page { count: fetched.count, records, next_cursor: fetched.cursor, lost: fetched.lost }
 }
 
 fn batch_page(fetched: Fetched) -> BatchPage {
@@ -143,7 +143,11 @@ fn batch_page(fetched: Fetched) -> BatchPage {
         crc: checksum(&run.records),
         records: run.records,
     };
-    BatchPage { batches: fetched.runs.into_iter().map(batch).collect(), next_cursor: fetched.cursor }
+    BatchPage {
+        batches: fetched.runs.into_iter().map(batch).collect(),
+        next_cursor: fetched.cursor,
+        lost: fetched.lost,
+    }
 }
 
 fn summary(topic: TopicSummary) -> response::TopicSummary {

@@ -70,6 +70,22 @@ fn readers_go_on_behind_what_is_damaged_in_the_only_copy() {
 }
 
 #[test]
+fn every_reader_is_told_how_much_it_was_moved_over() {
+    let mut bench = with_ended();
+    bench.harm(2, 80);
+    let mut read = |cursor, max| match bench.ask(Request::Fetch(Fetch { cursor, max, ..fetch("t") })) {
+        Reply::Fetched(fetched) => (fetched.count, fetched.lost, Some(fetched.cursor)),
+        reply => panic!("{reply:?}"),
+    };
+    for _ in 0..2 {
+        let before = read(None, 3);
+        let over = read(before.2, 3);
+        let behind = read(over.2, 3);
+        assert_eq!([(before.0, before.1), (over.0, over.1), (behind.0, behind.1)], [(3, 0), (3, 2), (3, 0)]);
+    }
+}
+
+#[test]
 fn the_first_the_last_and_several_may_be_damaged() {
     let mut bench = with_ended();
     bench.harm(0, 80);

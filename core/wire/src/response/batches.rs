@@ -1,7 +1,7 @@
 //! Records on their way out in runs, each with its append time and checksum.
 //!
 //! ```text
-//! payload = list<batch> next_cursor:str
+//! payload = list<batch> next_cursor:str [lost:u64]
 //! batch   = [flags:u8] append_time:u64 count:u32 crc:u32 records:blob
 //! ```
 
@@ -31,6 +31,8 @@ pub struct BatchPage {
     pub batches: Vec<Batch>,
     /// Where to go on; never null.
     pub next_cursor: Bytes,
+    /// See [`Page::lost`](super::Page::lost). Sent only beside batches that may be packed, and only when it is not 0.
+    pub lost: u64,
 }
 
 /// Some neighbouring records of one append.
@@ -62,13 +64,18 @@ impl BatchPage {
             batches.push(Batch::decode(reader, layout)?);
         }
         let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
-        Ok(Self { batches, next_cursor })
+        let mut lost = 0;
+        if layout == Layout::Packed && reader.remaining() > 0 {
+            lost = Some(reader.u64()?).filter(|lost| *lost > 0).ok_or(Error::Invalid("a loss of nothing"))?;
+        }
+        Ok(Self { batches, next_cursor, lost })
     }
 
     pub(super) fn encode(&self, correlation_id: u32, layout: Layout, out: &mut Gather) {
         let head = BATCH_HEAD_BYTES + usize::from(layout == Layout::Packed);
         let batches: usize = self.batches.iter().map(|batch| head + batch.records.len()).sum();
-        envelope(out, correlation_id, 4 + batches + 5 + self.next_cursor.len());
+        let tells = layout == Layout::Packed && self.lost > 0;
+        envelope(out, correlation_id, 4 + batches + 5 + self.next_cursor.len() + 8 * usize::from(tells));
         out.fields().put_count(self.batches.len());
         for batch in &self.batches {
             let fields = out.fields();
@@ -83,6 +90,9 @@ impl BatchPage {
             out.link(batch.records.clone());
         }
         out.fields().put_opt_blob(Some(&self.next_cursor));
+        if tells {
+            out.fields().put_u64(self.lost);
+        }
     }
 }
 

@@ -18,6 +18,9 @@ pub struct Page {
     pub records: Vec<Bytes>,
     /// Where to go on; never null.
     pub next_cursor: Bytes,
+    /// At most so many records before `next_cursor` were passed over because no copy has them intact; nearly always 0.
+    /// What has expired does not count. `fetch` and `subscribe` have no room for it: see [`LOSSES`](crate::features::LOSSES).
+    pub lost: u64,
 }
 
 impl Page {
@@ -52,7 +55,7 @@ impl Page {
         reader.finish()?;
         let count = u32::try_from(count).expect("it was read from 32 bits");
         let records = if records.is_empty() { Vec::new() } else { vec![records] };
-        Ok(Self { count, records, next_cursor })
+        Ok(Self { count, records, next_cursor, lost: 0 })
     }
 
     pub(super) fn encode(&self, correlation_id: u32, out: &mut Gather) {

@@ -156,6 +156,7 @@ impl<'a> Reader<'a> {
         loop {
             let Some(max) = self.wanted(output.written()) else { return Ok(End::Done) };
             let Some(page) = self.next(max, wait_ms).await? else { return Ok(End::Interrupted) };
+            print::loss(&self.args.topic, page.lost);
             // A page may be empty and still move on, past records that belong to other ranges.
             let moved = self.args.member.is_none() && self.cursor.as_ref() != Some(&page.next_cursor);
             self.cursor = Some(page.next_cursor.clone());

@@ -171,7 +171,8 @@ mod tests {
     fn printed(format: Format, records: &[Record]) -> String {
         let batch: Batch = records.iter().collect();
         let produce = batch.into_produce(None);
-        let page = Page { count: produce.count, records: vec![produce.records], next_cursor: Bytes::new() };
+        let page =
+            Page { count: produce.count, records: vec![produce.records], next_cursor: Bytes::new(), lost: 0 };
         let mut out = Vec::new();
         let mut output = Output::new(format, &mut out);
         output.page(&page).unwrap();

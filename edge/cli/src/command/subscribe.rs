@@ -99,6 +99,7 @@ async fn receive(
             Err(error) if error.is_network() => return Err(args.connect.explain(error)),
             Err(error) => return Ok(End::Failed(error)),
         };
+        crate::print::loss(topic, push.lost);
         output.page(&push)?;
         output.flush()?;
         if let Err(error) = subscription.ack().await {

@@ -257,8 +257,7 @@ fn load_is_measured_and_read_back() {
         let report = json(&place, &[&args[..], more].concat());
         assert!(report["operations"].as_u64().unwrap() > 0, "{report:#}");
         assert_eq!(report["errors"], 0, "{report:#}");
-        let verified = &report["verified"];
-        assert!(verified.is_null() || verified["ok"] == true, "{report:#}");
+        assert_eq!(report["verified"]["ok"], true, "{report:#}");
     }
 }
 

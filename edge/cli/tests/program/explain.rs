@@ -1,6 +1,5 @@
 //! What a shell is told of segments, of their copies, and of what does not move.
 
-use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::process::node::{Node, create, runtime, sees, started, three};
@@ -31,29 +30,6 @@ fn json(node: &Node, args: &[&str]) -> Value {
 /// The health of each copy of each segment, as `segment ls` or `verify` print it.
 fn healths(text: &str) -> Vec<&str> {
     text.lines().map(|line| line.split('\t').nth(6).unwrap()).collect()
-}
-
-fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
-}
-
-/// Turns a bit of the record over in a node's copy, behind the back of the process.
-fn rot(node: &Node) {
-    let holds = |bytes: &[u8]| bytes.windows(MARK.len()).position(|window| window == MARK);
-    let mut rotten = 0;
-    for path in files_below(&node.place.log_dir()) {
-        let mut bytes = std::fs::read(&path).unwrap();
-        if let Some(at) = holds(&bytes).filter(|_| path.extension().is_some_and(|name| name == "log")) {
-            bytes[at] ^= 1;
-            use std::io::{Seek, SeekFrom, Write};
-            let mut file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-            file.seek(SeekFrom::Start(at as u64)).unwrap();
-            file.write_all(&bytes[at..=at]).unwrap();
-            rotten += 1;
-        }
-    }
-    assert!(rotten > 0, "the copy is there");
 }
 
 #[test]
@@ -100,7 +76,7 @@ fn a_shell_is_told_how_copies_are_and_why_things_stand() {
         assert!(String::from_utf8(output.stderr).unwrap().contains(error));
     }
 
-    rot(c);
+    c.place.rot(MARK);
     let output = run(a, &["segment", "verify", "t", "0/0", "--json"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();

@@ -105,18 +105,40 @@ fn an_open_loop_keeps_its_rate() {
 
 #[test]
 fn an_open_loop_stops_when_too_much_is_under_way() {
+    // A broker that stands still for longer than the run.
+    let mut stands = true;
+    let fake = Fake::scripted(move |request| {
+        if matches!(request, Request::Produce(_)) && std::mem::take(&mut stands) {
+            std::thread::sleep(std::time::Duration::from_millis(1100));
+        }
+        Verdict::Serve
+    });
+    let (_, report) = loadtest(&fake, &["--rate", "400", "--max-inflight", "20", "--connections", "1"]);
+    assert!(report["saturated"] == true && report["operations"].as_u64() <= Some(20), "{report:#}");
+    assert_verified(&report);
+}
+
+#[test]
+fn a_run_that_cannot_be_read_back_is_void_and_still_reported() {
     let fake = Fake::scripted(|request| match request {
-        Request::Produce(_) => Verdict::Ignore,
+        Request::Fetch(_) | Request::FetchBatches(_) | Request::FetchPacked(_) => {
+            Verdict::Refuse(Reason::PermissionDenied)
+        }
         _ => Verdict::Serve,
     });
-    let args = ["--rate", "400", "--max-inflight", "20", "--no-verify", "--connections", "1"];
-    // The answers never come, so the wait for the last ones would be long: it is enough to see it saturated.
-    let mut child = crate::shell::malachi(&fake, &[&["loadtest", "--duration", "1"], &args[..]].concat())
-        .spawn()
-        .unwrap();
-    fake.wait_until(|state| state.seen.iter().filter(|key| **key == wire::ApiKey::Produce).count() == 20);
-    child.kill().unwrap();
-    child.wait().unwrap();
+    let (status, report) = loadtest(&fake, &[]);
+    let verified = &report["verified"];
+    assert_eq!((status, &verified["ok"], &verified["broke_off"]), (Some(1), &false.into(), &true.into()));
+    assert_eq!(verified["missing"], verified["acknowledged"]);
+}
+
+#[test]
+fn a_load_that_cannot_be_is_refused() {
+    let fake = Fake::start();
+    for (flag, value) in [("--record-size", "18446744073709551615"), ("--max-inflight", "0")] {
+        let output = run(&fake, &["loadtest", flag, value], None);
+        assert!(!output.status.success() && text(&output.stderr).contains(flag), "{output:?}");
+    }
 }
 
 #[test]
@@ -128,8 +150,29 @@ fn reads_streams_and_mixtures_run() {
         let bytes = report["bytes"].as_u64().unwrap();
         assert_eq!(bytes, report["records"].as_u64().unwrap() * 128, "{report:#}");
         assert_eq!(report["latency_ms"].is_null(), scenario == "stream", "{report:#}");
-        assert_eq!(report["verified"].is_null(), scenario != "mixed", "{report:#}");
+        assert_verified(&report);
+        assert!(report["verified"]["found"].as_u64() >= Some(2000), "{report:#}");
     }
+}
+
+#[test]
+fn what_is_written_in_advance_is_proven_too() {
+    let mut count = 0;
+    let loses = Fake::scripted(move |request| match request {
+        Request::Produce(produce) => {
+            count += 1;
+            if count == 2 { Verdict::Pretend(produce.count) } else { Verdict::Serve }
+        }
+        _ => Verdict::Serve,
+    });
+    let (status, report) =
+        loadtest(&loses, &["--scenario", "fetch", "--topics", "3", "--prepopulate", "100"]);
+    let verified = &report["verified"];
+    assert_eq!(
+        (status, &verified["missing"], &verified["found"]),
+        (Some(1), &33.into(), &67.into()),
+        "{report:#}"
+    );
 }
 
 #[test]
@@ -151,7 +194,7 @@ fn a_broker_that_loses_or_repeats_is_found_out() {
     let loses = Fake::scripted(move |request| match request {
         Request::Produce(produce) => {
             count += 1;
-            if count % 50 == 0 { lie(produce.count) } else { Verdict::Serve }
+            if count % 50 == 0 { Verdict::Pretend(produce.count) } else { Verdict::Serve }
         }
         _ => Verdict::Serve,
     });
@@ -182,18 +225,6 @@ fn a_broker_that_loses_or_repeats_is_found_out() {
     assert_eq!((&verified["repeated"], &verified["missing"]), (&1.into(), &0.into()), "{report:#}");
     assert!(verified["out_of_order"].as_u64().unwrap() > 0, "{report:#}");
 }
-
-/// An acknowledgement of what was not stored, for the only request under way on its connection. Ids count
-/// from the password's.
-fn lie(count: u32) -> Verdict {
-    let id = LIES.fetch_add(50, std::sync::atomic::Ordering::Relaxed);
-    let mut out = wire::Gather::new();
-    wire::Response::Ok(wire::Payload::Stored(count)).encode(id, &mut out);
-    let bytes = bytes::Buf::copy_to_bytes(&mut out, 14);
-    Verdict::Raw(bytes.to_vec())
-}
-
-static LIES: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(51);
 
 #[test]
 fn errors_are_told_and_fail_only_when_asked() {

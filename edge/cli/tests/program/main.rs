@@ -11,6 +11,8 @@ mod commands;
 #[cfg(feature = "server")]
 mod connections;
 #[cfg(feature = "server")]
+mod damage;
+#[cfg(feature = "server")]
 mod drill;
 #[cfg(feature = "server")]
 mod drills;

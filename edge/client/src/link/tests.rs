@@ -86,7 +86,7 @@ fn push() -> Page {
         headers: Vec::new(),
     };
     let Produce { records, count, .. } = Produce::of(b"", &[record]);
-    Page { count, records: vec![records], next_cursor: "c1".into() }
+    Page { count, records: vec![records], next_cursor: "c1".into(), lost: 0 }
 }
 
 fn hear(link: &mut Link<u32>, id: u32, response: &Response) -> Result<Option<Received<u32>>, Error> {
@@ -136,7 +136,8 @@ fn the_brokers_last_word_breaks_a_stream_too() {
 
 #[test]
 fn a_push_without_a_record_and_a_praised_acknowledgement_make_no_sense() {
-    let none = Response::Ok(Payload::Page(Page { count: 0, records: Vec::new(), next_cursor: "c".into() }));
+    let none =
+        Response::Ok(Payload::Page(Page { count: 0, records: Vec::new(), next_cursor: "c".into(), lost: 0 }));
     for (id, response) in [(1, none), (2, Response::Ok(Payload::Empty)), (1, Response::Ok(Payload::Empty))] {
         let mut link = link();
         link.subscribe(&subscribe(), 7);

@@ -150,6 +150,7 @@ impl Client {
             count: page.batches.iter().map(|batch| batch.count).sum(),
             records: page.batches.into_iter().map(|batch| batch.records).collect(),
             next_cursor: page.next_cursor,
+            lost: page.lost,
         })
     }
 

@@ -58,7 +58,8 @@ impl Socket {
 
     /// A broker that does not know the operation says so and goes on.
     async fn greet(&mut self, options: &Options) -> Result<Option<Hello>, Error> {
-        let hello = Request::Hello { client: string(&options.name), features: features::BATCHES };
+        let hello =
+            Request::Hello { client: string(&options.name), features: features::BATCHES | features::LOSSES };
         match self.ask(&hello).await? {
             Response::Ok(Payload::Hello(hello)) => Ok(Some(hello)),
             Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => Ok(None),

@@ -74,7 +74,7 @@ const GENERAL: &[Setting] = &[
     is("TCP_RECV_TIMEOUT", STRICT_MILLIS, "30000", "ms after which an idle connection is closed; an open stream never is"),
     is("TCP_SEND_TIMEOUT", STRICT_MILLIS, "30000", "ms after which a write that does not get on closes the connection"),
     is("MAX_FRAME_SIZE", FRAME, "16777216", "largest request body, bytes; answers stay below it too"),
-    is("RECEIVE_MAX_BYTES", FRAME_ROOM, "268435456", "request bodies above 64 KiB that are being received at one time, bytes of all clients together; at least one body. Beyond it connections are not read until others are done"),
+    is("RECEIVE_MAX_BYTES", FRAME_ROOM, "268435456", "request bodies above 64 KiB that are being received at one time, bytes of all clients together; at least one body. Beyond it connections are not read until others are done; a body that holds them up has 5 s, and up to 30 s as it comes"),
     is("MAX_CONN_PER_IP", COUNT, "100", "client connections from one address"),
     is("MAX_TOTAL_CONN", COUNT, "10000", "client connections in total"),
     is("CONNECTION_LIMIT_ENABLED", Bool, "true", "`false` lifts the two above"),

@@ -28,7 +28,14 @@ struct Asked {
 
 impl Connection<'_> {
     /// Takes one answer.
-    pub(super) fn answer(&mut self, answer: Answer) {
+    pub(super) fn answer(&mut self, mut answer: Answer) {
+        if let Answer::Reply { reply: Reply::Fetched(fetched), .. } | Answer::Push { fetched, .. } =
+            &mut answer
+            && self.features & wire::features::LOSSES == 0
+        {
+            // It would take it for bytes too many.
+            fetched.lost = 0;
+        }
         match answer {
             Answer::Reply { number, reply } => self.reply(number, reply),
             Answer::Push { stream, fetched } => self.push(stream, fetched),

@@ -13,7 +13,8 @@
 //! - at most one frame is in work that is not a produce request, and then nothing else is;
 //! - an answer is written whole, or the connection closes;
 //! - the core is told of a push once it was written, so at most one of each stream waits here;
-//! - a large frame is received only with room for all of it (`room`).
+//! - a large frame is received only with room for all of it (`room`);
+//! - packed records are checked before the core sees them, by one connection of each thread at a time.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -72,6 +73,7 @@ pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: w
         now: Instant::now(),
         streams: Streams::default(),
         revoked: false,
+        features: 0,
         doing: shared.metrics.hold(Doing::Serving),
     };
     connection.serve(stop).await;
@@ -103,6 +105,8 @@ pub(super) struct Connection<'a> {
     pub(super) streams: Streams,
     /// Whether the user was changed or deleted: what is in work is answered, then the connection closes.
     pub(super) revoked: bool,
+    /// What the client said in its `hello` that it understands.
+    pub(super) features: u64,
     /// Counts it.
     pub(super) doing: Held,
 }
@@ -122,6 +126,8 @@ pub(super) enum Input {
 /// A frame whose turn has not come.
 enum Next {
     Ask(Slot, Request),
+    /// The same once its records were unpacked and found to be records.
+    Unpack(Slot, broker::Produce),
     /// Hashing, or a refusal, for administrators only: the core is asked whether the session is one.
     Check(Slot),
     Say(u32, Response),
@@ -166,7 +172,7 @@ impl Connection<'_> {
         let mut stopped = pin!(stopped(stop));
         let mut quiet = pin!(tokio::time::sleep_until(quiet_since + self.shared.limits.recv_timeout));
         loop {
-            let has_more = !stopping && !self.revoked && self.dispatch();
+            let has_more = !stopping && !self.revoked && self.take_turn().await;
             if !(self.flush().await && self.tell_core().await) {
                 return End::Lost;
             }
@@ -197,7 +203,10 @@ impl Connection<'_> {
             if !wanted {
                 self.place = None;
             }
-            let overdue = self.share.as_ref().map(Share::until);
+            let overdue = self
+                .share
+                .as_ref()
+                .map(|share| share.until(self.buffer.len(), frame::missing(&self.buffer).unwrap_or(0)));
             tokio::select! {
                 biased;
                 goes_on = self.line.inbox.take_all(&mut answers) => {
@@ -242,10 +251,20 @@ impl Connection<'_> {
         }
     }
 
-    /// Starts every request whose turn it is.
-    ///
-    /// `true` when it stopped only to give other connections their turn: a few packed bytes can be much work to check.
-    fn dispatch(&mut self) -> bool {
+    /// [`dispatch`](Self::dispatch). A few packed bytes can be much work to check: connections queue for that, so that
+    /// however many do, everybody else gets on between any two of them.
+    async fn take_turn(&mut self) -> bool {
+        if !matches!(self.next, Some(Next::Unpack(..))) {
+            return self.dispatch(false);
+        }
+        let _turn = self.shared.unpacking.acquire().await;
+        let has_more = self.dispatch(true);
+        tokio::task::yield_now().await;
+        has_more
+    }
+
+    /// Starts every request whose turn it is; `true` when it stopped only to give other connections theirs.
+    fn dispatch(&mut self, may_unpack: bool) -> bool {
         let mut began = None;
         while !self.in_work.is_opening() && (self.next.is_some() || !self.buffer.is_empty()) {
             let began = *began.get_or_insert_with(Instant::now);
@@ -256,6 +275,17 @@ impl Connection<'_> {
                         fetch.wait_ms = 0;
                     }
                     self.ask(slot, request);
+                }
+                Next::Unpack(slot, produce) if may_unpack => {
+                    self.next =
+                        Some(match translate::check_packed(&produce, self.shared.limits.frame_bytes_max) {
+                            Ok(()) => Next::Ask(slot, Request::Produce(produce)),
+                            Err(reason) => self.refusal(slot, reason),
+                        });
+                }
+                Next::Unpack(..) => {
+                    self.next = Some(next);
+                    return true;
                 }
                 Next::Check(slot) if self.in_work.is_empty() => {
                     self.ask(slot, Request::Users(broker::Users::Check));
@@ -309,7 +339,7 @@ impl Connection<'_> {
         }
     }
 
-    fn request(&self, envelope: Envelope, payload: bytes::Bytes) -> Next {
+    fn request(&mut self, envelope: Envelope, payload: bytes::Bytes) -> Next {
         let Envelope { api_key, correlation_id } = envelope;
         let asked = translate::request(api_key, payload, self.shared.limits.frame_bytes_max);
         let slot = |then| self.slot(envelope, then);
@@ -320,14 +350,20 @@ impl Connection<'_> {
                     return self.refusal(slot, reason);
                 }
                 slot.change = Change::of(&request).map(Box::new);
-                if let Request::Produce(produce) = &request {
+                if let Request::Produce(produce) = request {
                     if !self.may_publish() {
                         return self.refusal(slot, Reason::RateLimited);
                     }
                     // What packed records may come to in the core is what they count for.
                     slot.bytes = compression::plain_len(produce.compression, &produce.records, usize::MAX)
                         .unwrap_or(0);
-                } else if let Request::Subscribe(_) | Request::OpenStream(_) = &request {
+                    return if produce.compression.is_none() {
+                        Next::Ask(slot, Request::Produce(produce))
+                    } else {
+                        Next::Unpack(slot, produce)
+                    };
+                }
+                if let Request::Subscribe(_) | Request::OpenStream(_) = &request {
                     slot.then = Then::Stream;
                 }
                 Next::Ask(slot, request)
@@ -340,7 +376,8 @@ impl Connection<'_> {
                 Next::Check(Slot { change, ..slot(then) })
             }
             Ok(Ask::Refuse(reason)) => Next::Check(slot(Then::Refuse(reason))),
-            Ok(Ask::Answer(response)) => {
+            Ok(Ask::Hello(response, features)) => {
+                self.features = features;
                 self.shared.metrics.requested(ApiKey::Hello);
                 self.shared.metrics.answered(ApiKey::Hello, &broker::Reply::Done, std::time::Duration::ZERO);
                 Next::Say(correlation_id, response)

@@ -44,6 +44,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<Metrics>,
     /// For frames while they are received.
     pub(crate) room: Arc<Room>,
+    /// Turns at unpacking: one for each thread that serves connections.
+    pub(crate) unpacking: tokio::sync::Semaphore,
     /// `None` serves plaintext.
     pub(crate) tls: Option<Arc<Tls>>,
 }

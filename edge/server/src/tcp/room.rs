@@ -43,7 +43,8 @@ pub(crate) struct Gauges {
 pub(super) struct Share {
     _units: OwnedSemaphorePermit,
     _bytes: Counted,
-    until: Instant,
+    /// From when its pace counts.
+    since: Instant,
 }
 
 /// A place in the queue. Whoever drops it leaves the queue.
@@ -72,7 +73,7 @@ impl Room {
             drop(waits);
             let _units = taken.expect("nobody closes it");
             let _bytes = Counted::of(&room.gauges.bytes, i64::from(units) * UNIT_BYTES as i64);
-            Share { _units, _bytes, until: Instant::now() + RECEIVE_WITHIN }
+            Share { _units, _bytes, since: Instant::now() }
         })
     }
 
@@ -84,6 +85,8 @@ impl Room {
 
 /// How long a frame may take to arrive while others wait for its room.
 const RECEIVE_WITHIN: Duration = Duration::from_millis(limits::RECEIVE_WITHIN_MS);
+/// So much of that is given for nothing; the rest as the bytes come.
+const RECEIVE_GRACE: Duration = Duration::from_millis(limits::RECEIVE_WITHIN_MS / 6);
 
 impl Share {
     /// Ends when the frame should have arrived. `None` never does.
@@ -94,14 +97,15 @@ impl Share {
         }
     }
 
-    /// Until when the frame is to be there.
-    pub(super) fn until(&self) -> Instant {
-        self.until
+    /// Until when more of the frame is to be there, of which so many bytes have come and so many are missing.
+    pub(super) fn until(&self, came: usize, missing: usize) -> Instant {
+        let part = came as f64 / (came + missing).max(1) as f64;
+        self.since + RECEIVE_GRACE + RECEIVE_WITHIN.saturating_sub(RECEIVE_GRACE).mul_f64(part)
     }
 
     /// Nobody else needs it: there is no hurry.
     pub(super) fn extend(&mut self) {
-        self.until = Instant::now() + RECEIVE_WITHIN;
+        self.since = Instant::now();
     }
 }
 
@@ -168,6 +172,14 @@ mod tests {
         assert!(!room.is_wanted());
         drop(shares);
         assert_eq!(room.gauges.bytes.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_claim_alone_keeps_room_only_for_a_moment() {
+        let share = room(MIB, MIB).queue(MIB).await;
+        let time = |came| share.until(came, MIB - came) - share.since;
+        assert_eq!((time(0), time(MIB)), (RECEIVE_GRACE, RECEIVE_WITHIN));
+        assert!(time(0) < time(MIB / 2) && time(MIB / 2) < time(MIB));
     }
 
     #[tokio::test]

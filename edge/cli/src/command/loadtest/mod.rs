@@ -62,8 +62,8 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0)]
     rate: u64,
     /// With --rate: requests under way at which sending stops
-    #[arg(long, default_value_t = 100_000)]
-    max_inflight: usize,
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
+    max_inflight: u32,
     /// Connections
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
@@ -184,8 +184,6 @@ struct Run {
     topics: Vec<String>,
     /// Tells this run's records from others in the topic.
     id: u32,
-    /// Records written in advance.
-    filled: u64,
     /// From which marks in records count time.
     epoch: Instant,
     shape: Shape,
@@ -203,7 +201,10 @@ impl Run {
 
     /// Number of the topic that a connection's request goes to which begins with that record: it takes them in turn.
     fn topic_number(&self, connection: u32, first: u64) -> usize {
-        let turn = u64::from(connection) + first / u64::from(self.args.batch);
+        let turn = match connection {
+            topics::IN_ADVANCE => first,
+            _ => u64::from(connection) + first / u64::from(self.args.batch),
+        };
         (turn % self.topics.len() as u64) as usize
     }
 
@@ -226,7 +227,7 @@ impl Run {
 
     /// Records written in advance to the topic that a connection reads.
     fn filled_of(&self, connection: u32) -> u64 {
-        topics::share(self.filled, self.read_number(connection), self.topics.len())
+        topics::share(self.args.prepopulate(), self.read_number(connection), self.topics.len())
     }
 }
 
@@ -242,6 +243,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         args.scenario != Scenario::Stream || args.rate == 0,
         "--scenario stream sends no requests, and takes no --rate"
     );
+    anyhow::ensure!(
+        args.block_bytes() <= types::limits::FRAME_BYTES_MAX,
+        "--batch times --record-size is more than any broker takes in a request: {} bytes",
+        types::limits::FRAME_BYTES_MAX
+    );
     let mut progress = print::Progress::start(!args.json);
     let baseline = match &args.baseline_dir {
         None => None,
@@ -254,9 +260,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let login = if args.ranges > 1 { connect::ADMIN } else { connect::APP };
     let options = Options { compression: args.compression, ..args.connect.options(login)? };
     let client = args.connect.open_with(options.clone()).await?;
-    let mut run = prepare(args, options, &client).await?;
+    let run = prepare(args, options, &client).await?;
     progress.say(&"writing records in advance");
-    run.filled = topics::fill(&run, &client).await.map_err(|error| run.args.connect.explain(error))?;
+    let filled = topics::fill(&run, &client).await.map_err(|error| run.args.connect.explain(error))?;
     let run = Arc::new(run);
 
     let mut works: Vec<Work> = (0..run.args.connections).map(|n| Work::new(&run, n)).collect();
@@ -280,12 +286,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     progress.say(&"measuring");
     let (workers, tally) = load(&run, workers, Duration::from_secs(run.args.duration)).await?;
-    let verified = if run.args.no_verify || !(0..run.args.connections).any(|n| run.args.appends(n)) {
+    let mut marks: Vec<Marks> = workers.into_iter().filter_map(|worker| worker.work.into_marks()).collect();
+    marks.extend(Some(filled).filter(|filled| filled.sent > 0));
+    let verified = if run.args.no_verify || marks.is_empty() {
         None
     } else {
         progress.say(&"reading back");
-        let marks: Vec<Marks> = workers.into_iter().filter_map(|worker| worker.work.into_marks()).collect();
-        Some(verify::read_back(&run, &client, marks).await?)
+        Some(verify::read_back(&run, &client, marks).await)
     };
     progress.finish();
     let report = Report { run: &run, tally, verified, baseline };
@@ -308,7 +315,6 @@ async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Resul
         args,
         options,
         topics,
-        filled: 0,
         epoch: Instant::now(),
         in_flight: AtomicUsize::new(0),
         saturated: AtomicBool::new(false),

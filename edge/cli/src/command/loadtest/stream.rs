@@ -1,5 +1,6 @@
 //! Connections that have records pushed.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use client::{Client, Error, Subscription};
@@ -13,14 +14,23 @@ use super::{Run, Scenario};
 /// another group; one that follows appends tells how old each record is when it comes.
 pub(super) async fn run(run: &Run, connection: u32, until: Instant) -> Tally {
     let mut tally = Tally::default();
-    if let Err(error) = receive(run, connection, until, &mut tally).await {
+    let (retry, retried) = mpsc::channel();
+    if let Err(error) = receive(run, connection, until, &mut tally, retry).await {
         tally.lost += 1;
         tally.fail(error.to_string());
     }
+    retried.try_iter().for_each(|why| tally.fail(why));
     tally
 }
 
-async fn receive(run: &Run, connection: u32, until: Instant, tally: &mut Tally) -> Result<(), Error> {
+/// A subscription opens its stream again by itself: `retry` is told why.
+async fn receive(
+    run: &Run,
+    connection: u32,
+    until: Instant,
+    tally: &mut Tally,
+    retry: mpsc::Sender<String>,
+) -> Result<(), Error> {
     let client = Client::connect_with(run.options.clone()).await?;
     let mut recorder = Recorder::new(&run.latencies);
     let follows = run.args.scenario == Scenario::Tail;
@@ -29,7 +39,9 @@ async fn receive(run: &Run, connection: u32, until: Instant, tally: &mut Tally) 
         let since = if follows { 0 } else { run.epoch.elapsed().as_nanos() };
         let group = format!("loadtest-{:08x}-{connection}-{round}-{since}", run.id);
         let builder = client.subscription(run.read_topic(connection), group.as_bytes());
-        let mut subscription = builder.window(run.args.window).max(run.args.max).open();
+        let retry = retry.clone();
+        let told = move |error: &Error| drop(retry.send(error.to_string()));
+        let mut subscription = builder.window(run.args.window).max(run.args.max).open_with(told);
         let (mut received, mut open_at) = (0, None);
         while follows || received < run.filled_of(connection).max(1) {
             let Some(push) = next(&mut subscription, until).await? else {

@@ -1,12 +1,17 @@
 //! The topics of a run: their names, their ranges, and what is in them beforehand.
 
-use client::{Batch, Client, Error, RangeState, Reason};
+use bytes::BytesMut;
+use client::{Batch, Client, Error, RangeState, Reason, Record};
+use types::codec::Reader;
 
+use super::mark::{Mark, Marks};
 use super::{Args, Run};
 use crate::input::batcher::now;
 
 /// Records in one request that fills a topic in advance.
-const FILL_RECORDS: u64 = 1000;
+const FILL_RECORDS: u32 = 1000;
+/// What the records that are written in advance name as their connection. They take the topics in turn, one by one.
+pub(super) const IN_ADVANCE: u32 = u32::MAX;
 
 /// The names: the one that was given, or as many as were asked for that begin with it.
 pub(super) fn names(args: &Args) -> Vec<String> {
@@ -51,32 +56,31 @@ pub(super) fn share(count: u64, topic: usize, topics: usize) -> u64 {
     count / topics + u64::from(topic < count % topics)
 }
 
-/// Writes records in advance; gives how many.
-pub(super) async fn fill(run: &Run, client: &Client) -> Result<u64, Error> {
-    let count = run.args.prepopulate();
-    let value = vec![0; run.args.record_size];
-    for (number, topic) in run.topics.iter().enumerate() {
-        let count = share(count, number, run.topics.len());
+/// Writes records in advance; gives their marks, all acknowledged.
+pub(super) async fn fill(run: &Run, client: &Client) -> Result<Marks, Error> {
+    let mut marks = Marks::new(IN_ADVANCE);
+    marks.sent = run.args.prepopulate();
+    let mut encoded = BytesMut::new();
+    for (first, topic) in (0..).zip(&run.topics) {
         let mut producer = client.producer(topic, 4);
-        let mut next = 0;
-        while next < count {
-            let end = (next + FILL_RECORDS).min(count);
-            let mut batch = Batch::default();
-            for sequence in next..end {
-                // Not of any connection: reading back passes them over.
-
-                batch.push_parts(
-                    Some(format!("key-{}", sequence % u64::from(run.args.keys)).as_bytes()),
-                    &value,
-                    now(),
-                );
+        let mut batch = Batch::default();
+        for sequence in (first..marks.sent).step_by(run.topics.len()) {
+            Mark { run: run.id, connection: IN_ADVANCE, sequence, nanos: 0 }
+                .put_record(run.shape, &mut encoded);
+            let record = Record::decode(&mut Reader::new(encoded.split().freeze()));
+            batch.push(&record.map_err(|_| Error::Refused(Reason::FrameTooLarge))?);
+            // A refusal ends the run.
+            marks.acknowledge(sequence, 1);
+            if batch.count() == FILL_RECORDS {
+                producer.send(std::mem::take(&mut batch)).await?;
             }
+        }
+        if !batch.is_empty() {
             producer.send(batch).await?;
-            next = end;
         }
         producer.flush().await?;
     }
-    Ok(count)
+    Ok(marks)
 }
 
 #[cfg(test)]

@@ -36,17 +36,19 @@ pub(super) struct Verified {
     pub(super) elapsed: Duration,
     /// Whether records carried marks; else only their number was compared.
     pub(super) marked: bool,
+    /// Whether reading failed; what was not come to counts as missing.
+    pub(super) broke_off: bool,
 }
 
 impl Verified {
     /// Whether the broker kept its word.
     pub(super) fn is_good(&self) -> bool {
-        self.missing == 0 && self.damaged == 0 && self.repeated == 0 && self.out_of_order == 0
+        !self.broke_off && self.missing + self.damaged + self.repeated + self.out_of_order == 0
     }
 }
 
 /// Reads all topics from their beginning and compares.
-pub(super) async fn read_back(run: &Run, client: &Client, marks: Vec<Marks>) -> anyhow::Result<Verified> {
+pub(super) async fn read_back(run: &Run, client: &Client, marks: Vec<Marks>) -> Verified {
     let begin = Instant::now();
     let mut reader = Reader {
         run,
@@ -61,11 +63,15 @@ pub(super) async fn read_back(run: &Run, client: &Client, marks: Vec<Marks>) -> 
         reader.topic = number;
         // One key is in order within each topic.
         reader.last.clear();
-        reader.read_all(client, topic).await?;
+        if let Err(error) = reader.read_all(client, topic).await {
+            crate::print::error(&error.context(format!("cannot read {topic} back")));
+            reader.verified.broke_off = true;
+            break;
+        }
     }
     let mut verified = reader.finish();
     verified.elapsed = begin.elapsed();
-    Ok(verified)
+    verified
 }
 
 struct Reader<'a> {
@@ -156,7 +162,7 @@ impl Reader<'_> {
             verified.missing = self.marks.values().map(Marks::missing).sum();
         } else {
             verified.found = self.read;
-            verified.missing = (verified.acknowledged + self.run.filled).saturating_sub(self.read);
+            verified.missing = verified.acknowledged.saturating_sub(self.read);
         }
         verified
     }

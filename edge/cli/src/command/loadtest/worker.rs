@@ -126,7 +126,7 @@ impl Shift<'_> {
             let now = Instant::now();
             let behind = now.saturating_duration_since(due).as_nanos() / beat.every.as_nanos().max(1);
             let waiting = self.run.in_flight.load(Ordering::Relaxed) as u128 + behind;
-            if due <= now && due < until && waiting >= self.run.args.max_inflight as u128 {
+            if due <= now && due < until && waiting >= u128::from(self.run.args.max_inflight) {
                 // What came after would measure only us.
                 self.run.saturated.store(true, Ordering::Relaxed);
                 until = due;

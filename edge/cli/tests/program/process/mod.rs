@@ -9,6 +9,7 @@ pub(crate) mod raw;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -96,6 +97,24 @@ impl Place {
             .env("MALACHI_RA_DATA_DIR", self.raft_dir())
             .envs(self.env.iter().map(|(name, value)| (name, value)));
         command
+    }
+
+    /// Turns over a bit of the record that holds `mark`, in every copy here and behind the back of the process.
+    pub(crate) fn rot(&self, mark: &[u8]) {
+        let dirs = std::fs::read_dir(self.log_dir()).unwrap().flatten();
+        let files = dirs.filter_map(|dir| std::fs::read_dir(dir.path()).ok()).flatten().flatten();
+        let mut rotten = 0;
+        for path in
+            files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "log"))
+        {
+            let bytes = std::fs::read(&path).unwrap();
+            if let Some(at) = bytes.windows(mark.len()).position(|there| there == mark) {
+                let file = std::fs::File::options().write(true).open(path).unwrap();
+                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+                rotten += 1;
+            }
+        }
+        assert!(rotten > 0, "the copy is there");
     }
 
     /// Starts a broker and waits until it serves.

@@ -29,6 +29,8 @@ pub enum Verdict {
     Serve,
     /// Answer with a reason; nothing happens.
     Refuse(Reason),
+    /// Say that so many records were stored; nothing happens.
+    Pretend(u32),
     /// Serve it, but close the connection instead of answering.
     ServeAndClose,
     /// Close the connection.
@@ -170,6 +172,7 @@ impl Connection {
                     self.answer(id, &response)?;
                 }
                 Verdict::Refuse(reason) => self.answer(id, &Response::Error(reason))?,
+                Verdict::Pretend(count) => self.answer(id, &Response::Ok(Payload::Stored(count)))?,
                 Verdict::ServeAndClose => {
                     handle(request, &mut *state.lock().ok()?);
                     return None;
@@ -286,7 +289,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         Request::Fetch(fetch) => match read(&fetch, state) {
             Ok((records, next_cursor)) => {
                 let count = u32::try_from(records.len()).expect("a page is small");
-                Response::Ok(Payload::Page(Page { count, records, next_cursor }))
+                Response::Ok(Payload::Page(Page { count, records, next_cursor, lost: 0 }))
             }
             Err(reason) => Response::Error(reason),
         },
@@ -301,7 +304,7 @@ fn handle(request: Request, state: &mut State) -> Response {
                     records,
                 };
                 let batches = records.into_iter().map(batch).collect();
-                Response::Ok(Payload::Batches(BatchPage { batches, next_cursor }))
+                Response::Ok(Payload::Batches(BatchPage { batches, next_cursor, lost: 0 }))
             }
             Err(reason) => Response::Error(reason),
         },

@@ -36,7 +36,7 @@ impl Connection {
                 let count = u32::try_from(records.len()).expect("a page is small");
                 at += records.len();
                 in_flight += count;
-                let page = Page { count, records, next_cursor: format!("c{at}").into() };
+                let page = Page { count, records, next_cursor: format!("c{at}").into(), lost: 0 };
                 self.answer(id, &Response::Ok(Payload::Page(page)))?;
             }
             let Some((ack_id, request)) = self.next()? else { continue };
@@ -58,7 +58,7 @@ impl Connection {
                 }
                 Verdict::LastWord(reason) => return self.answer(0, &Response::Error(reason)),
                 Verdict::ServeAndClose | Verdict::Close => return None,
-                Verdict::Ignore => {}
+                Verdict::Ignore | Verdict::Pretend(_) => {}
             }
         }
     }

@@ -15,7 +15,7 @@ use types::limits;
 use wire::response::Hello;
 use wire::{ApiKey, Payload, Reason, Response, features};
 
-pub(super) use records::fetched;
+pub(super) use records::{check_packed, fetched};
 pub(super) use users::NewPassword;
 
 /// What becomes of a request.
@@ -27,8 +27,8 @@ pub(super) enum Ask {
     Hash(NewPassword, Bytes),
     /// Refused with this reason, if the session may administer; else with the node's.
     Refuse(Reason),
-    /// Answered here.
-    Answer(Response),
+    /// Answered here; the client understands these features.
+    Hello(Response, u64),
 }
 
 /// What to do with a request of a connection without a stream, or the refusal.
@@ -49,8 +49,8 @@ fn of_message(request: wire::Request, frame_bytes_max: usize) -> Result<Ask, Rea
     use wire::Request as R;
     match request {
         R::Produce(produce) => Ok(node(records::produce(produce))),
-        R::ProduceBatch(batch) => records::produce_batch(batch, frame_bytes_max).map(node),
-        R::ProduceOnce(once) => records::produce_once(once, frame_bytes_max).map(node),
+        R::ProduceBatch(batch) => records::produce_batch(batch).map(node),
+        R::ProduceOnce(once) => records::produce_once(once).map(node),
         R::NewProducer { topic } => Ok(node(Request::NewProducer { topic })),
         R::Routes { topic } => Ok(node(Request::Routes { topic })),
         R::Fetch(fetch) => Ok(node(records::fetch(fetch, Form::Records))),
@@ -91,9 +91,9 @@ fn of_message(request: wire::Request, frame_bytes_max: usize) -> Result<Ask, Rea
         R::GrantAcl(acl) => Ok(users::grant(acl)),
         R::RevokeAcl(acl) => Ok(users::revoke(acl)),
         R::ListAcls { username } => Ok(users::list_rights(username)),
-        R::Hello { client, .. } => {
+        R::Hello { client, features } => {
             tracing::debug!(client = %String::from_utf8_lossy(&client.unwrap_or_default()), "hello");
-            Ok(Ask::Answer(Response::Ok(Payload::Hello(hello(frame_bytes_max)))))
+            Ok(Ask::Hello(Response::Ok(Payload::Hello(hello(frame_bytes_max))), features))
         }
         R::SetRole { username, role } => Ok(users::set_role(username, role)),
         R::DefinePolicy { name, json } => Ok(policies::define(name, &json)),
@@ -165,7 +165,8 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::GROUP_LAG
             | features::COMPRESSION
             | features::STREAMS
-            | features::ORDER,
+            | features::ORDER
+            | features::LOSSES,
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         fetch_records_max: limits::FETCH_RECORDS_MAX,
         fetch_wait_ms_max: limits::FETCH_WAIT_MS_MAX,
@@ -297,9 +298,9 @@ mod tests {
     #[test]
     fn hello_is_answered_with_what_this_broker_takes() {
         let hello = wire::Request::Hello { client: Some("test".into()), features: 0 };
-        let Ok(Ask::Answer(Response::Ok(Payload::Hello(hello)))) = ask(31, &payload(&hello)) else {
+        let Ok(Ask::Hello(Response::Ok(Payload::Hello(hello)), _)) = ask(31, &payload(&hello)) else {
             panic!("answered here")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b11_1111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b111_1111_0111_1111_1111));
     }
 }

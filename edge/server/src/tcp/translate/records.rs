@@ -15,36 +15,32 @@ pub(super) fn produce(produce: wire::request::Produce) -> Request {
     Request::Produce(Produce { topic, records, compression: Compression::None, count, crc, stamp: None })
 }
 
-pub(super) fn produce_once(
-    once: wire::request::ProduceOnce,
-    frame_bytes_max: usize,
-) -> Result<Request, Reason> {
+pub(super) fn produce_once(once: wire::request::ProduceOnce) -> Result<Request, Reason> {
     let stamp = Some(once.stamp);
-    checked(once.batch, frame_bytes_max).map(|produce| Request::Produce(Produce { stamp, ..produce }))
+    checked(once.batch).map(|produce| Request::Produce(Produce { stamp, ..produce }))
 }
 
 /// The checksum that came is the one that is stored, once it was found right.
-pub(super) fn produce_batch(
-    batch: wire::request::ProduceBatch,
-    frame_bytes_max: usize,
-) -> Result<Request, Reason> {
-    checked(batch, frame_bytes_max).map(Request::Produce)
+pub(super) fn produce_batch(batch: wire::request::ProduceBatch) -> Result<Request, Reason> {
+    checked(batch).map(Request::Produce)
 }
 
-fn checked(batch: wire::request::ProduceBatch, frame_bytes_max: usize) -> Result<Produce, Reason> {
+fn checked(batch: wire::request::ProduceBatch) -> Result<Produce, Reason> {
     let wire::request::ProduceBatch { topic, flags, crc, records, count } = batch;
     let compression = Compression::from_id(flags).ok_or(Reason::Unsupported)?;
     if checksum(&records) != crc {
         return Err(Reason::MalformedRequest);
     }
-    if !compression.is_none() {
-        // Whoever cannot unpack is sent them plain, so they must be what could have come plain.
-        let most =
-            frame_bytes_max.saturating_sub(PLAIN_REQUEST_BYTES + topic.as_ref().map_or(0, |name| name.len()));
-        compression::check(compression, &records, count, most.min(limits::BATCH_PLAIN_BYTES_MAX))
-            .map_err(|_| Reason::MalformedRequest)?;
-    }
     Ok(Produce { topic, records, compression, count, crc, stamp: None })
+}
+
+/// Whoever cannot unpack is sent packed records plain, so they must be what could have come plain.
+pub(in crate::tcp) fn check_packed(produce: &Produce, frame_bytes_max: usize) -> Result<(), Reason> {
+    let Produce { topic, records, compression, count, .. } = produce;
+    let most =
+        frame_bytes_max.saturating_sub(PLAIN_REQUEST_BYTES + topic.as_ref().map_or(0, |name| name.len()));
+    let checked = compression::check(*compression, records, *count, most.min(limits::BATCH_PLAIN_BYTES_MAX));
+    checked.map(drop).map_err(|_| Reason::MalformedRequest)
 }
 
 pub(super) fn fetch(fetch: wire::request::Fetch, form: Form) -> Request {
@@ -73,7 +69,7 @@ pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
 
 /// Records as a fetch answers them, and as they are pushed. Unpacked and checksummed here, beside the core.
 pub(in crate::tcp) fn fetched(fetched: Fetched, form: Form) -> Response {
-    let Fetched { count, mut runs, cursor: next_cursor } = fetched;
+    let Fetched { count, mut runs, cursor: next_cursor, lost } = fetched;
     for run in runs.iter_mut().filter(|run| form != Form::Packed && !run.compression.is_none()) {
         let Some(plain) = run.plain() else { return Response::Error(Reason::Storage) };
         (run.records, run.compression, run.crc) = (plain, Compression::None, None);
@@ -81,10 +77,12 @@ pub(in crate::tcp) fn fetched(fetched: Fetched, form: Form) -> Response {
     let runs = runs.into_iter();
     Response::Ok(match form {
         Form::Records => {
-            Payload::Page(Page { count, records: runs.map(|run| run.records).collect(), next_cursor })
+            Payload::Page(Page { count, records: runs.map(|run| run.records).collect(), next_cursor, lost })
         }
-        Form::Batches => Payload::Batches(BatchPage { batches: runs.map(batch).collect(), next_cursor }),
-        Form::Packed => Payload::Packed(BatchPage { batches: runs.map(batch).collect(), next_cursor }),
+        Form::Batches => {
+            Payload::Batches(BatchPage { batches: runs.map(batch).collect(), next_cursor, lost })
+        }
+        Form::Packed => Payload::Packed(BatchPage { batches: runs.map(batch).collect(), next_cursor, lost }),
     })
 }
 
