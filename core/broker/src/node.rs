@@ -315,6 +315,9 @@ impl Node {
             store::Action::Disk(job) => self.core.out.push(Action::Disk(Volume::Log, job)),
             store::Action::Reply(id, reply) => {
                 self.core.trouble.heard(self.core.now, id, &reply);
+                if matches!(reply, store::Reply::Deleted) {
+                    self.forget_removed();
+                }
                 if let Some(owner) = self.core.owners.remove(&id) {
                     self.store_reply(owner, reply);
                 }

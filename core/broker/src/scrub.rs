@@ -95,6 +95,11 @@ impl Node {
         [self.scrub.due, waits.then_some(self.scrub.pace_at)].into_iter().flatten().min()
     }
 
+    /// A copy was removed. What was found of it must not be held against the one that is made in its place.
+    pub(crate) fn forget_removed(&mut self) {
+        self.scrub.findings.retain(|segment, _| self.core.copy(*segment).is_some());
+    }
+
     /// Gives a copy its turn before anybody else's: a read failed on it, or somebody has mended it.
     pub(crate) fn scrub_first(&mut self, segment: SegmentId) {
         if self.scrub.first.len() < FIRST_MAX && self.can_verify(segment) {
