@@ -113,7 +113,7 @@ bugs:
 	@echo '| world | bug | what it does | seeds until found | noticed as |'; \
 	echo '|---|---|---|---:|---|'; \
 	in_world() { \
-	    awk -v tag="$$3" '/^pub enum Bug/ { on = 1 } /^}/ { on = 0 } !on { next } \
+	    awk -v tag="$${3:-}" '/^pub enum Bug/ { on = 1 } /^}/ { on = 0 } !on { next } \
 	        /^ *\/\/\/ / { sub(/^ *\/\/\/ /, ""); text = text (text ? " " : "") $$0 } \
 	        /^ *[A-Z][A-Za-z]*,$$/ { gsub(/[ ,]/, ""); \
 	            of = match(text, /^(Between nodes|Between copies|Repetitions|In groups|With losses|Upkeep): /) ? substr(text, 1, RLENGTH - 2) : ""; \

@@ -25,6 +25,12 @@ fn twelve_hundred_seeds_keep_every_promise() {
     assert!(cuts.in_split > 100 && cuts.in_handover > 20, "{cuts:?}");
 }
 
+/// Seed 5792: a creation found the volume full, and was cleared away but for its mark.
+#[test]
+fn a_copy_that_never_was_is_not_told_as_lost() {
+    world::run(5792, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
 /// Runs seeds with a bug put in until one fails; gives how many it took.
 fn seeds_until_found(bug: Bug, most: u64) -> u64 {
     seeds::until_found(bug, most, |seed| {

@@ -87,7 +87,8 @@ impl Call {
 
     /// Whether it may be unanswered although nothing is on its way.
     pub(super) fn may_wait(&self, now: u64) -> bool {
-        self.is_fetch() && now <= self.deadline
+        // A node asks for no timer that is less than a millisecond away.
+        self.is_fetch() && now <= self.deadline + 1000
     }
 
     /// Whether it reads as a member that has left, and so must not wait.

@@ -203,7 +203,13 @@ impl Copy {
         // Any of them may not be there.
         desk.run(Owner::Nobody, vec![Step::Remove(layout::log(segment, self.meta.base))]);
         desk.run(Owner::Nobody, vec![Step::Remove(layout::meta_aside(segment))]);
-        desk.run(Owner::Nobody, vec![Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))]);
+        let mut steps = vec![Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))];
+        if !desk.marks.contains(&segment) {
+            // The mark goes before the copy: alone it would say that records were here.
+            desk.run(Owner::Nobody, vec![Step::RemoveDir(layout::mark(segment))]);
+            steps.insert(0, Step::SyncDir(None));
+        }
+        desk.run(Owner::Nobody, steps);
         desk.run(
             Owner::Unmake(segment),
             vec![Step::SyncDir(Some(dir.clone())), Step::RemoveDir(dir), Step::SyncDir(None)],
