@@ -126,6 +126,13 @@ impl Core {
         Ok(nodes)
     }
 
+    /// The fewest nodes that a segment is begun on: a majority of the copies that this cluster can have. Whoever sees fewer
+    /// is cut off, and what it proposed would be recorded once it is not.
+    pub(crate) fn replicas_min(&self) -> usize {
+        let active = self.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).count();
+        quorum::ack_count(self.config.segment_replicas.min(active).max(1))
+    }
+
     /// Refuses copies in too few failure domains where that is insisted on.
     fn check_domains(&self, domains: Option<&Domains>, nodes: &[NodeId]) -> Result<(), place::Error> {
         let covered = domains.map_or(nodes.len(), |domains| domains.count(nodes));

@@ -212,6 +212,7 @@ impl World {
             return;
         }
         self.say(|| format!("node {id} ends, power {with_power}"));
+        self.healer_ends(id);
         self.summary.cuts += u64::from(with_power);
         self.break_all(id, if with_power { 3_000_000 } else { 50_000 });
         self.nobody_hears(id);

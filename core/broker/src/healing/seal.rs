@@ -171,13 +171,18 @@ impl Node {
         let seals_short = self.core.config.has_bug(Bug::SealShortest);
         let listed = self.core.meta.of(segment.range.topic).segment(segment);
         let base = listed.map(|listed| listed.start).unwrap_or_default();
+        // A person has said that it does not come back: it is waited for no more than a copy that is gone.
+        let is_gone = matches!(answer, CopyAnswer::Unreachable)
+            && self.core.meta.cluster().is_node_removed(node)
+            && node != self.core.config.node
+            && !self.core.liveness.is_up(node);
         let Some(job) = self.healing.seals.get_mut(&segment).filter(|job| job.number == number) else {
             return;
         };
         if let CopyAnswer::Store(store::Reply::Fenced(extent)) = &answer {
             job.last_append = job.last_append.max(extent.last_append.unwrap_or_default());
         }
-        let answer = answer_of(answer);
+        let answer = if is_gone { Answer::Unreadable } else { answer_of(answer) };
         let answer = if counts_nothing { planted_nothing(base, answer) } else { answer };
         let answer = if counts_latched { planted_latched(answer) } else { answer };
         if let (Answer::Fenced(standing), true) = (answer, seals_short) {

@@ -201,6 +201,10 @@ impl Core {
             let result = Err(Error::InsufficientDomains);
             return self.meta.decided.push(Decided::Registered { range: id, result });
         };
+        if replicas.len() < self.replicas_min() {
+            let result = Err(Error::Unavailable);
+            return self.meta.decided.push(Decided::Registered { range: id, result });
+        }
         let command = Command::RegisterSegment(RegisterSegment {
             segment: registered.segment,
             start: registered.base,

@@ -130,6 +130,22 @@ impl World {
         self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000)
     }
 
+    /// A process ends. What it has just proposed as a healer may lie in a log until somebody leads again.
+    pub(in crate::cluster) fn healer_ends(&mut self, id: NodeId) {
+        let read = self
+            .records
+            .verified_at
+            .keys()
+            .filter(|(node, segment)| *node == id && self.was_just_read(id, *segment));
+        let read: Vec<SegmentId> = read.map(|(_, segment)| *segment).collect();
+        let now = self.now;
+        for ((_, segment), at) in &mut self.records.verified_at {
+            if read.contains(segment) && (*at..*at + 5_000_000).contains(&now) {
+                *at = now + 10_000_000;
+            }
+        }
+    }
+
     /// Harms a copy of a node that is stopped, and starts it again.
     pub(super) fn harm(&mut self, id: NodeId, segment: SegmentId, harm: Harm) {
         self.calm_disks(id);

@@ -108,3 +108,14 @@ fn a_lease_passes_on_after_its_time_whatever_wall_clocks_show() {
         assert!(next.is_some() && next != first, "wall clocks {step_ms} ms off: {next:?}");
     }
 }
+
+#[test]
+fn a_node_that_doubts_all_others_begins_no_segment_on_itself_alone() {
+    let mut cluster = Cluster::of(3);
+    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
+    for (status, reply) in [(Status::Suspect, failed(Reason::Unavailable)), (Status::Alive, Reply::Stored(1))]
+    {
+        (1..3).for_each(|other| seen(&mut cluster, other, status));
+        assert_eq!(cluster.ask(0, produce("t", &["a"])), reply);
+    }
+}

@@ -363,6 +363,25 @@ fn copies_of_segments_keep_a_node_unless_it_is_forced_out() {
 }
 
 #[test]
+fn a_range_goes_on_once_its_only_holder_is_forced_out() {
+    let mut cluster = Cluster::of(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_replicas = 1);
+    assert_eq!(cluster.ask(2, create("t")), Reply::Created);
+    assert_eq!(cluster.ask(2, produce("t", &["a"])), Reply::Stored(1));
+    let holder = (0..3).find(|node| cluster.nodes[*node].node.core.copies().next().is_some()).unwrap();
+    let other = (holder + 1) % 3;
+    cluster.cut_off(holder);
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.ask(other, produce("t", &["b"])), failed(Reason::Unavailable), "it may come back");
+    as_changed(cluster.ask(other, change(holder, NodeChange::ForceRemove, false)));
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.ask(other, produce("t", &["c"])), Reply::Stored(1));
+    let Reply::Fetched(fetched) = cluster.ask(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    assert!(fetched.lost > 0, "the reader is told");
+    assert_eq!(Page::of(fetched).values, ["c"]);
+}
+
+#[test]
 fn a_node_that_does_not_lead_the_cluster_group_does_not_change_the_ring() {
     let mut cluster = Cluster::of(3);
     let other = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
