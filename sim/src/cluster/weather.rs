@@ -129,7 +129,9 @@ impl World {
     fn pause(&mut self, id: NodeId) {
         let until = self.now + self.chaos.random_range(200_000..6_000_000);
         self.say(|| format!("node {id} stands still until {until}"));
-        self.node(id).paused_until = until;
+        // Never sooner than it was to go on: what waits for that would be overtaken by what comes later.
+        let node = self.node(id);
+        node.paused_until = node.paused_until.max(until);
     }
 
     /// Steps fail, or the volume of the metadata is full, until somebody restarts the node.
