@@ -44,14 +44,19 @@ pub struct Change {
 }
 
 /// The changes from the members there are to those wanted, in the order of `wanted`. A vnode whose members are
-/// not known, or are those wanted, is left out.
+/// not known, or are those wanted, is left out. So is one that would shrink below `rf` members: fewer are wanted only
+/// because a node is away, which may be for a second, and a group of two that loses one decides nothing ever again.
 #[must_use]
-pub fn plan(current: &BTreeMap<VnodeId, Vec<NodeId>>, wanted: &[(VnodeId, Vec<NodeId>)]) -> Vec<Change> {
+pub fn plan(
+    current: &BTreeMap<VnodeId, Vec<NodeId>>,
+    wanted: &[(VnodeId, Vec<NodeId>)],
+    rf: usize,
+) -> Vec<Change> {
     let without = |these: &[NodeId], those: &[NodeId]| {
         these.iter().copied().filter(|node| !those.contains(node)).collect::<Vec<_>>()
     };
     let change = |(vnode, wanted): &(VnodeId, Vec<NodeId>)| {
-        let members = current.get(vnode)?;
+        let members = current.get(vnode).filter(|members| wanted.len() >= members.len().min(rf))?;
         let (add, remove) = (without(wanted, members), without(members, wanted));
         (!add.is_empty() || !remove.is_empty()).then_some(Change { vnode: *vnode, add, remove })
     };

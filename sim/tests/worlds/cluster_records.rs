@@ -26,7 +26,7 @@ fn twelve_seeds_lose_no_record() {
 fn seeds_that_found_bugs_of_the_product_stay_clean() {
     for seed in [
         0, 3, 4, 12, 34, 51, 71, 114, 175, 3128, 20005, 100_147, 120_039, 130_072, 140_049, 9_000_524,
-        14_001_293,
+        14_001_293, 21_002_234,
     ] {
         records::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }

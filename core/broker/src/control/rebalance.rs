@@ -54,7 +54,7 @@ impl Node {
             .zip(placed.into_iter().map(|(_, nodes)| nodes))
             .collect();
         let current: &BTreeMap<VnodeId, Vec<NodeId>> = &topology.placements;
-        let plan = rebalance::plan(current, &wanted);
+        let plan = rebalance::plan(current, &wanted, rf);
         let with_nodes = |change: Change| {
             let (_, nodes) = wanted.iter().find(|(vnode, _)| *vnode == change.vnode)?;
             Some((change, nodes.clone()))

@@ -16,7 +16,9 @@ use metadata::vnode::{Command, Commit, Refusal, Share, Vnode};
 use types::{Instant, TopicId, TopicName, VnodeId};
 
 use super::home::place_of;
-use super::{Decided, Error, Meta, Then, VNODE};
+use super::origin::Origin;
+use super::remote::Key;
+use super::{Decided, Error, Fate, Meta, Then, VNODE};
 use crate::event::RequestId;
 
 /// How long a topic may move before its requests are refused. A move takes a few round trips.
@@ -80,6 +82,19 @@ impl Meta {
     pub(super) fn detour(&mut self, proposed: Proposed, command: Command) {
         let until = proposed.until.unwrap_or(self.now.plus(PATIENCE));
         self.detours.commands.push_back(Detour { command, then: proposed.then, until });
+    }
+
+    /// A proposal that nobody has taken is for a vnode that has left the ring, so nobody will. What is about one topic
+    /// goes where that is now. Not so what was decided as a leader, nor positions, which later ones may have passed.
+    pub(super) fn propose_elsewhere(&mut self, key: Key) {
+        let entry = self.remote.take(key).and_then(|entry| Origin::split(&entry).ok());
+        let command = entry.filter(|(origin, _)| origin.led.is_none()).and_then(|(_, it)| Command::read(&it));
+        let is_of_topic = |it: &Command| matches!(it, Command::CreateTopic(_)) || topic_of(it).is_some();
+        let Some(proposed) = self.asked.lost(key.1) else { return };
+        match command.filter(is_of_topic) {
+            Some(command) => self.detour(proposed, command),
+            None => self.fail(proposed.then, Fate::NotRecorded.into()),
+        }
     }
 
     /// The same of positions.

@@ -310,6 +310,9 @@ impl Meta {
     }
 
     fn send_proposal(&mut self, key: Key, out: &mut Actions) {
+        if self.is_gone(key.0) {
+            return self.propose_elsewhere(key);
+        }
         if self.leads(key.0) {
             // It waits for whoever is about to lead: nobody else takes it before.
             if self.host.group(key.0).is_some_and(raft::Group::hands_over) {

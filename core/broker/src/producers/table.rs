@@ -181,12 +181,12 @@ impl Table {
         self.drop_until(limit);
     }
 
-    /// Drops the producers that were not heard of after a time.
+    /// Drops the producers that were not heard of after a time. The horizon rises to the last of them and no further:
+    /// `limit` may come from a clock that is hours ahead of those by which requests are born.
     pub(crate) fn drop_until(&mut self, limit: WallTime) {
-        if self.lives.values().all(|life| life.used_at > limit) {
-            return;
-        }
-        self.dropped = self.dropped.max(limit);
+        let goes = self.lives.values().map(|life| life.used_at).filter(|at| *at <= limit);
+        let Some(last) = goes.max() else { return };
+        self.dropped = self.dropped.max(last);
         let requests = &mut self.requests;
         self.lives.retain(|_, life| {
             let stays = life.used_at > limit;
@@ -267,6 +267,15 @@ mod tests {
         assert_eq!(table.judge(&request, WallTime(0)), Verdict::Partly(vec![span(0, 4)]), "as before");
         table.note(&request, Mark::Whole, WallTime(12));
         assert_eq!(table.judge(&request, WallTime(0)), Verdict::Stored);
+    }
+
+    #[test]
+    fn a_clock_that_leaps_ahead_locks_no_new_producer_out() {
+        let mut table = Table::default();
+        table.note(&stamp(1, 0, 10), Mark::Own(Offset(1)), WallTime(10));
+        table.drop_until(WallTime(5_000_000));
+        assert_eq!(table.judge(&stamp(1, 0, 10), WallTime(0)), Verdict::Forgotten);
+        assert_eq!(table.judge(&stamp(2, 0, 11), WallTime(0)), Verdict::New);
     }
 
     #[test]

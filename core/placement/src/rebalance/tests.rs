@@ -40,11 +40,18 @@ fn what_is_unknown_or_as_wanted_is_left_out() {
         remove: list(remove),
     };
     assert_eq!(
-        plan(&current, &wanted),
+        plan(&current, &wanted, 2),
         [change(3, &[4], &[2, 3]), change(1, &[4], &[2]), change(0, &[4], &[2])]
     );
     let same: Vec<_> = current.into_iter().collect();
-    assert_eq!(plan(&same.iter().cloned().collect(), &same), []);
+    assert_eq!(plan(&same.iter().cloned().collect(), &same, 2), []);
+}
+
+#[test]
+fn no_group_shrinks_because_a_node_is_away() {
+    let current = BTreeMap::from([(VnodeId(0), list(&[1, 2, 3])), (VnodeId(1), list(&[1]))]);
+    let wanted = [0, 1].map(|vnode| (VnodeId(vnode), list(&[1, 3])));
+    assert_eq!(plan(&current, &wanted, 3), [Change { vnode: VnodeId(1), add: list(&[3]), remove: vec![] }]);
 }
 
 #[test]
