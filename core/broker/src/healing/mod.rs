@@ -39,8 +39,8 @@ const SEALS_MAX: usize = 64;
 pub(crate) const MENDS_MAX: usize = 16;
 /// Segments that wait for that; more are found by the next pass.
 const MENDS_WAITING_MAX: usize = 8_192;
-/// A primary without a connection for so long has lost its segments.
-const AWAY_AFTER: Duration = Duration::from_millis(200);
+/// A primary without a connection for so long has lost its segments; one that lives is dialled within 100 ms.
+const AWAY_AFTER: Duration = Duration::from_millis(150);
 /// The same when there never was a connection in this process lifetime.
 const NEVER_SEEN_AFTER: Duration = Duration::from_secs(10);
 /// Pause between two passes.

@@ -23,6 +23,7 @@ mod follow;
 mod fresh;
 mod gauges;
 mod home;
+mod hurry;
 mod led;
 mod origin;
 mod outside;
@@ -205,6 +206,7 @@ pub(crate) struct Meta {
     next_ask: u64,
     now: Instant,
     tick_at: Instant,
+    hurry: hurry::Hurry,
     ask_around_at: Instant,
     apart: apart::Apart,
     fresh: fresh::Fresh,
@@ -265,6 +267,7 @@ impl Meta {
             next_ask: 0,
             now: Instant(0),
             tick_at: Instant(0),
+            hurry: hurry::Hurry::default(),
             ask_around_at: Instant(0),
             apart: apart::Apart::default(),
             fresh: fresh::Fresh::default(),
@@ -349,6 +352,9 @@ impl Meta {
             self.go_on();
             self.ask_how_far(out);
             self.ask_confirms(out);
+            self.settle(out);
+        }
+        if self.hurry() {
             self.settle(out);
         }
         self.tell_confirmed();

@@ -59,6 +59,7 @@ impl Meta {
     fn down(&mut self, node: NodeId) {
         self.up.remove(&node);
         self.host.unreachable(node);
+        self.hurry.begin(self.now);
         self.served.down(node);
         self.fresh.down(node);
         self.confirms.down(node);
@@ -413,9 +414,13 @@ impl Meta {
     /// When something of this is due next, beside ticks. What is due already is the next tick's: a timer that was asked
     /// for and has come would not be asked for again.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        let due =
-            [self.served.next_due(), self.follows.retry_at(), self.confirms.next_due()].into_iter().flatten();
-        due.filter(|at| *at > self.now).min()
+        let due = [
+            self.served.next_due(),
+            self.follows.retry_at(),
+            self.confirms.next_due(),
+            self.hurry.next_due(),
+        ];
+        due.into_iter().flatten().filter(|at| *at > self.now).min()
     }
 
     /// Which groups are followed: those of the cluster that this node is no replica of.

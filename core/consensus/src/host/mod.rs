@@ -197,6 +197,18 @@ impl Host {
         debug_assert!(out.is_empty(), "nothing is done before the tick");
     }
 
+    /// A tick more, for the groups alone whose leader cannot be reached or that are in an election.
+    pub fn hurry(&mut self, is_away: impl Fn(NodeId) -> bool) {
+        self.miss(&is_away);
+        let has_no_leader =
+            |group: &Group| group.followed().map_or(group.role() == Role::Candidate, &is_away);
+        for group in self.running() {
+            if self.group(group).is_some_and(has_no_leader) {
+                self.step(group, raft::Event::Tick);
+            }
+        }
+    }
+
     /// Whether time means anything to a group: one that is alone needs none.
     #[must_use]
     pub fn needs_ticks(&self) -> bool {
