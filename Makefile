@@ -5,7 +5,7 @@
 #   make verify                 the same, and documentation, and many more seeds
 #   make fix                    format and apply what clippy is sure of
 #   make sim                    some seeds of every world of the simulator, ten minutes on two cores; FROM=n
-#   make sim WORLD=broker       many seeds of one: store, raft-log, raft, consensus, membership, forming, broker, upkeep, cluster, records, groups or loss; SEEDS=n, FROM=n
+#   make sim WORLD=broker       many seeds of one: store, raft-log, raft, consensus, membership, forming, broker, upkeep, cluster, records, groups, loss or moments; SEEDS=n, FROM=n
 #   make sim SEED=7             one seed, with everything that happens in it
 #   make sim BUG=SkipSync       an old bug put back: must end with a failure
 #   make bugs                   how many seeds each old bug takes to be found
@@ -94,7 +94,7 @@ ifeq ($(WORLD)$(SEED)$(BUG),)
 	@$(CARGO) build --release --locked --quiet -p malachi-sim
 	@told=$$(mktemp); trap 'rm -f $$told' EXIT; \
 	    some() { $(TARGET)/release/malachi-sim --from $(FROM) --world $$1 --seeds $$2 --seconds $$3 | tee -a $$told; }; \
-	    (some store 1200 80; some raft-log 400 30; some broker 400 130; some upkeep 150 60; some records 10000 180; some loss 10000 100) & \
+	    (some store 1200 80; some raft-log 400 30; some broker 400 130; some upkeep 150 60; some records 10000 180; some loss 10000 100; some moments 22400 60) & \
 	    (some forming 20000 20; some raft 300 60; some consensus 150 60; some membership 300 60; some cluster 150 150; some groups 10000 250) & \
 	    wait -n; wait -n; \
 	    awk -v seconds=$$SECONDS '{ if (match($$0, /: [0-9]+ seeds/)) seeds += substr($$0, RSTART + 2, RLENGTH - 8); \
@@ -104,8 +104,7 @@ else
 	$(SIM) --world $(or $(WORLD),store) $(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(SEEDS)) $(if $(BUG),--bug $(BUG))
 endif
 
-# Every bug must be found, in a seed that passes without it; but for those whose comment says "by its story alone"
-# or "Not found by seeds yet".
+# Every bug must be found, in a seed that passes without it; but for those whose comment says "by its story alone".
 # Those of the broker whose comment begins "Between nodes:" are the cluster world's, with "Between copies:" or
 # "Repetitions:" the records world's, with "In groups:" the groups world's, with "Upkeep:" the upkeep world's.
 # Prints the table of docs/simulation.md; what a bug does is what its doc comment says.
@@ -117,7 +116,7 @@ bugs:
 	        /^ *\/\/\/ / { sub(/^ *\/\/\/ /, ""); text = text (text ? " " : "") $$0 } \
 	        /^ *[A-Z][A-Za-z]*,$$/ { gsub(/[ ,]/, ""); \
 	            of = match(text, /^(Between nodes|Between copies|Repetitions|In groups|With losses|Upkeep): /) ? substr(text, 1, RLENGTH - 2) : ""; \
-	            if (text !~ /by its story alone|Not found by seeds yet/ && of == tag) print $$0 "\t" text; text = "" }' $$2 \
+	            if (text !~ /by its story alone/ && of == tag) print $$0 "\t" text; text = "" }' $$2 \
 	    | while IFS=$$'\t' read -r bug text; do \
 	        told=$$($(SIM) --world $$1 --seeds 30000 --bug $$bug) && { echo "$$bug was not found"; exit 1; }; \
 	        seeds=$$(sed -n "s/^$$1: \([0-9]*\) seeds.*/\1/p" <<<"$$told"); \

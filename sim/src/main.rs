@@ -86,6 +86,8 @@ enum Kind {
     Groups,
     /// Records that expire, or are destroyed in every copy.
     Loss,
+    /// Short scenes of three nodes, with each fault at every moment.
+    Moments,
     /// One of the named situations of whole clusters: `--story`.
     Story,
 }
@@ -109,6 +111,7 @@ fn main() -> ExitCode {
         Kind::Records => run_records(&arguments, "records", cluster::records::run),
         Kind::Groups => run_records(&arguments, "groups", cluster::records::run_groups),
         Kind::Loss => run_records(&arguments, "loss", cluster::records::run_loss),
+        Kind::Moments => run_records(&arguments, "moments", cluster::records::moments::run),
         Kind::Story => find_story(&arguments).and_then(|story| run_records(&arguments, "story", story)),
     };
     match outcome {
@@ -479,7 +482,7 @@ fn run_cluster(arguments: &Arguments) -> Result<u64, String> {
         told.map_err(|failure| minimised(arguments, options, "cluster", failure, cluster::run))
     });
     let told = format!(
-        "{} nodes, {} lifetimes, {} power cuts, {} partitions, {} elections, {} changes acknowledged, {} unknown, {} refused, {} reads, {} nodes removed, {} lost, {} changes of the ring, {} tables compared, {} messages, healed within {:.1} s",
+        "{} nodes, {} lifetimes, {} power cuts, {} partitions, {} elections, {} changes acknowledged, {} unknown, {} refused, {} reads, {} nodes removed, {} lost, {} changes of the ring, {} rolling upgrades, {} tables compared, {} messages, healed within {:.1} s",
         total.nodes,
         total.lives,
         total.cuts,
@@ -492,6 +495,7 @@ fn run_cluster(arguments: &Arguments) -> Result<u64, String> {
         total.removed,
         total.wiped,
         total.ring_changes,
+        total.upgrades,
         total.compared,
         total.messages,
         total.healing as f64 / 1e6,

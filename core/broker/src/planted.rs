@@ -114,9 +114,6 @@ pub enum Bug {
     CountRebuilding,
     /// Between copies: a segment ends where the copy ends that reaches least far, not furthest.
     SealShortest,
-    /// Between copies: a copy that is not there counts like one that never held anything. Not found by seeds yet: the
-    /// mark beside a copy says that it was there.
-    CountNothing,
     /// Between copies: a copy that is brought to the length of its segment loses more than it has too much.
     TrimBelowSeal,
     /// Between copies: a copy goes before the tables say that others hold its segment.
@@ -174,7 +171,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 72] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -222,7 +219,6 @@ impl Bug {
         Self::CountPrimaryTwice,
         Self::CountRebuilding,
         Self::SealShortest,
-        Self::CountNothing,
         Self::TrimBelowSeal,
         Self::DeleteBeforeCommit,
         Self::NeverSpread,

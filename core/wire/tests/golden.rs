@@ -273,7 +273,9 @@ fn later_responses_on_records_groups_and_users() {
     let page = BatchPage { batches, next_cursor: "c1".into(), lost: 0 };
     check_response("H21", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(page)));
     let none = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), lost: 0 };
-    check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(none)));
+    check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(none.clone())));
+    let lost = BatchPage { lost: 300, ..none };
+    check_response("L1", 12, ApiKey::FetchPacked, Response::Ok(Payload::Packed(lost)));
     check_response("H23", 13, ApiKey::SeekTime, Response::Ok(Payload::Cursor("c9".into())));
     let groups = GroupNames { names: vec!["".into(), "workers".into()], more: false };
     check_response("H25", 14, ApiKey::ListGroups, Response::Ok(Payload::Groups(groups)));

@@ -21,6 +21,7 @@ impl World {
         self.healing = true;
         self.say(|| "everything heals".to_owned());
         self.calm_network();
+        self.end_upgrade();
         for id in self.ids() {
             // Whoever stands still goes on at its time: woken now, it would hear new things before those that wait for it.
             let is_hopeless = self.nodes[&id].process.as_ref().is_some_and(|process| process.is_hopeless);
@@ -35,6 +36,7 @@ impl World {
         let began = self.now;
         self.wait(|world| world.is_settled())?;
         self.last_words()?;
+        self.switch_on()?;
         self.all_stand()?;
         self.heal_records()?;
         self.wait(|world| world.is_settled())?;

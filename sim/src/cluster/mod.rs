@@ -25,6 +25,7 @@ pub mod records;
 mod ring;
 mod standing;
 pub mod stories;
+mod upgrade;
 mod views;
 mod voters;
 mod weather;
@@ -97,6 +98,8 @@ pub struct Summary {
     pub probes: u64,
     /// Times a node was asked to hand over and go.
     pub leaves: u64,
+    /// Rolling upgrades that ended with the switch on.
+    pub upgrades: u64,
     /// Changes of the ring that were ended, as done or undone.
     pub ring_changes: u64,
     /// Things done that only the leader of a vnode decides.
@@ -167,6 +170,7 @@ impl Summary {
         self.wiped += other.wiped;
         self.probes += other.probes;
         self.leaves += other.leaves;
+        self.upgrades += other.upgrades;
         self.ring_changes += other.ring_changes;
         self.led += other.led;
         self.voters_left += other.voters_left;

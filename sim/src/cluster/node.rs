@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker::upkeep::Notice as UpkeepNotice;
 use broker::{
     Action, Actions, AskId, CallId, Config, Event, Formation, LockoutRules, Notice, Own, Permissions,
-    SeedUser, Volume,
+    SeedUser, Stop, Volume,
 };
 use rand::Rng;
 use storage::disk::{Completion, Disk};
@@ -13,7 +13,6 @@ use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
 use super::detect::{Heard, first_incarnation};
 use super::network::carried;
-use super::policies::FLAG;
 use super::records::platter::Memo;
 use super::world::{Happening, World};
 use crate::disk::{Faults, SimDisk};
@@ -123,7 +122,7 @@ impl World {
             peer: format!("{}:4043", node.name).into(),
             client: Some(format!("{}:4040", node.name).into()),
             attributes: inv_50::attributes(id, node.life),
-            flags: BTreeSet::from([FLAG.into()]),
+            flags: self.upgrade.starts(id),
             incarnation: first_incarnation(node.life),
         };
         config.formation = formation;
@@ -294,6 +293,7 @@ impl World {
         for action in actions {
             self.perform(id, action)?;
         }
+        self.look_at_builds(id)?;
         self.look(id)
     }
 
@@ -341,7 +341,9 @@ impl World {
             }
             Action::Stop(stop) => {
                 self.say(|| format!("node {id} STOPS: {stop}"));
-                let is_faulty = self.is_faulty(id);
+                // One that is listed was judged when the switch went on.
+                let is_outdated = matches!(stop, Stop::UnknownFlag { .. }) && self.upgrade.is_behind(id);
+                let is_faulty = self.is_faulty(id) || is_outdated;
                 ensure(is_faulty, "START", || format!("no fault was ordered, and node {id} stops: {stop}"))?;
                 self.process(id).is_hopeless = true;
             }

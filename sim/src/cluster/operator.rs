@@ -26,6 +26,7 @@ impl World {
     pub(super) fn operate(&mut self) -> Result<(), Violation> {
         let next = self.rng.random_range(500_000..4_000_000);
         self.later(next, Happening::Operate);
+        self.roll_on();
         // What no copy has whole cannot be handed on, so its nodes are never drained.
         if self.is_story || self.records.loss.ruins || self.options.part.lacks(Kind::People) {
             return Ok(());

@@ -22,7 +22,7 @@ use super::world::World;
 use crate::invariants::inv_50::{RACK, rack};
 use crate::invariants::{Violation, ensure};
 
-/// The switch that every node can honour.
+/// The switch that every node can honour, but for those that wait for a rolling upgrade.
 pub(super) const FLAG: &str = "simulated";
 
 /// What an administrator asks for.

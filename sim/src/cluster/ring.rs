@@ -18,7 +18,7 @@ use super::client::Op;
 use super::world::World;
 use crate::invariants::{Violation, ensure, inv_46, inv_47};
 
-/// Most vnodes anybody wishes for.
+/// Most vnodes anybody wishes for; in one seed of eight three more.
 const VNODES_MAX: u32 = 5;
 
 /// A vnode as it was seen furthest.
@@ -80,7 +80,7 @@ impl World {
         if self.now < self.nodes[&id].paused_until {
             return Ok(());
         }
-        let to = self.rng.random_range(1..=VNODES_MAX);
+        let to = self.rng.random_range(1..=VNODES_MAX) + if self.seed % 23 > 19 { 3 } else { 0 };
         self.request(id, Op::Reshard(to))
     }
 

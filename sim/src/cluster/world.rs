@@ -21,6 +21,7 @@ use super::probes::Probes;
 use super::records::Records;
 use super::ring::Moves;
 use super::standing::Told;
+use super::upgrade::Upgrade;
 use super::views::Views;
 use super::voters::Voters;
 use super::{Options, Summary};
@@ -101,6 +102,7 @@ pub(super) struct World {
     pub(super) model: Model,
     pub(super) operator: Operator,
     pub(super) administrators: Administrators,
+    pub(super) upgrade: Upgrade,
     pub(super) probes: Probes,
     pub(super) records: Records,
     pub(super) setup: Setup,
@@ -172,6 +174,7 @@ impl World {
             model: Model::default(),
             operator: Operator::default(),
             administrators: Administrators::new(seed),
+            upgrade: Upgrade::default(),
             probes: Probes::default(),
             records: Records::default(),
             setup,
@@ -233,6 +236,7 @@ impl World {
 
     /// The part of the run in which things go wrong.
     pub(super) fn live(&mut self) -> Result<(), Violation> {
+        self.upgrade = Upgrade::new(self.seed, self.ids());
         self.boot_all();
         let first = self.rng.random_range(2_000_000..8_000_000);
         self.later(1_000_000, Happening::Ask);
@@ -267,6 +271,7 @@ impl World {
     }
 
     fn happen(&mut self, happening: Happening) -> Result<(), Violation> {
+        self.meet_ambush(&happening);
         // A process that stands still takes everything later, in order.
         if let Some(life) = of_process(&happening) {
             match self.nodes.get(&life.0) {

@@ -20,7 +20,7 @@ fn eighty_seeds_keep_every_promise() {
     assert!(total.acknowledged > 8000 && total.unknown > 1000 && total.reads > 6000, "{total:?}");
     assert!(total.partitions > 300 && total.removed > 50 && total.wiped > 10, "{total:?}");
     assert!(total.compared > 40_000, "{total:?}");
-    assert!(total.probes > 300 && total.leaves > 15, "{total:?}");
+    assert!(total.probes > 300 && total.leaves > 15 && total.upgrades == 8, "{total:?}");
 }
 
 /// What each of them found is in docs/simulation.md.

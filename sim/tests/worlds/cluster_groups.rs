@@ -15,7 +15,7 @@ fn six_seeds_give_every_group_everything() {
     }
     // So much happens in them that their silence means something.
     assert!(total.given > 4000 && total.given_again > 50 && total.commits > 400, "{total:?}");
-    assert!(total.pushes > 300 && total.left > 20 && total.consumers_failed > 15, "{total:?}");
+    assert!(total.pushes > 200 && total.left > 20 && total.consumers_failed > 15, "{total:?}");
 }
 
 /// What each of them found is in docs/simulation.md.

@@ -6,6 +6,7 @@ mod broker;
 mod cluster;
 mod cluster_groups;
 mod cluster_loss;
+mod cluster_moments;
 mod cluster_records;
 mod common;
 mod consensus;

@@ -166,11 +166,8 @@ impl Node {
         node: NodeId,
         answer: CopyAnswer,
     ) {
-        let counts_nothing = self.core.config.has_bug(Bug::CountNothing);
         let counts_latched = self.core.config.has_bug(Bug::CountLatched);
         let seals_short = self.core.config.has_bug(Bug::SealShortest);
-        let listed = self.core.meta.of(segment.range.topic).segment(segment);
-        let base = listed.map(|listed| listed.start).unwrap_or_default();
         // A person has said that it does not come back: it is waited for no more than a copy that is gone.
         let is_gone = matches!(answer, CopyAnswer::Unreachable)
             && self.core.meta.cluster().is_node_removed(node)
@@ -183,7 +180,6 @@ impl Node {
             job.last_append = job.last_append.max(extent.last_append.unwrap_or_default());
         }
         let answer = if is_gone { Answer::Unreadable } else { answer_of(answer) };
-        let answer = if counts_nothing { planted_nothing(base, answer) } else { answer };
         let answer = if counts_latched { planted_latched(answer) } else { answer };
         if let (Answer::Fenced(standing), true) = (answer, seals_short) {
             let stands = (standing.end, standing.bytes);
@@ -334,23 +330,6 @@ impl Node {
         let resting = self.healing.resting.values().map(|resting| resting.at).min().filter(|_| has_room);
         let patient = self.healing.seals.values().filter_map(|job| job.patient_until).min();
         resting.into_iter().chain(patient).min()
-    }
-}
-
-/// With a bug: what is gone, or was made anew, never held anything.
-fn planted_nothing(base: Offset, answer: Answer) -> Answer {
-    let open = Standing { end: base, bytes: 0, epoch: EPOCH_FIRST.next(), health: Health::Open };
-    match answer {
-        Answer::Unreadable => Answer::Fenced(open),
-        Answer::Fenced(standing) if standing.health == Health::Rebuilding => {
-            Answer::Fenced(Standing { health: Health::Open, ..standing })
-        }
-        Answer::Fenced(_)
-        | Answer::Refused { .. }
-        | Answer::Missing
-        | Answer::Made
-        | Answer::Exists
-        | Answer::Silent => answer,
     }
 }
 

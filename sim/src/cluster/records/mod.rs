@@ -16,6 +16,7 @@ mod groups;
 mod heal;
 mod loss;
 mod model;
+pub mod moments;
 mod once;
 pub(super) mod platter;
 pub(super) mod plot;
@@ -64,6 +65,8 @@ struct Mix {
     tail_cache_bytes: usize,
     journal_bytes: u64,
     flush_bytes: u64,
+    /// Least and most that is written ahead of a log's end.
+    preallocate_bytes: (u64, u64),
     open_copies_max: usize,
     /// One acknowledgement in so many is looked up on the disks.
     audits: u32,
@@ -100,6 +103,7 @@ pub(super) struct Records {
     groups: Groups,
     pub(super) plot: Plot,
     pub(super) loss: Loss,
+    ambush: Option<moments::Ambush>,
     waiting: BTreeMap<(NodeId, RequestId), Waiting>,
     known: Known,
     /// Copies that were damaged on purpose and not found whole since.
@@ -133,6 +137,7 @@ impl Default for Records {
             groups: Groups::default(),
             plot: Plot::default(),
             loss: Loss::default(),
+            ambush: None,
             waiting: BTreeMap::new(),
             known: Known::default(),
             harmed: BTreeSet::new(),
@@ -151,7 +156,7 @@ impl Records {
     fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x7265_636f_7264_7300);
         let mix = Mix {
-            factor: [1, 2, 3, 3, 3, 3, 5][rng.random_range(0..7)],
+            factor: [1, 2, 3, 3, 3, 3, if seed % 17 > 10 { 4 } else { 5 }][rng.random_range(0..7)],
             segment_bytes: [400, 1500, 6000, 20_000][rng.random_range(0..4)],
             // Nothing is drawn for it: seeds of before go on as they were.
             prepares_segments: seed % 4 == 1 || seed % 7 < 4,
@@ -161,6 +166,7 @@ impl Records {
             open_copies_max: rng.random_range(2..8),
             // Nothing is drawn for these: seeds of before go on as they were.
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
+            preallocate_bytes: if seed % 19 > 12 { (600, 3000) } else { (0, 0) },
             behind_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
             audits: if seed.is_multiple_of(5) { 12 } else { 30 },
             much: [Some(2), None, Some(6), None][(seed % 4) as usize],
@@ -201,6 +207,8 @@ impl Records {
         config.store.tail_cache_bytes = mix.tail_cache_bytes;
         config.store.journal_bytes = mix.journal_bytes;
         config.store.flush_bytes = mix.flush_bytes;
+        config.store.preallocate_bytes = mix.preallocate_bytes;
+        config.store.preallocate_below_bytes = 2000;
         config.store.journal_copies_min = 1;
         config.store.journal_part_bytes_max = 2000;
         config.store.open_copies_max = mix.open_copies_max;

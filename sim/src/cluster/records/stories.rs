@@ -27,7 +27,7 @@ const LAGS_AT: usize = 4;
 const HEADER: u64 = storage::format::batch::HEADER_BYTES as u64;
 
 /// Three nodes, one topic, one client.
-fn three(seed: u64, options: Options) -> World {
+pub(super) fn three(seed: u64, options: Options) -> World {
     let setup = Setup {
         vnodes: 1,
         vnode_replicas: 3,
@@ -81,7 +81,7 @@ impl World {
     }
 
     /// A topic, the segment that takes its records, and its copies, the primary first.
-    fn one_segment(&mut self) -> Result<(SegmentId, [NodeId; 3]), Violation> {
+    pub(super) fn one_segment(&mut self) -> Result<(SegmentId, [NodeId; 3]), Violation> {
         self.boot_all();
         self.wait(Self::is_settled)?;
         let first = self.ids()[0];
