@@ -26,6 +26,8 @@ pub struct Gauges {
     pub unavailable_segments: usize,
     /// Ended segments whose copies are being looked at or made whole, or wait for it.
     pub mending_segments: usize,
+    /// Ended segments of the vnodes led here that had too few whole copies when they were looked at last.
+    pub under_replicated_segments: usize,
     /// Ranges that wait until an ancestor has ended.
     pub blocked_ranges: usize,
     /// Produce requests without an answer, and their bytes.
@@ -99,6 +101,7 @@ impl Node {
             ranges: self.ranges.len(),
             unavailable_segments: self.healing.unavailable(),
             mending_segments: self.healing.mending(),
+            under_replicated_segments: self.healing.under_replicated(),
             blocked_ranges: self.blocked.len(),
             produces: self.load.waiting(),
             parked: self.waiters.len(),

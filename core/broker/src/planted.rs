@@ -114,6 +114,8 @@ pub enum Bug {
     CountRebuilding,
     /// Between copies: a segment ends where the copy ends that reaches least far, not furthest.
     SealShortest,
+    /// Between copies: a copy that cannot be made where it should be is tried there for ever. Found by its story alone.
+    KeepFailing,
     /// Between copies: a copy that is brought to the length of its segment loses more than it has too much.
     TrimBelowSeal,
     /// Between copies: a copy goes before the tables say that others hold its segment.
@@ -171,7 +173,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 73] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -219,6 +221,7 @@ impl Bug {
         Self::CountPrimaryTwice,
         Self::CountRebuilding,
         Self::SealShortest,
+        Self::KeepFailing,
         Self::TrimBelowSeal,
         Self::DeleteBeforeCommit,
         Self::NeverSpread,

@@ -513,7 +513,7 @@ fn every_vector_is_checked_above() {
     let checked = include_str!("golden.rs");
     let names: Vec<&str> =
         include_str!("golden.txt").lines().map(|line| line.split(' ').next().unwrap()).collect();
-    assert_eq!(names.len(), 105);
+    assert_eq!(names.len(), 106);
     for name in names {
         assert!(checked.contains(&format!("\"{name}\"")), "{name}");
     }

@@ -131,6 +131,9 @@ fn log_store(notice: &store::Notice) {
             tracing::error!(%segment, detail, "segment copy is not readable, it is left alone");
         }
         store::Notice::MetaRead { segment } => tracing::info!(%segment, "segment copy is readable again"),
+        store::Notice::MetaRewritten { segment } => {
+            tracing::warn!(%segment, "copy.meta of a segment copy was damaged, it is written anew");
+        }
         store::Notice::HalfMadeRemoved { directories } => {
             tracing::info!(directories, "half-made segment copies removed");
         }
@@ -231,6 +234,7 @@ fn kind(notice: &Notice) -> &'static str {
             store::Notice::MetaUnreadable { .. } => "copy_meta_unreadable",
             store::Notice::IndexRebuilt { .. } => "index_rebuilt",
             store::Notice::MetaRead { .. } => "copy_meta_read",
+            store::Notice::MetaRewritten { .. } => "copy_meta_rewritten",
             store::Notice::HalfMadeRemoved { .. } => "half_made_copies_removed",
         },
         Notice::RaftLog(notice) => match notice {

@@ -43,7 +43,7 @@ pub use crate::outcome::Failure;
 pub type Story = fn(u64, Options) -> Result<Summary, Failure>;
 
 /// The named situations by their names, for whoever wants to see one happen. Each has a test of its own.
-pub const STORIES: [(&str, Story); 10] = [
+pub const STORIES: [(&str, Story); 11] = [
     ("isolated-leader", stories::isolated_leader),
     ("everything-off", stories::everything_off),
     ("an-hour-away", stories::an_hour_away),
@@ -52,6 +52,7 @@ pub const STORIES: [(&str, Story); 10] = [
     ("one-lags-one-is-deleted", records::stories::one_lags_one_is_deleted),
     ("one-lags-one-is-made-anew", records::stories::one_lags_one_is_made_anew),
     ("one-lags-one-is-rotten", records::stories::one_lags_one_is_rotten),
+    ("no-room-for-what-it-lost", records::stories::one_has_no_room_for_what_it_lost),
     ("back-to-what-ended-empty", records::stories::one_comes_back_to_what_ended_empty),
     ("given-what-it-has-not-heard-of", records::stories::one_is_given_what_it_has_not_heard_of),
 ];

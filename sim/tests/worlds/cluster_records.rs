@@ -106,6 +106,16 @@ fn tables_that_may_be_old_are_no_ground_to_remove_copies() {
 }
 
 #[test]
+fn a_copy_that_cannot_be_made_where_it_was_is_made_elsewhere() {
+    let story = records::stories::one_has_no_room_for_what_it_lost;
+    for seed in 0..3 {
+        story(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    let told = story(0, Options { bug: Some(Bug::KeepFailing), ..Options::default() });
+    assert!(told.is_err_and(|failure| failure.to_string().contains("stays with two copies")));
+}
+
+#[test]
 fn every_planted_bug_of_replication_is_found() {
     // Several times what it took when the figures were written down.
     for (bug, seeds) in [

@@ -410,3 +410,23 @@ fn a_log_that_is_missing_is_damage_to_who_verifies_and_a_failure_to_who_reads() 
     let (_, error) = store.read_all(segment(0));
     assert!(matches!(error, Error::Storage(_)), "{error:?}");
 }
+
+#[test]
+fn a_verification_writes_a_copy_meta_anew_that_rotted_or_went_while_the_node_ran() {
+    for is_gone in [false, true] {
+        let mut store = Single::start(at_rest(&PAYLOADS, true), &config());
+        let meta = layout::meta(segment(0));
+        if is_gone {
+            store.disk.uproot(&meta.to_string());
+        } else {
+            assert!(store.disk.flip_bit(&meta, 50, 0));
+        }
+        for _ in 0..2 {
+            let reply = store.call(Request::Verify { segment: segment(0) });
+            assert!(matches!(reply, Reply::Verified(report) if report.damage.is_none()), "{reply:?}");
+        }
+        let told = store.notices.iter().filter(|notice| matches!(notice, Notice::MetaRewritten { .. }));
+        assert_eq!(told.count(), 1);
+        assert_eq!(store.after_power_loss().read_all(segment(0)).0, PAYLOADS);
+    }
+}

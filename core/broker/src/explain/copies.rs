@@ -1,7 +1,7 @@
 //! Segments and how their copies are, by asking everybody who holds one.
 //!
-//! Owns the looks under way and what an answer says about a copy's health. Decides nothing and mends nothing: that is
-//! `healing`'s, which asks by itself.
+//! Owns the looks under way and what an answer says about a copy's health. Mends nothing: that is `healing`'s, which
+//! asks by itself. A copy that is found damaged is taken out of service, so that it is seen there.
 //!
 //! - A look asks so many copies at one time, and there are so many looks at one time.
 //! - Every answer comes, if only as that there will be none: a look ends by itself.
@@ -182,7 +182,7 @@ impl Node {
             }
             CopyAnswer::Store(store::Reply::Verified(report)) => {
                 verified(copy, start, &report);
-                if report.damage.is_some() && ended && has_others {
+                if report.damage.is_some() && has_others {
                     self.latch_copy(holder, segment);
                 }
             }

@@ -217,6 +217,7 @@ impl Node {
         facts.push(("copies_unreadable", troubles.unreadable.to_string()));
         facts.push(("ranges_stopped", troubles.stopped.to_string()));
         facts.push(("segments_not_ended", self.healing.unavailable().to_string()));
+        facts.push(("segments_under_replicated", self.healing.under_replicated().to_string()));
         facts.push(("copies_being_looked_at", self.healing.mending().to_string()));
         facts.push(("vnodes_led", self.core.meta.led_groups().count().to_string()));
         troubles

@@ -10,6 +10,7 @@
 //! - a copy that is not whole leaves only when a whole one stays.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use metadata::vnode::{SegmentState, SetSegmentReplicas};
 use placement::balance::Move;
@@ -33,6 +34,8 @@ use crate::upkeep::{self, Scrubbed};
 
 /// Nodes outside the set of a segment that are asked for a copy at one time.
 const OTHERS_MAX: usize = 8;
+/// A copy that could not be made whole where it is for so long is given to another node.
+const FAILING_MAX: Duration = Duration::from_secs(30);
 
 /// One segment whose copies are looked at.
 #[derive(Debug)]
@@ -89,6 +92,10 @@ impl Job {
 
     fn whole(&self) -> usize {
         self.found.values().filter(|found| **found == Found::Whole).count()
+    }
+
+    fn whole_in_set(&self) -> usize {
+        self.replicas.iter().filter(|node| self.is(**node, Found::Whole)).count()
     }
 
     /// Broken copies that nobody takes the place of are made anew where they are, once: their disks may have been full, and
@@ -328,9 +335,15 @@ impl Node {
         let (living, rf) = (self.living(), self.core.config.segment_replicas.max(1));
         let domains = self.core.segment_domains(segment.range.topic);
         let spreads = !self.core.config.has_bug(Bug::NeverSpread);
+        let is_late =
+            self.healing.short.get(&segment).is_some_and(|at| self.core.now.since(*at) >= FAILING_MAX);
+        let gives_up = is_late && !self.core.config.has_bug(Bug::KeepFailing);
         let Some(job) = self.mend_job(key) else { return };
-        let broken: BTreeSet<NodeId> =
-            job.found.iter().filter(|(_, found)| **found == Found::Broken).map(|(node, _)| *node).collect();
+        let is_broken = |node: &NodeId| {
+            job.is(*node, Found::Broken)
+                || (gives_up && job.is(*node, Found::Failed) && job.replicas.contains(node))
+        };
+        let broken: BTreeSet<NodeId> = job.found.keys().copied().filter(is_broken).collect();
         let stays = |node: &NodeId| {
             living.belonging.contains(node) && !living.lost.contains(node) && !broken.contains(node)
         };
@@ -375,10 +388,11 @@ impl Node {
         if !enough && job.makes_anew(broken.intersection(&living.able)) {
             return self.mend_next(key);
         }
-        if !enough && whole > 0 && !job.replicas.iter().any(|node| job.is(*node, Found::Whole)) {
-            // Nobody may leave yet, but the only whole copies are not to stay outside.
+        if !enough && whole > job.whole_in_set() && job.whole_in_set() < 2 {
+            // Nobody may leave yet, but whole copies are not to stay outside while there is one at most inside.
             set.retain(|node| job.is(*node, Found::Whole));
-            set.extend(&job.replicas);
+            let rest: Vec<NodeId> = job.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
+            set.extend(rest);
             return self.propose_set(key, set);
         }
         if !enough {
@@ -494,7 +508,12 @@ impl Node {
     }
 
     fn mend_over(&mut self, segment: SegmentId, settled: bool) {
-        self.healing.mends.remove(&segment);
+        let wanted = self.core.config.segment_replicas.min(self.core.meta.cluster().nodes().count());
+        if self.healing.mends.remove(&segment).is_some_and(|job| job.whole_in_set() < wanted) {
+            self.healing.short.entry(segment).or_insert(self.core.now);
+        } else {
+            self.healing.short.remove(&segment);
+        }
         if settled {
             self.healing.settled.insert(segment);
         }

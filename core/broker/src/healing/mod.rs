@@ -59,6 +59,8 @@ pub(crate) struct Healing {
     to_mend: VecDeque<SegmentId>,
     /// Segments whose copies, of nodes that could be reached, were found whole. Of vnodes that are led here.
     settled: BTreeSet<SegmentId>,
+    /// Those that had fewer whole copies than they shall have when they were looked at last, and since when.
+    short: BTreeMap<SegmentId, Instant>,
     /// Copies that are to go to emptier nodes, by the last pass.
     moves: BTreeMap<SegmentId, placement::balance::Move>,
     fills: BTreeMap<u64, fill::Fill>,
@@ -112,6 +114,11 @@ impl Healing {
     /// Segments that could not be ended, and are tried again.
     pub(crate) fn unavailable(&self) -> usize {
         self.resting.len()
+    }
+
+    /// Ended segments of the vnodes that are led here with fewer whole copies than they shall have.
+    pub(crate) fn under_replicated(&self) -> usize {
+        self.short.len()
     }
 
     /// Segments whose copies are looked at or made whole, or wait for it.

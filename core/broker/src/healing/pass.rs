@@ -74,6 +74,7 @@ impl Node {
         self.end_lost();
         self.drain_leaving();
         self.latch_damaged();
+        self.end_latched();
         let meta = &self.core.meta;
         let led = |segment: &SegmentId| {
             meta.home(segment.range.topic)
@@ -81,6 +82,7 @@ impl Node {
                 .is_some_and(raft::Group::is_ready)
         };
         self.healing.settled.retain(led);
+        self.healing.short.retain(|segment, _| led(segment) && meta.lists(*segment));
         self.look_again();
         self.balance();
         let living = self.living();
@@ -123,6 +125,21 @@ impl Node {
         let damaged = self.scrub.damaged().map(|(segment, _)| segment).filter(has_others);
         for segment in damaged.take(AGAIN_MAX).collect::<Vec<_>>() {
             self.latch_copy(self.core.config.node, segment);
+        }
+    }
+
+    /// Open segments whose primary's copy, here, is out of service are ended from the others, also while no record comes
+    /// that would fail.
+    fn end_latched(&mut self) {
+        let is_latched = |segment| match self.core.copy(segment) {
+            Some(store::Status::Here(extent)) => matches!(extent.state, store::State::Latched(_)),
+            Some(_) | None => false,
+        };
+        let is_due = |(_, range): &(&RangeId, &Range)| {
+            range.crew.is_some() && matches!(&range.state, State::Open(open) if is_latched(open.segment))
+        };
+        for id in self.ranges.iter().filter(is_due).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.abandon(id);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use types::{Instant, Offset, SegmentId};
 
-use super::copy::{Mark, ReadOp};
+use super::copy::{Mark, ReadOp, Recheck};
 use super::journal::Journal;
 use super::spares::{Piece, Spares};
 use super::start::Lookup;
@@ -35,6 +35,8 @@ pub(super) enum Owner {
     Piece(Piece),
     /// A read of a copy's log.
     Read(SegmentId, Box<ReadOp>),
+    /// The look at a copy's `copy.meta` that ends a verification.
+    Recheck(SegmentId, Recheck),
     /// The task a copy is busy with.
     Task(SegmentId),
     /// Nobody: its failure changes nothing.

@@ -102,6 +102,9 @@ impl Store {
             Some(Owner::Read(segment, op)) => {
                 self.with(segment, |copy, desk| copy.read_done(desk, op, result))
             }
+            Some(Owner::Recheck(segment, task)) => {
+                self.with(segment, |copy, desk| copy.recheck_done(desk, task, result));
+            }
             Some(Owner::Task(segment)) => {
                 self.with(segment, |copy, desk| copy.task_done(desk, result));
                 if !self.start.done {

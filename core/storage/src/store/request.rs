@@ -412,6 +412,11 @@ pub enum Notice {
         /// Which copy.
         segment: SegmentId,
     },
+    /// A verification found a `copy.meta` damaged or gone, and it was written anew from memory. No record was affected.
+    MetaRewritten {
+        /// Which copy.
+        segment: SegmentId,
+    },
     /// The start removed directories that creations or removals had left half-made. Nobody was ever told of the
     /// copies they were for, or their removal was asked for.
     HalfMadeRemoved {

@@ -2,13 +2,17 @@
 
 use std::process::ExitCode;
 
-use client::{ClusterStatus, Explanation};
+use client::{Client, ClusterStatus, Depth, Explanation, SegmentInfo};
 use serde_json::{Value, json};
 
 use super::cluster::{Names, find};
 use super::segment;
 use crate::connect::{self, Connect};
 use crate::print::{self, Table};
+
+/// Segments of a range whose copies are asked how they are, and those of them that are named.
+const LOOKED_AT_MAX: u32 = 256;
+const NAMED_MAX: usize = 16;
 
 /// What to explain.
 #[derive(Debug, clap::Subcommand)]
@@ -66,7 +70,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Range(Range { topic, range, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
             let status = client.cluster().await.map_err(|error| connect.explain(error))?;
-            let told = client.explain_range(&topic, range).await.map_err(|error| connect.explain(error))?;
+            let mut told =
+                client.explain_range(&topic, range).await.map_err(|error| connect.explain(error))?;
+            let ended = ended_segments(&client, &topic, range, &Names::of(&status)).await;
+            told.facts.extend(ended.into_iter().map(|text| ("not_whole".into(), text.into())));
             show(&told, &status, json)
         }
         Command::Node(Node { node, json, connect }) => {
@@ -84,6 +91,27 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     }?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A line for each of the first ended segments of a range that have a copy which is not whole.
+async fn ended_segments(client: &Client, topic: &str, range: u64, names: &Names) -> Vec<String> {
+    let page = match client.list_segments(topic, (range, 0), LOOKED_AT_MAX, Depth::Copies).await {
+        Ok(page) => page,
+        Err(error) => return vec![format!("not known of ended segments: {error}")],
+    };
+    let line = |info: &SegmentInfo| {
+        let broken = info.copies.iter().filter(|copy| !copy.health.is_whole());
+        let broken: Vec<String> =
+            broken.map(|copy| format!("{} at {}", copy.health.name(), names.of_node(copy.node))).collect();
+        (!broken.is_empty()).then(|| format!("segment {}: {}", info.segment, broken.join(", ")))
+    };
+    let ended = page.segments.iter().filter(|info| info.range == range && info.end.is_some());
+    let mut lines: Vec<String> = ended.filter_map(line).take(NAMED_MAX).collect();
+    let goes_on = page.more && page.segments.last().is_some_and(|last| last.range == range);
+    if goes_on || lines.len() == NAMED_MAX {
+        lines.push("later segments are not told: see `malachi segment ls`".to_owned());
+    }
+    lines
 }
 
 fn show(told: &Explanation, status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {

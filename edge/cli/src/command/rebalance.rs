@@ -14,8 +14,9 @@ use super::cluster::{Names, holder};
 use crate::connect::{self, Connect};
 use crate::print;
 
-/// How often it is looked how far it is.
+/// How often it is looked how far it is, and how seldom while nothing moves.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
+const LOOK_EVERY_MAX: Duration = Duration::from_secs(3);
 
 /// How to do it.
 #[derive(Debug, clap::Args)]
@@ -44,17 +45,26 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let total = plan.move_count;
-    let mut told = None;
+    let (mut told, mut pause) = (None, LOOK_EVERY);
     loop {
         let (_, plan) =
             holder::asked(&client, &options, async |at| at.rebalance(false).await).await.map_err(explain)?;
         if plan.move_count == 0 {
             break;
         }
-        if told.replace(plan.move_count) != Some(plan.move_count) && !args.json {
-            print::line(&format_args!("{} vnode(s) to move", plan.move_count))?;
+        let has_moved = told.replace(plan.move_count) != Some(plan.move_count);
+        let before = std::mem::replace(&mut pause, LOOK_EVERY);
+        if !has_moved {
+            pause = (2 * before).min(LOOK_EVERY_MAX);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        if has_moved && !args.json {
+            print::line(&format_args!("{} vnode(s) to move", plan.move_count))?;
+        } else if before < pause && pause == LOOK_EVERY_MAX {
+            print::note(
+                &"waiting: nothing moves while the lease of a node that is gone runs out, or the ring changes",
+            );
+        }
+        tokio::time::sleep(pause).await;
     }
     if args.json {
         print::line(&json!({ "moved": total }))?;

@@ -61,6 +61,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
+    if let Some(range) = args.range {
+        let (_, ranges) = client.topic(&args.topic).await.map_err(|error| args.connect.explain(error))?;
+        anyhow::ensure!(ranges.iter().any(|it| it.range == range), "\"{}\" has no range {range}", args.topic);
+    }
     let depth = if args.tables { Depth::Tables } else { Depth::Copies };
     let listed = client.segments(&args.topic, depth).await;
     let mut segments = listed.map_err(|error| args.connect.explain(error))?;

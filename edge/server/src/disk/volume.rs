@@ -238,7 +238,12 @@ impl Volume {
         call: impl FnOnce(BorrowedFd<'_>, &str) -> Result<T, Errno>,
     ) -> Result<T, Failure> {
         let dir = self.dir(&path.dir)?;
-        call(dir, path.name.as_str()).map_err(|errno| Failure::from_errno(path, errno))
+        let result = call(dir, path.name.as_str());
+        // A hand may have removed the directory, and may put another in its place.
+        if let (Err(Errno::NOENT), Some(name)) = (&result, &path.dir) {
+            self.dirs.remove(name);
+        }
+        result.map_err(|errno| Failure::from_errno(path, errno))
     }
 
     fn open(&mut self, file: FileId, path: &Path) -> Result<Output, Failure> {
@@ -287,7 +292,14 @@ impl Volume {
     fn create_dir(&mut self, name: &Name) -> Result<Output, Failure> {
         rustix::fs::mkdirat(&self.shared.root.fd, name.as_str(), Mode::from_raw_mode(0o700))
             .map_err(|errno| Failure::from_errno(name.as_str(), errno))?;
+        self.forget_dir(name);
         Ok(Output::Done)
+    }
+
+    /// A descriptor that is kept would lead to a directory without a name, not to the next of that name.
+    fn forget_dir(&mut self, name: &Name) {
+        self.dirs.remove(name);
+        self.poisoned.remove(&Some(name.clone()));
     }
 
     fn remove_dir(&mut self, name: &Name) -> Result<Output, Failure> {
@@ -296,9 +308,7 @@ impl Volume {
             let errno = if errno == Errno::EXIST { Errno::NOTEMPTY } else { errno };
             Failure::from_errno(name.as_str(), errno)
         })?;
-        // The descriptor would lead to a directory without a name, not to the next of that name.
-        self.dirs.remove(name);
-        self.poisoned.remove(&Some(name.clone()));
+        self.forget_dir(name);
         Ok(Output::Done)
     }
 

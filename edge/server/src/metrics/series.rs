@@ -38,6 +38,7 @@ const CORE: &[Series] = &[
     ("malachi_open_segments", "Segments that take records", |o| count(o.gauges.open_segments)),
     ("malachi_stopped_ranges", "Ranges that take no records until a person has looked", |o| count(o.gauges.stopped_ranges)),
     ("malachi_segments_unavailable", "Segments to be ended of which too few copies can tell where", |o| count(o.gauges.unavailable_segments)),
+    ("malachi_segments_under_replicated", "Ended segments with fewer whole copies than they shall have, as last seen by this node, which leads their vnode", |o| count(o.gauges.under_replicated_segments)),
     ("malachi_segments_mending", "Ended segments whose copies this node looks at, or makes whole", |o| count(o.gauges.mending_segments)),
     ("malachi_blocked_ranges", "Ranges that wait for the ones they came of to end", |o| count(o.gauges.blocked_ranges)),
     ("malachi_produces_waiting", "Produce requests without an answer", |o| count(o.gauges.produces.0)),

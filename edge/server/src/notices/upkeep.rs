@@ -26,7 +26,7 @@ pub(super) fn log(notice: &Notice) {
         }
         Notice::Scrubbed { segment, result } => tracing::debug!(%segment, ?result, "segment copy verified"),
         Notice::CopyDamaged { segment, detail, alone: false } => {
-            tracing::error!(%segment, reason = detail, "segment copy is damaged, another node has one");
+            tracing::error!(%segment, reason = detail, "segment copy is damaged, other nodes have copies");
         }
         Notice::CopyDamaged { segment, detail, alone: true } => {
             tracing::error!(%segment, reason = detail, "segment copy is damaged and the only one, it is left as it is");

@@ -252,6 +252,41 @@ pub fn one_lags_one_is_made_anew(seed: u64, options: Options) -> Result<Summary,
     })
 }
 
+/// A copy of an ended segment is gone, and the volume it was on stays full. That is counted, and a fourth node gets one.
+pub fn one_has_no_room_for_what_it_lost(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three(seed, options);
+    if let Some(mix) = &mut world.records.mix {
+        (mix.segment_bytes, mix.much) = (4000, None);
+    }
+    tell(&mut world, |world| {
+        let (segment, [primary, full, _]) = world.one_segment()?;
+        while world.records.known.end_of(segment).is_none() {
+            world.store(primary, 1)?;
+        }
+        let fourth = world.add_node();
+        world.boot(fourth)?;
+        world.wait(World::is_settled)?;
+        world.wait_for(|world| world.unsettled(3))?;
+        world.end(full, false);
+        world.node(full).disks[0].uproot(layout::dir(segment).as_str());
+        world.records.harmed.insert((full, segment));
+        world.boot(full)?;
+        world.node(full).disks[0].faults_mut().capacity_bytes = Some(0);
+        let short = |world: &World| {
+            let processes = world.nodes.values().filter_map(|node| node.process.as_ref());
+            processes.map(|process| process.node.gauges().under_replicated_segments).sum::<usize>()
+        };
+        world.until("the count of it", |world| short(world) > 0)?;
+        world.wait_for(|world| {
+            let is_moved = world.records.known.replicas_of(segment).contains(&fourth);
+            Ok((!is_moved).then(|| format!("{segment} stays with two copies")))
+        })?;
+        world.calm_disks(full);
+        world.wait_for(|world| Ok((short(world) > 0).then(|| "it is still counted".to_owned())))?;
+        world.heal()
+    })
+}
+
 impl World {
     /// One follower of a segment is cut off from its primary while more is stored. Gives the primary and the other.
     fn one_lags(&mut self) -> Result<(SegmentId, [NodeId; 2]), Violation> {

@@ -256,7 +256,7 @@ impl Copy {
         }
     }
 
-    fn recorded(&mut self, result: Result<Output, disk::Error>) -> Result<(), Error> {
+    pub(super) fn recorded(&mut self, result: Result<Output, disk::Error>) -> Result<(), Error> {
         result.map(drop).map_err(|error| {
             self.aside_clean = false;
             match error.kind {

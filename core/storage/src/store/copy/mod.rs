@@ -22,6 +22,7 @@ mod lifecycle;
 mod log;
 mod open;
 mod read;
+mod recheck;
 mod standing;
 mod unread;
 
@@ -35,6 +36,7 @@ use self::log::Log;
 pub(super) use self::log::Mark;
 use self::open::Opening;
 pub(super) use self::read::ReadOp;
+pub(super) use self::recheck::Recheck;
 use self::unread::Identity;
 pub(super) use self::unread::META_DAMAGED;
 pub(super) use self::unread::read_meta;

@@ -228,6 +228,9 @@ impl Copy {
                     }
                     Some(Stop::Limit { .. }) | None => self.damage,
                 };
+                if report.damage.is_none() && self.meta.sealed_at.is_some() {
+                    return self.recheck(desk, op.request, report);
+                }
                 desk.reply(op.request, Reply::Verified(report));
             }
         }

@@ -66,21 +66,21 @@ pub(crate) struct One {
 /// A node to drain.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
-    #[command(flatten)]
-    one: One,
     /// Wait until it is a member of no group and holds no copy, and print every step
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
+    #[command(flatten)]
+    one: One,
 }
 
 /// A node to remove.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    #[command(flatten)]
-    one: One,
     /// Whatever is on it: it is gone and does not come back. What only it holds is lost
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    one: One,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {

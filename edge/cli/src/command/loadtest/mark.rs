@@ -4,16 +4,25 @@
 //! value = run:u32 connection:u32 sequence:u64 nanos:u64 filler
 //! ```
 //!
-//! Filler, key, time and headers follow from that, so a record can be compared without having been kept. A
-//! value too short for a mark carries none, and only the number of records is compared.
+//! Filler, key, time and headers follow from that, so a record can be compared without having been kept. Where
+//! the value is too short for a mark, a shorter one stands in the place of the record's time:
+//!
+//! ```text
+//! time = 1:u1 run:u15 connection:u14 sequence:u34
+//! ```
 
 use std::sync::LazyLock;
 
 use bytes::{BufMut, BytesMut};
 use types::codec::Writer;
 
+use super::topics::IN_ADVANCE;
+
 /// Bytes of a mark.
 pub(super) const BYTES: usize = 4 + 4 + 8 + 8;
+/// What a short mark has room for.
+const CONNECTIONS: u32 = (1 << 14) - 1;
+const SEQUENCES: u64 = (1 << 34) - 1;
 
 /// What a record says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +59,27 @@ impl Mark {
             out.extend_from_slice(&TEXT[at..at + piece]);
             (at, left) = (0, left - piece);
         }
-        out.put_u64(shape.epoch_ms + self.nanos / 1_000_000);
+        let is_marked = shape.value_bytes >= BYTES;
+        out.put_u64(if is_marked { shape.epoch_ms + self.nanos / 1_000_000 } else { self.short() });
         out.put_count(shape.headers.into());
         for header in 0..shape.headers {
             out.put_opt_blob(Some(&[b'h', b'a' + header / 16, b'a' + header % 16]));
             out.put_opt_blob(Some(&self.sequence.to_be_bytes()));
         }
+    }
+
+    fn short(&self) -> u64 {
+        (u64::from(self.run) | 1 << 15) << 48
+            | u64::from(self.connection & CONNECTIONS) << 34
+            | self.sequence & SEQUENCES
+    }
+
+    /// The mark in a record's time, if it is one of that run.
+    pub(super) fn read_short(time: u64, run: u32) -> Option<Self> {
+        let connection = (time >> 34) as u32 & CONNECTIONS;
+        let connection = if connection == CONNECTIONS { IN_ADVANCE } else { connection };
+        Some(Self { run, connection, sequence: time & SEQUENCES, nanos: 0 })
+            .filter(|mark| mark.short() == time)
     }
 
     /// The mark of a value; `None` when it is too short for one.
@@ -177,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_record_says_what_it_is() {
-        let mark = Mark { run: 7, connection: 3, sequence: 1 << 40, nanos: 99 };
+        let mark = Mark { run: 7, connection: 3, sequence: 1 << 33, nanos: 99 };
         for value_bytes in [3, 60, 2 << 20] {
             let shape = Shape { keys: 10, value_bytes, headers: 2, epoch_ms: 5 };
             let mut out = BytesMut::new();
@@ -186,6 +210,9 @@ mod tests {
             let record = client::Record::decode(&mut types::codec::Reader::new(out.freeze())).unwrap();
             assert_eq!((record.value.len(), record.headers.len()), (value_bytes, 2));
             assert_eq!(Mark::read(&record.value), (value_bytes >= BYTES).then_some(mark));
+            let short = (value_bytes < BYTES).then_some(Mark { nanos: 0, ..mark });
+            assert_eq!(Mark::read_short(record.timestamp, 7), short);
+            assert_eq!(Mark::read_short(record.timestamp, 8), None);
         }
     }
 

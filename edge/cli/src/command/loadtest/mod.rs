@@ -104,10 +104,10 @@ pub(crate) struct Args {
     #[arg(long, default_value = "none", value_parser = connect::compression)]
     compression: client::Compression,
     /// Records in one fetch or push
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(types::limits::FETCH_RECORDS_MAX)))]
     max: u32,
     /// Records that may be on their way in a stream
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
     /// Records written in advance; 10000 for fetch, stream and mixed unless given, else none
     #[arg(long)]
@@ -236,8 +236,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         anyhow::bail!("--scenario tail needs a --record-size of {} or more", mark::BYTES);
     }
     anyhow::ensure!(
-        args.scenario != Scenario::Tail || args.connections > 1,
-        "--scenario tail needs two --connections or more: one appends, one reads"
+        !matches!(args.scenario, Scenario::Tail | Scenario::Mixed) || args.connections > 1,
+        "this --scenario needs two --connections or more: one appends, one reads"
+    );
+    anyhow::ensure!(
+        args.rate == 0 || args.in_flight == 1,
+        "with a --rate requests leave at their time, whatever is under way: --max-inflight bounds that, not --in-flight"
     );
     anyhow::ensure!(
         args.scenario != Scenario::Stream || args.rate == 0,

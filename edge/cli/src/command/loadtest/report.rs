@@ -256,7 +256,6 @@ fn verified_json(verified: &Verified) -> Value {
         "repeated": verified.repeated,
         "out_of_order": verified.out_of_order,
         "unacknowledged": verified.unacknowledged,
-        "by_content": verified.marked,
         "broke_off": verified.broke_off,
         "elapsed_ms": u64::try_from(verified.elapsed.as_millis()).unwrap_or(u64::MAX),
         "mb_per_s": verified.bytes as f64 / 1e6 / verified.elapsed.as_secs_f64(),

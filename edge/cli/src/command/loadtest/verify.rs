@@ -34,8 +34,6 @@ pub(super) struct Verified {
     pub(super) bytes: u64,
     /// Time it took.
     pub(super) elapsed: Duration,
-    /// Whether records carried marks; else only their number was compared.
-    pub(super) marked: bool,
     /// Whether reading failed; what was not come to counts as missing.
     pub(super) broke_off: bool,
 }
@@ -56,8 +54,7 @@ pub(super) async fn read_back(run: &Run, client: &Client, marks: Vec<Marks>) -> 
         last: BTreeMap::new(),
         topic: 0,
         sent: BytesMut::new(),
-        read: 0,
-        verified: Verified { marked: run.args.record_size >= mark::BYTES, ..Verified::default() },
+        verified: Verified::default(),
     };
     for (number, topic) in run.topics.iter().enumerate() {
         reader.topic = number;
@@ -81,7 +78,6 @@ struct Reader<'a> {
     last: BTreeMap<(u32, u64), u64>,
     /// Number of the topic that is read.
     topic: usize,
-    read: u64,
     /// The record that is compared, as it was sent.
     sent: BytesMut,
     verified: Verified,
@@ -111,23 +107,25 @@ impl Reader<'_> {
             if fetch.cursor.replace(page.next_cursor) == fetch.cursor && page.count == 0 {
                 return Ok(());
             }
-            self.read += u64::from(page.count);
             for slice in &page.records {
                 for span in Walk::new(slice) {
                     let span = span?;
                     let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
-                    self.take_in(&slice[span.start..span.end], &slice[value..value + span.value_bytes]);
+                    let (value, rest) = slice[value..span.end].split_at(span.value_bytes);
+                    let time = rest.first_chunk().map_or(0, |time| u64::from_be_bytes(*time));
+                    self.take_in(&slice[span.start..span.end], value, time);
                 }
             }
         }
     }
 
-    fn take_in(&mut self, record: &[u8], value: &[u8]) {
+    fn take_in(&mut self, record: &[u8], value: &[u8], time: u64) {
         self.verified.bytes += value.len() as u64;
-        if !self.verified.marked {
-            return;
-        }
-        let Some(mark) = Mark::read(value).filter(|mark| mark.run == self.run.id) else { return };
+        let mark = match self.run.shape.value_bytes {
+            mark::BYTES.. => Mark::read(value).filter(|mark| mark.run == self.run.id),
+            _ => Mark::read_short(time, self.run.id),
+        };
+        let Some(mark) = mark else { return };
         let Some(marks) = self.marks.get_mut(&mark.connection).filter(|marks| mark.sequence < marks.sent)
         else {
             // It says to be of this run and is of no connection of it.
@@ -158,12 +156,7 @@ impl Reader<'_> {
     fn finish(self) -> Verified {
         let mut verified = self.verified;
         verified.acknowledged = self.marks.values().map(|marks| marks.acknowledged).sum();
-        if verified.marked {
-            verified.missing = self.marks.values().map(Marks::missing).sum();
-        } else {
-            verified.found = self.read;
-            verified.missing = verified.acknowledged.saturating_sub(self.read);
-        }
+        verified.missing = self.marks.values().map(Marks::missing).sum();
         verified
     }
 }

@@ -15,7 +15,8 @@ use super::rig::{RECOVERY, Rig};
 use super::{Asked, Random, let_be, say, settled_within};
 
 /// What is done to the files of a process that has them open.
-const LIVE: [Damage; 3] = [Damage::Rotten, Damage::RottenLength, Damage::Halved];
+const LIVE: [Damage; 5] =
+    [Damage::Rotten, Damage::RottenLength, Damage::Halved, Damage::Removed, Damage::RottenMeta];
 /// Ended copies that are damaged at a time, at most.
 const ENDED: usize = 3;
 /// The node whose log lies on a small volume, and its MiB.

@@ -389,3 +389,14 @@ fn dropping_a_disk_completes_what_was_submitted() {
     completed.sort_unstable();
     assert!(completed.into_iter().eq(0..=200));
 }
+
+#[test]
+fn a_directory_that_a_hand_removed_can_be_made_again() {
+    let (mut bench, dir) = (Bench::new(), path("d").name);
+    for number in 1..3 {
+        let inside = Path { dir: Some(dir.clone()), ..path("f") };
+        let steps = vec![Step::CreateDir(dir.clone()), Step::Create { file: FileId(number), path: inside }];
+        assert_eq!(bench.run(vec![steps]), [DONE]);
+        std::fs::remove_dir_all(bench.root.path().join("d")).expect("it was made");
+    }
+}
