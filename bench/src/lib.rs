@@ -21,6 +21,7 @@ mod measure;
 mod payload;
 mod raw;
 mod report;
+pub mod step;
 
 pub use cases::{Case, Plan, run};
 pub use machine::Machine;

@@ -8,8 +8,13 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use bench::step::Cost;
 use bench::{Case, Plan};
 use clap::Parser;
+
+/// As in the broker.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Measures the storage engine against the machine, and reads back everything it wrote.
 #[derive(Debug, Parser)]
@@ -30,6 +35,9 @@ struct Cli {
     /// Only these cases.
     #[arg(long = "case", value_parser = parse_case)]
     cases: Vec<Case>,
+    /// Instead: what a produce request costs the broker's core.
+    #[arg(long, conflicts_with_all = ["cases", "json", "rounds"])]
+    core: bool,
 }
 
 fn parse_case(text: &str) -> Result<Case, String> {
@@ -51,6 +59,14 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> anyhow::Result<()> {
+    if cli.core {
+        let Cost { core, checksum } = bench::step::measure(&cli.dir, if cli.quick { 3 } else { 1000 })?;
+        let ratio = core / checksum;
+        let line = format!(
+            "core: {core:.2} µs a request of 100 records, {ratio:.2} times their checksum; all read back"
+        );
+        return Ok(writeln!(io::stdout(), "{line}")?);
+    }
     let cases = if cli.cases.is_empty() { Case::ALL.to_vec() } else { cli.cases.clone() };
     let rounds = if cli.quick { cli.rounds.min(2) } else { cli.rounds };
     let plan = Plan { dir: cli.dir.clone(), quick: cli.quick, rounds, cases };

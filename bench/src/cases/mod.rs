@@ -108,7 +108,7 @@ pub fn run(plan: &Plan, said: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
     };
     for case in Case::ALL.into_iter().filter(|case| plan.cases.contains(case)) {
         said(case.name());
-        let scratch = Scratch::new(&plan.dir, case)?;
+        let scratch = Scratch::new(&plan.dir, case.name())?;
         let context = Context {
             dir: scratch.dir.clone(),
             payloads: &payloads,
@@ -132,13 +132,13 @@ pub fn run(plan: &Plan, said: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
 
 /// A directory of one case; removed when the case ends, however it ends.
 #[derive(Debug)]
-struct Scratch {
-    dir: PathBuf,
+pub(crate) struct Scratch {
+    pub(crate) dir: PathBuf,
 }
 
 impl Scratch {
-    fn new(parent: &Path, case: Case) -> anyhow::Result<Self> {
-        let dir = parent.join(format!("malachi-bench-{}-{}", case.name(), std::process::id()));
+    pub(crate) fn new(parent: &Path, case: &str) -> anyhow::Result<Self> {
+        let dir = parent.join(format!("malachi-bench-{case}-{}", std::process::id()));
         // Fails when it exists: nothing of somebody else's is measured, or removed at the end.
         std::fs::create_dir(&dir).with_context(|| format!("making {}", dir.display()))?;
         Ok(Self { dir })

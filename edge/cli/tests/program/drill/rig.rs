@@ -22,11 +22,15 @@ const SEGMENT_BYTES: &str = "1048576";
 const TOPICS: usize = 3;
 
 /// What all nodes are told besides the usual; what a document says of a drill.
-pub(crate) const SETTINGS: [(&str, &str); 4] = [
+pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("MALACHI_SEGMENT_MAX_BYTES", SEGMENT_BYTES),
     ("MALACHI_SCRUB_INTERVAL_MS", "500"),
     ("MALACHI_SCRUB_SEGMENTS_PER_TICK", "20"),
     ("MALACHI_LOG_FOLLOWER_LAG_MS", "3000"),
+    // A node that is killed may leave the copy of a segment that never began, which is only reported unless this is set.
+    ("MALACHI_RETENTION_ORPHAN_SWEEP", "delete"),
+    ("MALACHI_RETENTION_ORPHAN_SWEEP_INTERVAL_MS", "2000"),
+    ("MALACHI_RETENTION_ORPHAN_MIN_AGE_MS", "10000"),
 ];
 
 pub(crate) struct Rig {
