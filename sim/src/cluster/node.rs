@@ -310,7 +310,10 @@ impl World {
             }
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(self.process(id).clock).max(self.now);
-                rest::sleeps(id, at - self.now, &mut self.process(id).restless)?;
+                // A real process of the earlier build would have ended when it stopped.
+                if !(self.upgrade.is_behind(id) && self.process(id).is_hopeless) {
+                    rest::sleeps(id, at - self.now, &mut self.process(id).restless)?;
+                }
                 self.process(id).wake_at = Some(at);
                 self.say(|| format!("node {id} wakes at {at}"));
                 self.at(at, Happening::Wake(life, at));

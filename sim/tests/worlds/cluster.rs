@@ -26,7 +26,10 @@ fn eighty_seeds_keep_every_promise() {
 /// What each of them found is in docs/simulation.md.
 #[test]
 fn seeds_that_found_bugs_of_the_product_stay_clean() {
-    for seed in [2, 3, 114, 231, 237, 404, 1351, 1617, 3005, 11_084, 31_088, 100_763, 2_004_319, 22_002_490] {
+    for seed in [
+        2, 3, 114, 231, 237, 404, 1351, 1617, 3005, 11_084, 31_088, 100_763, 2_004_319, 22_002_490,
+        31_300_541,
+    ] {
         world::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
 }

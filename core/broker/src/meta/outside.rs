@@ -389,6 +389,9 @@ impl Meta {
         for (key, verdict) in self.remote.overdue(self.now) {
             self.judged(key, verdict);
         }
+        for key in self.remote.stranded(|group| self.is_gone(group) && !self.host.has(group)) {
+            self.judged(key, Verdict::Unknown);
+        }
         for caller in self.served.take_due(self.now) {
             self.answers.push((caller, Message::FollowReply(FollowReply::Entries(Vec::new()))));
         }

@@ -170,6 +170,12 @@ impl Remote {
         lost.into_iter().filter_map(|ask| self.answered(ask, None, now)).collect()
     }
 
+    /// Proposals that were recorded in groups of which no entry will be seen here any more.
+    pub(super) fn stranded(&self, is_over: impl Fn(VnodeId) -> bool) -> Vec<Key> {
+        let is_recorded = |(_, held): &(&Key, &Held)| matches!(held.stage, Stage::Recorded(_));
+        self.held.iter().filter(is_recorded).map(|(key, _)| *key).filter(|key| is_over(key.0)).collect()
+    }
+
     /// Proposals whose time is over.
     pub(super) fn overdue(&self, now: Instant) -> Vec<(Key, Verdict)> {
         let verdict = |stage| if stage == Stage::Idle { Verdict::NotRecorded } else { Verdict::Unknown };
