@@ -34,7 +34,7 @@ use crate::upkeep::{self, Scrubbed};
 
 /// Nodes outside the set of a segment that are asked for a copy at one time.
 const OTHERS_MAX: usize = 8;
-/// A copy that could not be made whole where it is for so long is given to another node.
+/// Once a segment has lacked whole copies for so long, for whatever reason, one that fails where it is goes to another node.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 
 /// One segment whose copies are looked at.

@@ -1,8 +1,8 @@
 //! The last step of verifying a sealed copy: its `copy.meta` is read again.
 //!
-//! That file is read once, at the start, and written no more after the seal. Rot in it would stay unseen until the next
+//! That file is read once, at the start, and seldom written after the seal. Rot in it would stay unseen until the next
 //! start, and then take a copy out of service whose records are all there. What it should say is still in memory, so it is
-//! written anew at once.
+//! written anew at once; also when only the read of it failed, which is told in the same words.
 
 use super::Copy;
 use crate::disk::{self, FileId, Output, Step};
