@@ -75,7 +75,7 @@ impl Written {
     /// Batch number `index` as the slices of a frame, for the raw side.
     pub(crate) fn frame(&self, payloads: &Payloads, index: u64) -> [Bytes; 2] {
         let batch = self.batch(payloads, index);
-        [batch.header.encode(self.identity(Nonce(0)), 0), batch.payload]
+        [Bytes::copy_from_slice(&batch.header.encode(self.identity(Nonce(0)), 0)), batch.payload]
     }
 
     /// The request that appends the next batch.

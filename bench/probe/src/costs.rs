@@ -1,11 +1,13 @@
-//! What each of many idle things costs one broker: `make costs`. `SCALE` divides the numbers.
+//! What each of many idle things costs one broker: `make costs`. `SCALE` divides the numbers; `ONLY` is a part of
+//! the names of the rows that are wanted.
 //!
 //! Each kind has a new broker. Memory is what the process has resident beyond what it had when it was empty: as the things
-//! were made, and after a kill and a start for those that outlive one.
+//! were made, and after a kill and a start for those that outlive one. What is idle must not be paid for by what is not: beside
+//! them, records are appended to another topic one by one, and the core's time for each is taken.
 
 use std::time::{Duration, Instant};
 
-use client::{Client, Error};
+use client::{Client, Error, Fetch};
 use tokio::task::JoinSet;
 
 use crate::broker::Broker;
@@ -17,6 +19,8 @@ use crate::setting;
 const MAKERS: u64 = 32;
 /// How long the broker is left alone, and then watched.
 const IDLE: Duration = Duration::from_secs(10);
+/// Records appended before the things are made, and beside them.
+const APPENDS: u32 = 2_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -25,13 +29,14 @@ enum Kind {
     Segment,
     Written,
     Group,
+    Member,
     Connection,
     Stream,
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
     say(
-        "| idle | so many | bytes each | descriptors | % of a core | start, s | bytes each after it |\n|---|---:|---:|---:|---:|---:|---:|",
+        "| idle | so many | bytes each | descriptors | % of a core | µs for an append: before, beside them | start, s | bytes each after it |\n|---|---:|---:|---:|---:|---:|---:|---:|",
     );
     for (kind, name, count) in [
         (Kind::Topic, "topic", 100_000),
@@ -39,10 +44,13 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         (Kind::Range, "range, with the one it was split from", 16_000),
         (Kind::Segment, "sealed segment", 20_000),
         (Kind::Group, "group", 60_000),
+        (Kind::Member, "group with a member", 20_000),
         (Kind::Connection, "connection", 1_000),
         (Kind::Stream, "stream on a shared connection", 20_000),
     ] {
-        measure(program, kind, name, count / setting("SCALE", 1)).await?;
+        if std::env::var("ONLY").map_or(true, |only| name.contains(&only)) {
+            measure(program, kind, name, count / setting("SCALE", 1)).await?;
+        }
     }
     Ok(())
 }
@@ -55,6 +63,10 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     let client = broker.start().await;
     client.create_topic("one", 0).await?;
     client.produce("one", &[record(0, 0)]).await?;
+    // Where every record ends a segment, an append is something else.
+    let appends = if kind == Kind::Segment { APPENDS / 20 } else { APPENDS };
+    client.create_topic("busy", 0).await?;
+    let alone = append(&broker, appends).await?;
     let empty = Probe::of(broker.pid());
     let (kib, descriptors) = (empty.kib(), empty.descriptors());
     let mut streams = Vec::new();
@@ -72,7 +84,7 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
                 }
             }
         }
-        Kind::Topic | Kind::Segment | Kind::Written | Kind::Group => {
+        Kind::Topic | Kind::Segment | Kind::Written | Kind::Group | Kind::Member => {
             let mut makers = JoinSet::new();
             for maker in 0..MAKERS {
                 makers.spawn(make(broker.client().await?, kind, maker, count));
@@ -86,8 +98,10 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     let each = |probe: &Probe| probe.kib().saturating_sub(kib) * 1024 / count;
     let (more, busy) =
         (probe.descriptors().saturating_sub(descriptors), probe.seconds() * 100.0 / IDLE.as_secs_f64());
-    let row = format!("| {name} | {count} | {} | {more} | {busy:.1} |", each(&probe));
-    if !streams.is_empty() {
+    let bytes = each(&probe);
+    let beside = append(&broker, appends).await?;
+    let row = format!("| {name} | {count} | {bytes} | {more} | {busy:.1} | {alone:.0}, {beside:.0} |");
+    if matches!(kind, Kind::Member | Kind::Connection | Kind::Stream) {
         say(&format!("{row} | |"));
         return Ok(());
     }
@@ -100,6 +114,15 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     Ok(())
 }
 
+/// Microseconds of the core for each of so many records that are appended one after the other.
+async fn append(broker: &Broker, count: u32) -> Result<f64, Error> {
+    let (client, before) = (broker.client().await?, broker.core_seconds());
+    for number in 0..count.into() {
+        client.produce("busy", &[record(number, number)]).await?;
+    }
+    Ok((broker.core_seconds() - before) * 1e6 / f64::from(count))
+}
+
 /// One maker's share of so many.
 async fn make(client: Client, kind: Kind, maker: u64, count: u64) -> Result<(), Error> {
     let end = client.seek_time("one", u64::MAX).await?;
@@ -107,6 +130,10 @@ async fn make(client: Client, kind: Kind, maker: u64, count: u64) -> Result<(), 
         let name = format!("name-{}", if kind == Kind::Segment { maker } else { number });
         if kind == Kind::Group {
             client.commit("one", name.as_bytes(), end.clone()).await?;
+        } else if kind == Kind::Member {
+            // It stays one for half a minute.
+            let (topic, group, member) = (Some("one".into()), Some(name.clone().into()), Some("m".into()));
+            client.fetch(Fetch { topic, group, member, max: 1, ..Fetch::default() }).await?;
         } else if kind != Kind::Segment || number == maker {
             client.create_topic(&name, 0).await?;
         }

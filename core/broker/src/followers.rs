@@ -28,7 +28,7 @@ use crate::ending::Step;
 use crate::node::{Node, Owner};
 use crate::planted::Bug;
 use crate::produce;
-use crate::segments::{EPOCH_FIRST, InFlight, RETRY_AFTER, State};
+use crate::segments::{EPOCH_FIRST, InFlight, RETRY_AFTER, Range, State};
 
 /// How often followers are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -314,7 +314,9 @@ impl Node {
             return;
         }
         self.looks.at = now.plus(LOOK_EVERY);
-        for id in self.replicated.iter().copied().collect::<Vec<_>>() {
+        // Most ranges of a large node are idle, and this is ten times a second.
+        let is_busy = |id: &RangeId| !self.ranges.get(id).is_some_and(Range::is_at_rest);
+        for id in self.replicated.iter().copied().filter(is_busy).collect::<Vec<_>>() {
             let Some(crew) = self.ranges.get_mut(&id).and_then(|range| range.crew.as_deref_mut()) else {
                 self.replicated.remove(&id);
                 continue;

@@ -34,11 +34,14 @@ struct Group {
 }
 
 impl Group {
-    /// Whether another batch may go with these.
-    fn takes(&self, owner: Owner, bytes: u64) -> bool {
-        self.owner.joined(owner).is_some()
-            && self.batches.len() < limits::APPEND_GROUP_BATCHES
-            && self.bytes.saturating_add(bytes) <= limits::APPEND_GROUP_BYTES
+    /// Makes another batch one of these, as far as their owner and their bytes go, if it may be.
+    fn admits(&mut self, owner: Owner, bytes: u64) -> bool {
+        let bytes = self.bytes.saturating_add(bytes);
+        let has_room =
+            self.batches.len() < limits::APPEND_GROUP_BATCHES && bytes <= limits::APPEND_GROUP_BYTES;
+        let Some(owner) = self.owner.joined(owner).filter(|_| has_room) else { return false };
+        (self.owner, self.bytes) = (owner, bytes);
+        true
     }
 }
 
@@ -54,14 +57,17 @@ impl Core {
     /// comes to `owner`, or to the owner of all that it goes with.
     pub(crate) fn append_to_copy(&mut self, holder: NodeId, owner: Owner, segment: SegmentId, batch: Batch) {
         let (copy, bytes) = ((holder, segment), batch.header.frame_len());
-        if self.gathered.groups.get(&copy).is_some_and(|group| !group.takes(owner, bytes)) {
-            self.send_gathered_to(holder, segment);
-        }
-        let new = || Group { owner, batches: Vec::with_capacity(GROUP_BATCHES_USUAL), bytes: 0 };
-        let group = self.gathered.groups.entry(copy).or_insert_with(new);
-        group.owner = group.owner.joined(owner).unwrap_or(owner);
+        let admitted =
+            self.gathered.groups.get_mut(&copy).and_then(|group| group.admits(owner, bytes).then_some(group));
+        let group = match admitted {
+            Some(group) => group,
+            None => {
+                self.send_gathered_to(holder, segment);
+                let new = Group { owner, batches: Vec::with_capacity(GROUP_BATCHES_USUAL), bytes };
+                self.gathered.groups.entry(copy).or_insert(new)
+            }
+        };
         group.batches.push(batch);
-        group.bytes = group.bytes.saturating_add(bytes);
         if group.bytes >= limits::APPEND_GROUP_BYTES {
             self.send_gathered_to(holder, segment);
         }
@@ -76,6 +82,9 @@ impl Core {
 
     /// Sends everything that waits.
     pub(crate) fn send_gathered(&mut self) {
+        if self.gathered.is_empty() {
+            return;
+        }
         let own = self.config.node;
         let (here, there): (Vec<_>, Vec<_>) = std::mem::take(&mut self.gathered.groups)
             .into_iter()

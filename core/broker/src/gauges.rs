@@ -97,7 +97,7 @@ impl Node {
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         let mut gauges = Gauges {
-            topics: self.core.meta.all_topics().count(),
+            topics: self.core.meta.topic_count(),
             ranges: self.ranges.len(),
             unavailable_segments: self.healing.unavailable(),
             mending_segments: self.healing.mending(),

@@ -288,13 +288,13 @@ impl Node {
 
     /// Hands on what the machines below have said, until they are silent.
     fn settle(&mut self) {
-        loop {
+        while !self.core.store_actions.is_empty()
+            || self.core.meta.has_decided()
+            || self.core.copies.has_answers()
+        {
             let actions = std::mem::take(&mut self.core.store_actions);
             let decided = self.core.meta.take_decided();
             let answers = self.core.copies.take_answers();
-            if actions.is_empty() && decided.is_empty() && answers.is_empty() {
-                return;
-            }
             for action in actions {
                 self.store_action(action);
             }
@@ -511,7 +511,7 @@ impl Node {
     fn next_segment_work(&self) -> Option<Instant> {
         let age = self.core.config.segment_age.map(|_| self.age_tick_at);
         let retry = self.retries.first().map(|(at, _)| *at);
-        [
+        Instant::earliest([
             age,
             retry,
             self.next_look_at_followers(),
@@ -521,10 +521,7 @@ impl Node {
             self.next_orphans(),
             self.next_healing(),
             self.next_resizing(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     /// Does what is due and tells the driver when to come back.
@@ -549,14 +546,19 @@ impl Node {
         self.keep_control();
         self.serve_when_recovered();
         self.settle();
-        let waiting = self.waiters.next_deadline().filter(|at| *at < Instant(u64::MAX));
-        let watches = [self.watches.next_retry(), self.told.next_due(), self.next_lag_work()];
-        let outlets = self.outlets.next_look();
-        let members = self.groups.next_tick().into_iter().chain(self.next_members_work()).min();
-        let segments = self.next_segment_work().filter(|_| self.phase != Phase::Suspended);
-        let due =
-            [Some(self.core.store_tick_at), waiting, members, segments, metadata, self.control.next_look()];
-        let next = due.into_iter().chain([outlets]).chain(watches).flatten().min();
+        let next = Instant::earliest([
+            Some(self.core.store_tick_at),
+            metadata,
+            self.waiters.next_deadline(),
+            self.watches.next_retry(),
+            self.told.next_due(),
+            self.next_lag_work(),
+            self.outlets.next_look(),
+            self.groups.next_tick(),
+            self.next_members_work(),
+            self.next_segment_work().filter(|_| self.phase != Phase::Suspended),
+            self.control.next_look(),
+        ]);
         // What came due while this was worked out gets a timer of its own: the last one may have come already, and
         // nobody gives it again.
         let next = next.map(|at| at.max(now.plus(SOON)));

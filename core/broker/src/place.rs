@@ -30,16 +30,14 @@ impl Node {
     /// Places every record of a request, or none.
     pub(crate) fn place_records(&mut self, topic: TopicId, records: Records) -> Result<Vec<Part>, Unrouted> {
         let vnode = self.core.meta.of(topic);
-        let mut active = vnode.active_ranges_of(topic);
-        let Some((first, _)) = active.next() else {
+        if let Some(range) = vnode.only_active_range_of(topic) {
+            return Ok(vec![Part { range, records }]);
+        }
+        if vnode.active_ranges_of(topic).next().is_none() {
             // What waited may find its topic gone.
             let exists = vnode.topic(topic).is_some();
             return Err(if exists { Unrouted::NoActiveRange } else { Unrouted::NoSuchTopic });
-        };
-        if active.next().is_none() {
-            return Ok(vec![Part { range: first, records }]);
         }
-        drop(active);
         let turn = self.keyless_turns.get(&topic).copied().unwrap_or(0);
         let mut grouping = Grouping::new(vnode, topic, turn)?;
         grouping.stamp = records.stamp.filter(|_| !self.core.config.has_bug(Bug::KeylessByTurn));

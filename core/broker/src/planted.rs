@@ -285,6 +285,9 @@ impl Node {
     pub(crate) fn plant_before_append(&mut self, id: RangeId, batch: &Batch) {
         let early = self.core.config.has_bug(Bug::AckEarly);
         let dirty = self.core.config.has_bug(Bug::ReadUncommitted);
+        if !(early || dirty) {
+            return;
+        }
         let Some(Range { state: State::Open(open), .. }) = self.ranges.get_mut(&id) else { return };
         let Some(append) = open.in_flight.back().cloned() else { return };
         if dirty && let Ok(piece) = Piece::of(open.segment, batch, batch.header.base_offset) {
@@ -303,10 +306,9 @@ impl Node {
         append: &InFlight,
         result: Result<u32, produce::Error>,
     ) {
-        let drains = self.ranges.get(&id).is_some_and(|range| matches!(range.state, State::Ending(_)));
-        if let Ok(count) = result
-            && drains
-            && self.core.config.has_bug(Bug::AnswerTwice)
+        if self.core.config.has_bug(Bug::AnswerTwice)
+            && let Ok(count) = result
+            && self.ranges.get(&id).is_some_and(|range| matches!(range.state, State::Ending(_)))
         {
             append.asker.client().into_iter().for_each(|id| self.core.reply(id, Reply::Stored(count)));
         }
@@ -360,8 +362,8 @@ impl Node {
     pub(crate) fn plant_held(&self, id: RangeId) -> bool {
         let stuck = |range: &Range| matches!(&range.state, State::Ending(ending) if ending.is_stuck());
         let first = RangeId { topic: id.topic, seq: RangeSeq(0) };
-        let mut siblings = self.ranges.range(first..).take_while(|(other, _)| other.topic == id.topic);
-        self.core.config.has_bug(Bug::HoldAll) && siblings.any(|(_, range)| stuck(range))
+        let siblings = || self.ranges.range(first..).take_while(|(other, _)| other.topic == id.topic);
+        self.core.config.has_bug(Bug::HoldAll) && siblings().any(|(_, range)| stuck(range))
     }
 
     /// Where a reader of a range finds nothing more, when that is known.

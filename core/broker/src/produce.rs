@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::place::Part;
 use crate::records::Records;
 use crate::route::{Primary, Unrouted};
-use crate::segments::Waiting;
+use crate::segments::{Range, Waiting};
 
 /// Why records were not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -293,7 +293,7 @@ impl Node {
         if !self.may(session, Operation::Produce, &name) {
             return Err(Error::Denied);
         }
-        let topic = self.topic(&name).ok_or(Error::NoSuchTopic)?;
+        let (topic, only) = self.topic_and_only_range(&name).ok_or(Error::NoSuchTopic)?;
         let Produce { records, compression, count, crc, stamp, .. } = request;
         if count == 0 {
             self.core.reply(id, Reply::Stored(0));
@@ -301,25 +301,31 @@ impl Node {
         }
         let records = Records { records, compression, count, crc, stamp };
         let bytes = records.bytes();
+        let asker = Asker::Client(id);
+        if let Some(range) = only {
+            self.load.admit(bytes)?;
+            self.append_part(range, Waiting { asker, records }, None);
+            return Ok(());
+        }
         let parts = self.place_records(topic, records)?;
         self.load.admit(bytes)?;
-        let asker = Asker::Client(id);
         self.load.part(asker, count, parts.len());
-        for part in parts {
-            self.append_part(asker, part, None);
+        for Part { range, records } in parts {
+            self.append_part(range, Waiting { asker, records }, None);
         }
         Ok(())
     }
 
-    fn append_part(&mut self, asker: Asker, part: Part, number: Option<u64>) {
-        let Part { range, records } = part;
-        let request = Waiting { asker, records };
-        if self.goes_by_outlet(range) || self.primary_of(range) != Primary::Here {
+    fn append_part(&mut self, range: RangeId, request: Waiting, number: Option<u64>) {
+        let is_at_work = self.ranges.get(&range).is_some_and(Range::is_at_work);
+        if self.goes_by_outlet(range) || !is_at_work && self.primary_of(range) != Primary::Here {
             return self.send_out(range, request, number);
         }
-        self.know_range(range);
+        if !is_at_work {
+            self.know_range(range);
+        }
         if self.plant_held(range) {
-            return self.produced(asker, request.bytes(), Err(Error::Storage));
+            return self.produced(request.asker, request.bytes(), Err(Error::Storage));
         }
         self.append_to(range, request);
     }
@@ -335,8 +341,8 @@ impl Node {
         match self.place_again(placed, records) {
             Ok(parts) => {
                 self.load.part(asker, count, parts.len());
-                for part in parts {
-                    self.append_part(asker, part, Some(number));
+                for Part { range, records } in parts {
+                    self.append_part(range, Waiting { asker, records }, Some(number));
                 }
             }
             Err(error) => self.produced(asker, bytes, Err(error.into())),

@@ -28,7 +28,7 @@ use crate::progress;
 use crate::upkeep::{self, Notice, Refused};
 
 /// Ranges looked at in one step, so that a sweep over many does not hold up everything else.
-const RANGES_PER_STEP: usize = 2_000;
+const RANGES_PER_STEP: usize = 500;
 /// Positions of groups looked at in one step, or those of one range.
 const GROUPS_PER_STEP: usize = 10_000;
 /// Removals from the tables on their way at one time.
@@ -42,6 +42,8 @@ pub(crate) struct Retention {
     /// When the next one begins; there once the node serves.
     due: Option<Instant>,
     sweep: Sweep,
+    /// The end of the pause behind a full step: requests that come meanwhile do not bring the next one on.
+    pause_until: Instant,
     /// Removals from the tables on their way, with the bytes of the segments.
     expiring: BTreeMap<SegmentId, u64>,
     /// Ranges of which this sweep had a removal refused: they wait for the next one.
@@ -172,8 +174,10 @@ impl Node {
                     self.core.confirm(Purpose::Retention, std::iter::once(CLUSTER).chain(led));
                 }
             }
-            Sweep::Going { since, vnode, after } => self.expire(since, vnode, after),
-            Sweep::Resting | Sweep::Asking { .. } => {}
+            Sweep::Going { since, vnode, after } if self.retention.pause_until <= now => {
+                self.expire(since, vnode, after)
+            }
+            Sweep::Resting | Sweep::Asking { .. } | Sweep::Going { .. } => {}
         }
     }
 
@@ -183,6 +187,9 @@ impl Node {
             Sweep::Resting => self.retention.due,
             Sweep::Asking { .. } => None,
             Sweep::Going { .. } if self.retention.expiring.len() >= EXPIRING_MAX => None,
+            Sweep::Going { .. } if self.retention.pause_until > self.core.now => {
+                Some(self.retention.pause_until)
+            }
             Sweep::Going { .. } => Some(self.core.now.plus(BETWEEN_STEPS)),
         }
     }
@@ -215,6 +222,9 @@ impl Node {
         let ranges = ranges.into_iter().flatten().map(|(id, _)| id);
         let ranges: Vec<RangeId> = ranges.take(RANGES_PER_STEP).collect();
         let (mut done, mut going, mut more) = (after, Vec::new(), ranges.len() == RANGES_PER_STEP);
+        if more {
+            self.retention.pause_until = self.core.now.plus(BETWEEN_STEPS);
+        }
         let mut groups = 0;
         for range in ranges {
             if done.is_none_or(|done| done.topic != range.topic) {

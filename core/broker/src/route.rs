@@ -87,6 +87,16 @@ impl Node {
         Some(id)
     }
 
+    /// The same with the range that takes all of its records, if one does.
+    pub(crate) fn topic_and_only_range(&mut self, name: &Bytes) -> Option<(TopicId, Option<RangeId>)> {
+        let known = self.topics.get(name).map(|id| (*id, self.core.meta.of(*id)));
+        let (id, vnode) = match known.filter(|(id, vnode)| is_named(vnode.topic(*id), name)) {
+            Some(known) => known,
+            None => self.topic(name).map(|id| (id, self.core.meta.of(id)))?,
+        };
+        Some((id, vnode.only_active_range_of(id)))
+    }
+
     /// The same with the name, in bytes that are kept anyway.
     pub(crate) fn topic_entry(&mut self, name: &Bytes) -> Option<(Bytes, TopicId)> {
         self.topic(name)?;

@@ -92,7 +92,7 @@ impl Node {
             return None;
         }
         let waits = self.scrub.left > 0 || !self.scrub.first.is_empty();
-        [self.scrub.due, waits.then_some(self.scrub.pace_at)].into_iter().flatten().min()
+        Instant::earliest([self.scrub.due, waits.then_some(self.scrub.pace_at)])
     }
 
     /// A copy was removed. What was found of it must not be held against the one that is made in its place.

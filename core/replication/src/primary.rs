@@ -242,6 +242,15 @@ impl<B: Clone> Primary<B> {
         self.readable_end() == self.appended_end && self.synced_end.is_some()
     }
 
+    /// Whether every copy holds everything and nothing is asked of any: [`tick`](Self::tick) has nothing to do.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        let has_all = |follower: &Follower| {
+            follower.stand == Stand::Following && follower.held == self.appended_end && !follower.rebuilding
+        };
+        self.followers.iter().all(has_all) && self.is_settled()
+    }
+
     /// Has every follower make its copy.
     pub fn begin(&mut self, out: &mut Vec<Action<B>>) {
         for (index, follower) in self.followers.iter().enumerate() {

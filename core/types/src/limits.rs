@@ -335,8 +335,9 @@ pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
 pub const FLUSH_BYTES: u64 = 2 * 1024 * 1024;
 /// The unit in which devices are written: a flush is filled up with zeros to a multiple of it.
 pub const BLOCK_BYTES: u64 = 4096;
-/// Bytes of one direct write, and so of the buffer of each thread that makes them.
-pub const DIRECT_BUFFER_BYTES: usize = 1024 * 1024;
+/// Bytes of one direct write, and so of the buffer of each thread that makes them. A flush fits, with the frame that fills
+/// it: between two writes the device would rest until their thread has a processor again.
+pub const DIRECT_BUFFER_BYTES: usize = 2560 * 1024;
 /// Files that keep a second descriptor for direct writes.
 pub const DIRECT_DESCRIPTORS_MAX: usize = 32;
 /// Least and most zeros written ahead of a growing log at one time, bytes.

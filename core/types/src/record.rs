@@ -106,6 +106,7 @@ impl<'a> Walk<'a> {
         self.at
     }
 
+    #[inline]
     fn step(&self) -> Result<Span<'a>, Error> {
         let start = self.at;
         let mut at = start;
@@ -120,12 +121,14 @@ impl<'a> Walk<'a> {
         Ok(Span { start, end: at, key, value_bytes: value.len() })
     }
 
+    #[inline]
     fn fixed<const N: usize>(&self, at: &mut usize) -> Result<&'a [u8; N], Error> {
         let bytes = self.bytes[*at..].first_chunk::<N>().ok_or(Error::Short)?;
         *at += N;
         Ok(bytes)
     }
 
+    #[inline]
     fn blob(&self, at: &mut usize) -> Result<&'a [u8], Error> {
         let len = u32::from_be_bytes(*self.fixed::<4>(at)?) as usize;
         let bytes = self.bytes[*at..].get(..len).ok_or(Error::Short)?;
@@ -133,6 +136,7 @@ impl<'a> Walk<'a> {
         Ok(bytes)
     }
 
+    #[inline]
     fn opt_blob(&self, at: &mut usize) -> Result<Option<&'a [u8]>, Error> {
         match self.fixed::<1>(at)?[0] {
             0 => Ok(None),
@@ -145,6 +149,7 @@ impl<'a> Walk<'a> {
 impl<'a> Iterator for Walk<'a> {
     type Item = Result<Span<'a>, Error>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.bytes.len() {
             return None;

@@ -17,6 +17,15 @@ impl Instant {
         Self(self.0.saturating_add(micros))
     }
 
+    /// The earliest of those that there are. The end of the clock never comes, and counts as none.
+    #[must_use]
+    #[inline]
+    pub fn earliest<const N: usize>(instants: [Option<Self>; N]) -> Option<Self> {
+        let earliest =
+            instants.iter().fold(u64::MAX, |earliest, at| at.map_or(earliest, |at| at.0.min(earliest)));
+        (earliest < u64::MAX).then_some(Self(earliest))
+    }
+
     /// Time passed since `earlier`; zero when `earlier` is not earlier.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {

@@ -86,6 +86,11 @@ impl Copies {
         std::mem::take(&mut self.answers)
     }
 
+    /// Whether [`take_answers`](Self::take_answers) has anything.
+    pub(crate) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
     /// Whether another node was asked this about a copy.
     pub(crate) fn has_asked(&self, ask: AskId) -> bool {
         self.asked.contains_key(&ask)

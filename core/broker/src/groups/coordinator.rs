@@ -70,6 +70,9 @@ impl Node {
     /// A group has no members here any more.
     pub(super) fn forget_group(&mut self, key: &Key) -> Option<Group> {
         let group = self.groups.groups.remove(key)?;
+        if let Some(until) = group.gather_until {
+            self.groups.gathering.remove(&(until, key.clone()));
+        }
         self.groups.changed.remove(key);
         // Not by where the topic is now: it may be on its way to another vnode, and come back.
         let latest = self.groups.latest.entry(borne(group.generation)).or_default();

@@ -167,6 +167,14 @@ impl Node {
         self.tell_fronts();
         self.keep_commits();
         self.ripen();
+        if self.attending.next_due().is_some_and(|at| at <= now) {
+            self.take_turns();
+        }
+    }
+
+    /// Asks about the members whose turn it is.
+    fn take_turns(&mut self) {
+        let now = self.core.now;
         let mut changed = BTreeSet::new();
         let mut batches: BTreeMap<NodeId, Vec<AskedOf>> = BTreeMap::new();
         while let Some((key, member)) = self.attending.take_due(now) {
@@ -195,10 +203,13 @@ impl Node {
         // The tables come with steps of their own.
         let ripe = self.attending.unripe.first().map(|_| self.core.now.plus(RIPEN_WITHIN));
         let gathered = self.next_gathered();
-        [look, ripe, gathered, self.attending.next_due(), self.attending.commits.next_due()]
-            .into_iter()
-            .flatten()
-            .min()
+        Instant::earliest([
+            look,
+            ripe,
+            gathered,
+            self.attending.next_due(),
+            self.attending.commits.next_due(),
+        ])
     }
 
     /// What is to be asked about a member whose turn it is, and of whom.

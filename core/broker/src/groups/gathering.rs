@@ -51,8 +51,9 @@ impl Node {
             return false;
         }
         let generation = self.first_generation(key.topic);
-        let gather_until = Some(self.core.now.plus(GATHER));
-        self.groups.groups.insert(key.clone(), Group { gather_until, ..Group::new(generation) });
+        let until = self.core.now.plus(GATHER);
+        self.groups.groups.insert(key.clone(), Group { gather_until: Some(until), ..Group::new(generation) });
+        self.groups.gathering.insert((until, key.clone()));
         self.groups.start_ticks(self.core.now);
         true
     }
@@ -93,8 +94,11 @@ impl Node {
     /// Assigns ranges in groups that have waited long enough, and notes which vnodes this node leads.
     pub(super) fn end_gathering(&mut self) {
         let now = self.core.now;
-        let is_due = |(_, group): &(&Key, &Group)| group.gather_until.is_some_and(|until| until <= now);
-        let due: Vec<Key> = self.groups.groups.iter().filter(is_due).map(|(key, _)| key.clone()).collect();
+        let mut due = Vec::new();
+        while self.next_gathered().is_some_and(|until| until <= now) {
+            due.extend(self.groups.gathering.pop_first().map(|(_, key)| key));
+        }
+        due.sort_unstable();
         for key in due {
             let vnode = self.core.meta.of(key.topic);
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
@@ -134,6 +138,6 @@ impl Node {
 
     /// When there is something to do.
     pub(super) fn next_gathered(&self) -> Option<Instant> {
-        self.groups.groups.values().filter_map(|group| group.gather_until).min()
+        self.groups.gathering.first().map(|(until, _)| *until)
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct Groups {
     changed: BTreeSet<Key>,
     /// When it is looked next whether others coordinate them by now.
     look_at: Instant,
+    /// Those that wait for their members, by the end of that: it is asked for after every burst.
+    gathering: BTreeSet<(Instant, Key)>,
     leads: gathering::Leads,
 }
 

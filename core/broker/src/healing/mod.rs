@@ -213,8 +213,7 @@ impl Node {
         // One node has nobody to look after.
         let pass = self.has_others().then_some(healing.pass_at);
         let pace = healing.fills.values().any(fill::Fill::is_held_back).then_some(healing.pace_at);
-        let due = [self.next_seal(), pass, pace, healing.away_at];
-        due.into_iter().flatten().min().filter(|_| self.serves())
+        Instant::earliest([self.next_seal(), pass, pace, healing.away_at]).filter(|_| self.serves())
     }
 
     /// One that was removed counts while it is connected: it may have begun a segment before it heard of that.

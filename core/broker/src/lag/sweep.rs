@@ -49,6 +49,8 @@ pub struct LaggingGroup {
 pub(super) struct Sweep {
     due: Option<Instant>,
     walk: Walk,
+    /// The end of the pause behind a full step: requests that come meanwhile do not bring the next one on.
+    pause_until: Instant,
     most: BTreeSet<(u64, Key)>,
     others: (usize, u64),
     found: Vec<LaggingGroup>,
@@ -81,6 +83,9 @@ impl Node {
     pub(super) fn next_lag_sweep(&self) -> Option<Instant> {
         match self.lags.sweep.walk {
             Walk::Resting => self.lags.sweep.due,
+            Walk::Going { .. } if self.lags.sweep.pause_until > self.core.now => {
+                Some(self.lags.sweep.pause_until)
+            }
             Walk::Going { .. } | Walk::Looked => Some(self.core.now.plus(BETWEEN_STEPS)),
             Walk::Looking => None,
         }
@@ -97,12 +102,12 @@ impl Node {
                 self.lags.sweep = Sweep { due: Some(now.plus(every)), ..Sweep::default() };
                 self.go_through_next_vnode(None);
             }
-            Walk::Going { vnode, after } => {
+            Walk::Going { vnode, after } if self.lags.sweep.pause_until <= now => {
                 let (vnode, after) = (*vnode, after.clone());
                 self.go_through_groups(vnode, after);
             }
             Walk::Looked => self.look_at_next_lagging(),
-            Walk::Resting | Walk::Looking => {}
+            Walk::Resting | Walk::Going { .. } | Walk::Looking => {}
         }
     }
 
@@ -124,6 +129,9 @@ impl Node {
             .take(GROUPS_PER_STEP)
             .collect();
         let is_last = keys.len() < GROUPS_PER_STEP;
+        if !is_last {
+            self.lags.sweep.pause_until = self.core.now.plus(BETWEEN_STEPS);
+        }
         let (mut ranges, mut done) = (0, after);
         for key in keys {
             if ranges >= RANGES_PER_STEP {

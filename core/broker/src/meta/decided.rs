@@ -146,3 +146,10 @@ pub(crate) enum Decided {
         result: Result<(), Error>,
     },
 }
+
+impl super::Meta {
+    /// Whether [`take_decided`](Self::take_decided) has anything.
+    pub(crate) fn has_decided(&self) -> bool {
+        !self.decided.is_empty()
+    }
+}

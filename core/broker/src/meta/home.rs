@@ -64,6 +64,15 @@ impl Meta {
         })
     }
 
+    /// How many topics there are. Without a look at each, unless some may be in two tables or in none.
+    pub(crate) fn topic_count(&self) -> usize {
+        let is_changing = self.cluster().topology().is_some_and(|topology| topology.pending.is_some());
+        if is_changing || !self.underway.is_empty() || self.shards.keys().any(|vnode| self.is_gone(*vnode)) {
+            return self.all_topics().count();
+        }
+        self.vnodes().map(Vnode::topic_count).sum()
+    }
+
     /// Of each vnode the topics from a name on, inclusive, in the order of their names.
     pub(crate) fn topics_from(
         &self,

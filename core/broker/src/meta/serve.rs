@@ -47,6 +47,8 @@ pub(super) struct Served {
     next: u64,
     followers: BTreeMap<VnodeId, Vec<Parked>>,
     parked: usize,
+    /// The earliest end of their waits.
+    due_at: Option<Instant>,
     snapshots: BTreeMap<VnodeId, Kept>,
 }
 
@@ -98,6 +100,7 @@ impl Served {
         self.parked += 1;
         let until = now.plus(Duration::from_millis(u64::from(wait_ms.min(WAIT_MS_MAX))));
         self.followers.entry(group).or_default().push(Parked { caller, from, until });
+        self.due_at = Instant::earliest([self.due_at, Some(until)]);
         true
     }
 
@@ -136,12 +139,13 @@ impl Served {
         }
         self.followers.retain(|_, followers| !followers.is_empty());
         self.parked -= taken.len();
+        self.due_at = self.followers.values().flatten().map(|parked| parked.until).min();
         taken
     }
 
     /// When a follower has waited long enough next.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.followers.values().flatten().map(|parked| parked.until).min()
+        self.due_at
     }
 
     /// A snapshot that is being handed out.

@@ -21,8 +21,8 @@ use metadata::vnode::{
 use types::record::Walk;
 use types::{KeySpan, Offset, RangeId, SegmentId, SegmentSeq, Stamp, TopicId, WallTime, limits};
 
+use self::table::Table;
 pub(crate) use self::table::Verdict;
-use self::table::{Mark, Table};
 use self::unread::Unread;
 use crate::action::Reply;
 use crate::auth::{Operation, Session};
@@ -83,11 +83,15 @@ impl Producers {
         self.table.judge(stamp, self.unread.bound())
     }
 
+    /// Whether a request needs no [`Node::judge_producer`]: it is its producer's next, and was born by `latest`.
+    pub(crate) fn expects(&self, stamp: Option<&Stamp>, latest: WallTime) -> bool {
+        stamp.is_some_and(|stamp| stamp.born <= latest && self.table.is_next(stamp, self.unread.bound()))
+    }
+
     /// A request was given its place, below `end`.
     pub(crate) fn took(&mut self, stamp: &Stamp, segment: SegmentId, end: Offset, at: WallTime) {
         self.last = Some(segment);
-        self.table.note(stamp, Mark::Own(end), at);
-        self.table.settled(stamp);
+        self.table.appended(stamp, end, at);
     }
 }
 
@@ -126,15 +130,13 @@ impl Node {
 
     /// Judges a request that bears a stamp, of a range that takes appends.
     pub(crate) fn judge_producer(&mut self, id: RangeId, stamp: Stamp, request: Waiting) -> Judged {
-        let wall = self.core.wall.0;
-        let limit = wall.saturating_add(limits::PRODUCER_AHEAD_MS);
+        let wall = self.core.wall;
         let accepts = self.core.config.has_bug(Bug::AcceptForgotten);
         let early = self.core.config.has_bug(Bug::EchoEarly);
         let Some(range) = self.ranges.get_mut(&id) else { return Judged::Settled };
-        if stamp.born.0 > limit.max(range.appended_at.0) {
-            // An append time is not earlier than its request was born, and must not be what a producer likes.
+        if stamp.born > range.latest_birth(wall) {
             self.repeats.ahead += 1;
-            return self.settle_producer(request, Err(produce::Error::Ahead(wall)));
+            return self.settle_producer(request, Err(produce::Error::Ahead(wall.0)));
         }
         let count = request.records.count;
         let mut verdict = range.producers.judge(&stamp);

@@ -39,16 +39,18 @@ pub(crate) enum Mark {
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     lives: BTreeMap<ProducerId, Life>,
     /// Requests of all of them.
     requests: usize,
     /// Everything that was dropped was appended at this time or earlier.
     dropped: WallTime,
+    /// Nobody who is listed was heard of last before this: idle ranges are asked again and again what they can drop.
+    used_since: WallTime,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct Life {
     epoch: ProducerEpoch,
     /// Requests below this are not listed.
@@ -58,13 +60,41 @@ struct Life {
     requests: VecDeque<Request>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 struct Request {
     first: u32,
     /// All of it, below this end.
     end: Option<Offset>,
     /// In ancestors.
     parts: Vec<KeySpan>,
+}
+
+impl Life {
+    /// Whether a request is of this life, and behind all that are listed or settled.
+    fn is_next(&self, stamp: &Stamp) -> bool {
+        let is_last = self.requests.back().is_none_or(|last| last.first < stamp.first);
+        stamp.epoch == self.epoch && stamp.first >= self.from && is_last
+    }
+
+    /// The one of that number, which is listed from now on.
+    fn request(&mut self, first: u32) -> &mut Request {
+        let place = self.requests.partition_point(|request| request.first < first);
+        if self.requests.get(place).is_none_or(|request| request.first != first) {
+            self.requests.insert(place, Request { first, end: None, parts: Vec::new() });
+        }
+        &mut self.requests[place]
+    }
+
+    /// Forgets the requests that a stamp says have an outcome; gives how many.
+    fn settle(&mut self, stamp: &Stamp) -> usize {
+        if self.epoch != stamp.epoch || self.from >= stamp.settled {
+            return 0;
+        }
+        self.from = stamp.settled;
+        let count = self.requests.iter().take_while(|request| request.first < stamp.settled).count();
+        self.requests.drain(..count);
+        count
+    }
 }
 
 impl Table {
@@ -97,6 +127,15 @@ impl Table {
         }
     }
 
+    /// Whether a request is the usual one: [`Verdict::New`], behind all that are listed of its producer, and
+    /// following the last of them if it names one. `false` says nothing.
+    pub(crate) fn is_next(&self, stamp: &Stamp, unread: WallTime) -> bool {
+        let Some(life) = self.lives.get(&stamp.producer) else { return false };
+        let follows =
+            |after| life.requests.back().is_some_and(|last| last.first == after && last.end.is_some());
+        stamp.born > self.dropped.max(unread) && life.is_next(stamp) && stamp.after.is_none_or(follows)
+    }
+
     /// Whether appending a request could put it before the one that it is to follow.
     pub(crate) fn would_overtake(&self, stamp: &Stamp) -> bool {
         let Some(after) = stamp.after else { return false };
@@ -110,10 +149,10 @@ impl Table {
 
     /// A request was appended, or found where it was appended at `at`.
     pub(crate) fn note(&mut self, stamp: &Stamp, mark: Mark, at: WallTime) {
-        let is_known = self.lives.contains_key(&stamp.producer);
-        if !is_known && self.lives.len() >= limits::PRODUCERS_PER_RANGE_MAX {
+        if self.lives.len() >= limits::PRODUCERS_PER_RANGE_MAX && !self.lives.contains_key(&stamp.producer) {
             self.drop_oldest();
         }
+        self.used_since = self.used_since.min(at);
         let fresh = || Life { epoch: stamp.epoch, from: 0, used_at: at, requests: VecDeque::new() };
         let life = self.lives.entry(stamp.producer).or_insert_with(fresh);
         if stamp.epoch < life.epoch {
@@ -127,38 +166,45 @@ impl Table {
         if stamp.first < life.from {
             return;
         }
-        let place = life.requests.partition_point(|request| request.first < stamp.first);
-        if life.requests.get(place).is_none_or(|request| request.first != stamp.first) {
-            life.requests.insert(place, Request { first: stamp.first, end: None, parts: Vec::new() });
-            self.requests += 1;
-        }
+        self.requests -= life.requests.len();
+        let request = life.request(stamp.first);
         match mark {
-            Mark::Own(end) => life.requests[place].end = Some(end),
-            Mark::Whole => life.requests[place].end = Some(Offset::ZERO),
-            Mark::Part(span) => life.requests[place].parts.push(span),
+            Mark::Own(end) => request.end = Some(end),
+            Mark::Whole => request.end = Some(Offset::ZERO),
+            Mark::Part(span) => request.parts.push(span),
         }
         if life.requests.len() > limits::PRODUCER_REQUESTS_MAX
             && let Some(dropped) = life.requests.pop_front()
         {
             life.from = dropped.first.saturating_add(1);
-            self.requests -= 1;
         }
+        self.requests += life.requests.len();
         if self.requests > limits::PRODUCER_REQUESTS_PER_RANGE_MAX {
             self.drop_oldest();
         }
     }
 
+    /// A request was appended to this range, below `end`: [`note`](Self::note), then [`settled`](Self::settled).
+    pub(crate) fn appended(&mut self, stamp: &Stamp, end: Offset, at: WallTime) {
+        let has_room = self.requests < limits::PRODUCER_REQUESTS_PER_RANGE_MAX;
+        match self.lives.get_mut(&stamp.producer) {
+            Some(life)
+                if has_room && life.is_next(stamp) && life.requests.len() < limits::PRODUCER_REQUESTS_MAX =>
+            {
+                life.used_at = life.used_at.max(at);
+                life.requests.push_back(Request { first: stamp.first, end: Some(end), parts: Vec::new() });
+                self.requests = self.requests + 1 - life.settle(stamp);
+            }
+            Some(_) | None => {
+                self.note(stamp, Mark::Own(end), at);
+                self.settled(stamp);
+            }
+        }
+    }
+
     /// Its producer says which of its requests have an outcome.
-    pub(crate) fn settled(&mut self, stamp: &Stamp) {
-        let Some(life) = self.lives.get_mut(&stamp.producer) else { return };
-        if life.epoch != stamp.epoch || life.from >= stamp.settled {
-            return;
-        }
-        life.from = stamp.settled;
-        while life.requests.front().is_some_and(|request| request.first < stamp.settled) {
-            life.requests.pop_front();
-            self.requests -= 1;
-        }
+    fn settled(&mut self, stamp: &Stamp) {
+        self.requests -= self.lives.get_mut(&stamp.producer).map_or(0, |life| life.settle(stamp));
     }
 
     /// What this range was given past `end` was not stored.
@@ -184,8 +230,12 @@ impl Table {
     /// Drops the producers that were not heard of after a time. The horizon rises to the last of them and no further:
     /// `limit` may come from a clock that is hours ahead of those by which requests are born.
     pub(crate) fn drop_until(&mut self, limit: WallTime) {
-        let goes = self.lives.values().map(|life| life.used_at).filter(|at| *at <= limit);
-        let Some(last) = goes.max() else { return };
+        if limit < self.used_since {
+            return;
+        }
+        let used = || self.lives.values().map(|life| life.used_at);
+        self.used_since = used().filter(|at| *at > limit).min().unwrap_or(WallTime(u64::MAX));
+        let Some(last) = used().filter(|at| *at <= limit).max() else { return };
         self.dropped = self.dropped.max(last);
         let requests = &mut self.requests;
         self.lives.retain(|_, life| {
@@ -279,6 +329,18 @@ mod tests {
     }
 
     #[test]
+    fn whoever_comes_after_a_look_is_dropped_in_time_also_with_an_earlier_time() {
+        let mut table = Table::default();
+        table.note(&stamp(1, 0, 10), Mark::Own(Offset(1)), WallTime(100));
+        table.drop_until(WallTime(50));
+        table.note(&stamp(2, 0, 10), Mark::Whole, WallTime(60));
+        for (limit, left) in [(59, 2), (60, 1), (99, 1), (100, 0)] {
+            table.drop_until(WallTime(limit));
+            assert_eq!(table.len(), (left, left), "until {limit}");
+        }
+    }
+
+    #[test]
     fn the_table_is_bounded_and_says_what_it_does_not_know() {
         let mut table = Table::default();
         let many = u64::try_from(limits::PRODUCERS_PER_RANGE_MAX).unwrap() * 2;
@@ -306,16 +368,22 @@ mod tests {
             steps in prop::collection::vec((1_u64..4, 0_u32..600, 0_u64..6, any::<bool>()), 1..900),
         ) {
             let (mut table, mut model, mut now) = (Table::default(), BTreeMap::new(), 1);
+            let mut long_way = Table::default();
             for (producer, first, age, settles) in steps {
                 now += 1;
                 let born = *model.get(&(producer, first)).unwrap_or(&(now - age.min(now - 1)));
                 let stamp = Stamp { settled: if settles { first / 2 } else { 0 }, ..stamp(producer, first, born) };
+                let stamp = Stamp { after: first.checked_sub(1).filter(|_| age % 2 == 0), ..stamp };
+                let is_new = table.judge(&stamp, WallTime(0)) == Verdict::New && !table.would_overtake(&stamp);
+                prop_assert!(is_new || !table.is_next(&stamp, WallTime(0)), "{stamp:?} takes the short way");
                 match table.judge(&stamp, WallTime(0)) {
                     Verdict::New => {
                         prop_assert!(!model.contains_key(&(producer, first)), "{stamp:?} is appended twice");
                         model.insert((producer, first), born);
-                        table.note(&stamp, Mark::Own(Offset(now)), WallTime(now));
-                        table.settled(&stamp);
+                        table.appended(&stamp, Offset(now), WallTime(now));
+                        long_way.note(&stamp, Mark::Own(Offset(now)), WallTime(now));
+                        long_way.settled(&stamp);
+                        prop_assert_eq!(&table, &long_way);
                     }
                     Verdict::Below(_) => prop_assert!(model.contains_key(&(producer, first))),
                     Verdict::Settled | Verdict::Forgotten => {}

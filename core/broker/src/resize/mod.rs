@@ -23,6 +23,7 @@ mod tests;
 mod told;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use metadata::cluster::Cluster;
@@ -78,9 +79,27 @@ impl Resizes {
     /// A topic is gone.
     pub(crate) fn forget(&mut self, topic: TopicId) {
         self.histories.remove(&topic);
-        self.heard.retain(|range, _| range.topic != topic);
-        self.limited.retain(|range, _| range.topic != topic);
+        remove_topic(&mut self.heard, topic);
+        remove_topic(&mut self.limited, topic);
     }
+
+    /// Whether a look at a topic that has never been split could come to anything.
+    fn knows(&self, root: RangeId) -> bool {
+        self.heard.contains_key(&root)
+            || self.histories.contains_key(&root.topic)
+            || self.limited.contains_key(&root)
+    }
+}
+
+fn remove_topic<T>(by_range: &mut BTreeMap<RangeId, T>, topic: TopicId) {
+    while let Some((&range, _)) = by_range.range(ranges_of(topic)).next() {
+        by_range.remove(&range);
+    }
+}
+
+/// Every id that a range of a topic may have.
+fn ranges_of(topic: TopicId) -> RangeInclusive<RangeId> {
+    RangeId { topic, seq: RangeSeq(0) }..=RangeId { topic, seq: RangeSeq(u64::MAX) }
 }
 
 impl Node {
@@ -109,7 +128,7 @@ impl Node {
         }
         let look = self.resizes.look.as_ref().map(|_| self.core.now.plus(BETWEEN_STEPS));
         let report = self.resizes.report.map(|(next, _)| next);
-        [look, report, self.resizes.due].into_iter().flatten().min()
+        Instant::earliest([look, report, self.resizes.due])
     }
 
     fn resizes_anything(&self) -> bool {
@@ -132,12 +151,18 @@ impl Node {
         let Some(Look { vnode, after, changes }) = self.resizes.look.take() else { return };
         let meta = &self.core.meta;
         let ranges = meta.leads(vnode).then(|| meta.tables_of(vnode).ranges_after(after));
-        let ranges: Vec<RangeId> =
-            ranges.into_iter().flatten().map(|(id, _)| id).take(RANGES_PER_STEP).collect();
-        let more = ranges.len() == RANGES_PER_STEP;
-        let topics: BTreeSet<TopicId> = ranges.iter().map(|range| range.topic).collect();
+        let (mut count, mut last, mut topics) = (0, None, BTreeSet::new());
+        for (id, range) in ranges.into_iter().flatten().take(RANGES_PER_STEP) {
+            (count, last) = (count + 1, Some(id.topic));
+            // Idle topics of one range are most, and cost no more than this.
+            let is_only = id.seq == RangeSeq(0) && range.is_leaf();
+            if !is_only || self.resizes.knows(id) {
+                topics.insert(id.topic);
+            }
+        }
+        let more = count == RANGES_PER_STEP;
         // A topic is looked at as a whole.
-        let after = topics.last().map(|topic| RangeId { topic: *topic, seq: RangeSeq(u64::MAX) });
+        let after = last.map(|topic| *ranges_of(topic).end());
         let mut changes = changes;
         for topic in topics {
             changes += usize::from(self.look_at_topic(topic, changes < CHANGES_PER_LOOK));
@@ -158,9 +183,7 @@ impl Node {
             self.resizes.forget(id);
             return false;
         }
-        let of_topic =
-            RangeId { topic: id, seq: RangeSeq(0) }..=RangeId { topic: id, seq: RangeSeq(u64::MAX) };
-        let is_heard = self.resizes.heard.range(of_topic).next().is_some();
+        let is_heard = self.resizes.heard.range(ranges_of(id)).next().is_some();
         let vnode = self.core.meta.of(id);
         let Some(listed) = vnode.topic(id) else { return false };
         let ranges_ever = listed.next_range_seq.0;

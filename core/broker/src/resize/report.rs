@@ -10,7 +10,7 @@ use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
 use types::record::Walk;
-use types::{Instant, NodeId, Position, RangeId, limits};
+use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
 
 use super::decide::load_of;
 use super::meter::Rate;
@@ -86,12 +86,15 @@ impl Node {
             let State::Open(_) = range.state else { continue };
             let before = std::mem::take(&mut range.meter.rate);
             let rate = range.meter.end(took);
-            let listed = meta.of(id.topic).topic(id.topic);
-            if !listed.is_some_and(|listed| resizes(meta.cluster(), rules, listed)) {
+            let is_quiet = before == Rate::default() && rate == before;
+            // A topic's first range has no neighbour, which takes no look at the tables.
+            if is_quiet
+                && (id.seq == RangeSeq(0) || meta.of(id.topic).active_ranges_of(id.topic).nth(1).is_none())
+            {
                 continue;
             }
-            let is_quiet = before == Rate::default() && rate == before;
-            if is_quiet && meta.of(id.topic).active_ranges_of(id.topic).nth(1).is_none() {
+            let listed = meta.of(id.topic).topic(id.topic);
+            if !listed.is_some_and(|listed| resizes(meta.cluster(), rules, listed)) {
                 continue;
             }
             let Some(leader) = meta.home(id.topic).and_then(|vnode| meta.leader(vnode)) else { continue };

@@ -49,7 +49,14 @@ impl Node {
         let Some(range) = self.ranges.get_mut(&id) else {
             return self.produced(request.asker, request.bytes(), Err(produce::Error::NoSuchTopic));
         };
-        match &mut range.state {
+        match &range.state {
+            State::Open(_)
+                if range
+                    .producers
+                    .expects(request.records.stamp.as_ref(), range.latest_birth(self.core.wall)) =>
+            {
+                self.append_new(id, request, None);
+            }
             State::Open(_) => self.append(id, request),
             State::Idle => {
                 range.waiting.push_back(request);
@@ -280,16 +287,19 @@ impl Node {
         }
     }
 
-    /// Gives the records their offsets and hands them to the store.
+    /// Appends a request to a range that takes appends, unless it repeats one or has to wait for that to be known.
     fn append(&mut self, id: RangeId, request: Waiting) {
+        let Some(stamp) = request.records.stamp else { return self.append_new(id, request, None) };
+        if let Judged::Append(request, rest) = self.judge_producer(id, stamp, request) {
+            self.append_new(id, request, rest);
+        }
+    }
+
+    /// Gives the records their offsets and hands them to the store; only `rest` of them, if an ancestor has the others.
+    fn append_new(&mut self, id: RangeId, request: Waiting, rest: Option<Records>) {
         let (wall, now) = (self.core.wall, self.core.now);
         let roll_at = self.core.config.segment_bytes;
         let stamp = request.records.stamp;
-        let judged = match stamp {
-            Some(stamp) => self.judge_producer(id, stamp, request),
-            None => Judged::Append(request, None),
-        };
-        let Judged::Append(request, rest) = judged else { return };
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let State::Open(open) = &mut range.state else { return };
         let crew = range.crew.as_deref_mut();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use storage::format::batch::Seed;
-use types::{Instant, Offset, SegmentId, WallTime};
+use types::{Instant, Offset, SegmentId, WallTime, limits};
 
 use crate::ending::Ending;
 use crate::followers::Crew;
@@ -115,6 +115,12 @@ impl Range {
         Self { topic, state, crew, waiting, appended_at, paused_at, rolled_at, producers, meter }
     }
 
+    /// The latest time at which a request that it takes may have been born, when the clock shows `wall`. An append time is
+    /// not earlier than its request was born, and must not be what a producer likes.
+    pub(crate) fn latest_birth(&self, wall: WallTime) -> WallTime {
+        WallTime(wall.0.saturating_add(limits::PRODUCER_AHEAD_MS)).max(self.appended_at)
+    }
+
     /// Whether this node is at something that its records go to, or wait for.
     pub(crate) fn is_at_work(&self) -> bool {
         match &self.state {
@@ -126,6 +132,13 @@ impl Range {
             | State::Ending(_)
             | State::Stopped => !self.waiting.is_empty(),
         }
+    }
+
+    /// Whether its segment has several copies that all hold everything, which readers know, and nobody waits.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        let State::Open(open) = &self.state else { return false };
+        let is_answered = open.in_flight.is_empty() && open.committed_end == open.appended_end;
+        is_answered && self.crew.as_ref().is_some_and(|crew| crew.primary.is_at_rest())
     }
 
     /// The segment that this node has to do with, if there is one.

@@ -170,6 +170,12 @@ impl Ranges {
         seqs.map(move |seq| self.entry(RangeId { topic, seq: *seq }))
     }
 
+    /// The leaf of a topic that has no other.
+    pub(super) fn only_leaf(&self, topic: TopicId) -> Option<RangeId> {
+        let (_, seq) = self.leaves.get(&topic).filter(|leaves| leaves.len() == 1)?.first_key_value()?;
+        Some(RangeId { topic, seq: *seq })
+    }
+
     pub(super) fn leaf_count(&self, topic: TopicId) -> usize {
         self.leaves.get(&topic).map_or(0, BTreeMap::len)
     }

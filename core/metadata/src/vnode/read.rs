@@ -79,6 +79,13 @@ impl Vnode {
         takes_records.then(|| self.leaf_ranges_of(topic)).into_iter().flatten()
     }
 
+    /// The range that takes all records of a topic; none when several share them, or the topic is sealed.
+    #[must_use]
+    pub fn only_active_range_of(&self, topic: TopicId) -> Option<RangeId> {
+        self.topic(topic).filter(|topic| topic.state == TopicState::Active)?;
+        self.tables.ranges.only_leaf(topic)
+    }
+
     /// The ranges readers read: nobody's ancestors. In the order of their spans, which tile the keyspace, also
     /// of a sealed topic.
     pub fn leaf_ranges_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {

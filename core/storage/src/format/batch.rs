@@ -213,12 +213,12 @@ impl Header {
     /// The 72 bytes that precede the payload on the copy `identity`, whose file is known to be synced below
     /// `durable_before`.
     #[must_use]
-    pub fn encode(&self, identity: Identity, durable_before: u64) -> Bytes {
+    pub fn encode(&self, identity: Identity, durable_before: u64) -> [u8; HEADER_BYTES] {
         let (mut out, header_crc) = self.shared(identity.seed);
         let mut local = &mut out[DURABLE_AT..];
         local.put_u64(durable_before);
         local.put_u32(local_crc(identity, header_crc, durable_before));
-        Bytes::copy_from_slice(&out)
+        out
     }
 
     /// The 60 bytes that are equal on every copy: what travels between nodes.
@@ -357,7 +357,7 @@ mod tests {
     }
 
     fn encoded(header: &Header, identity: Identity, durable: u64) -> [u8; HEADER_BYTES] {
-        header.encode(identity, durable)[..].try_into().unwrap()
+        header.encode(identity, durable)
     }
 
     /// Raises a field and mends both checksums: bytes only another build could have written.

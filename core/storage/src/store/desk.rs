@@ -67,7 +67,7 @@ pub(super) struct Desk {
     /// Copies that wait until they may open or make theirs, in the order they came.
     pub(super) wanting: VecDeque<SegmentId>,
     next_use: u64,
-    /// Cached batches in the order they were appended, over all copies.
+    /// What each flush brought into the tail cache, oldest first, over all copies: its exclusive end, and its bytes.
     cached: VecDeque<(SegmentId, Offset, usize)>,
     cached_bytes: usize,
     /// Appended to since their durable end was last recorded.
@@ -236,9 +236,9 @@ impl Desk {
         self.opened.values().take(surplus).copied().collect()
     }
 
-    /// Takes note of a cached batch; gives the batches to drop to stay within the budget, oldest first.
-    pub(super) fn cache(&mut self, segment: SegmentId, base: Offset, bytes: usize) {
-        self.cached.push_back((segment, base, bytes));
+    /// Takes note of batches that were cached together, and end at `end`.
+    pub(super) fn cache(&mut self, segment: SegmentId, end: Offset, bytes: usize) {
+        self.cached.push_back((segment, end, bytes));
         self.cached_bytes += bytes;
     }
 
@@ -247,13 +247,13 @@ impl Desk {
         self.cached_bytes
     }
 
-    /// The oldest cached batch, while the cache is over its budget.
+    /// Where the oldest cached batches end, while the cache is over its budget.
     pub(super) fn cache_surplus(&mut self) -> Option<(SegmentId, Offset)> {
         if self.cached_bytes <= self.config.tail_cache_bytes {
             return None;
         }
-        let (segment, base, bytes) = self.cached.pop_front()?;
+        let (segment, end, bytes) = self.cached.pop_front()?;
         self.cached_bytes -= bytes;
-        Some((segment, base))
+        Some((segment, end))
     }
 }

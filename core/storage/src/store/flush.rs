@@ -25,11 +25,8 @@ const WRITE_BACK_IDLE: usize = 64;
 impl Store {
     /// Sends what waits to the disk, if it is not busy with enough already.
     pub(super) fn send_gathered(&mut self) {
-        while self.desk.flights() < FLIGHTS_MAX {
+        while self.desk.flights() < FLIGHTS_MAX && !self.desk.dirty.is_empty() {
             let waiting = self.desk.take_dirty();
-            if waiting.is_empty() {
-                return;
-            }
             let flight = self.desk.begin_flight();
             let (small, mut large) = self.sort(waiting);
             let journaled = self.fitting(small, &mut large);

@@ -242,8 +242,8 @@ impl Store {
 
     /// Brings what all copies share back within its limits and hands out the actions.
     fn settle(&mut self, out: &mut Vec<Action>) {
-        while let Some((segment, base)) = self.desk.cache_surplus() {
-            self.with(segment, |copy, _| copy.uncache(base));
+        while let Some((segment, end)) = self.desk.cache_surplus() {
+            self.with(segment, |copy, _| copy.uncache(end));
         }
         for segment in self.desk.surplus() {
             self.with(segment, |copy, desk| copy.close(desk));

@@ -2,7 +2,7 @@
 //!
 //! A log is written once and mostly read from the tail cache, so the page cache only costs it: a page to find and clear for
 //! every 4 KiB, and writeback to start at every sync. The device takes whole blocks from aligned memory, so the bytes are
-//! copied into a buffer that stays in the processor's cache, behind what their first block holds already.
+//! copied into a buffer of the thread, behind what their first block holds already.
 //!
 //! ```text
 //! │      block      │      block      │      block      │
@@ -117,7 +117,7 @@ pub(super) fn write(
 /// So many bytes of the buffer that begin at a block of memory.
 fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
     if buffer.len() < len + BLOCK {
-        *buffer = vec![0; len.next_power_of_two() + BLOCK];
+        *buffer = vec![0; len.next_power_of_two().min(DIRECT_BUFFER_BYTES) + BLOCK];
     }
     let skipped = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
     &mut buffer[skipped..skipped + len]

@@ -81,13 +81,7 @@ impl Copy {
         let enough = log.submitted.position.saturating_add(desk.config.flush_bytes);
         let last = log.held.get(log.held.partition_point(|held| held.mark.position < enough));
         let mark = last.map_or(log.appended, |held| held.mark);
-        let data: Vec<Bytes> = log
-            .held
-            .iter()
-            .filter(|held| held.mark.position > from)
-            .take_while(|held| held.mark.position <= mark.position)
-            .flat_map(|held| [held.header.clone(), held.batch.payload.clone()])
-            .collect();
+        let data = log.frames(from, mark.position);
         if data.is_empty() {
             return false;
         }
@@ -143,8 +137,7 @@ impl Copy {
     pub(in crate::store) fn take_unsent(&mut self) -> Option<(u64, Mark, Vec<Bytes>)> {
         let log = self.log.as_mut()?;
         let from = log.submitted.position;
-        let unsent = log.held.iter().filter(|held| held.mark.position > from);
-        let data = unsent.flat_map(|held| [held.header.clone(), held.batch.payload.clone()]).collect();
+        let data = log.frames(from, log.appended.position);
         log.submitted = log.appended;
         log.flushes += 1;
         Some((from, log.appended, data))

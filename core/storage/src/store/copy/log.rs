@@ -11,11 +11,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use types::{Offset, SegmentId, WallTime};
 
 use crate::disk::{FileId, Path, Step};
-use crate::format::batch::Batch;
+use crate::format::batch::{Batch, HEADER_BYTES};
 use crate::segment::index::Sparse;
 use crate::store::desk::{Desk, Owner};
 use crate::store::{FailReason, RequestId};
@@ -36,7 +36,7 @@ pub(in crate::store) struct Mark {
 /// A frame that is not known to be in the file.
 #[derive(Debug)]
 pub(in crate::store) struct Held {
-    pub(in crate::store) header: Bytes,
+    pub(in crate::store) header: [u8; HEADER_BYTES],
     pub(in crate::store) batch: Batch,
     /// Where it ends.
     pub(in crate::store) mark: Mark,
@@ -206,15 +206,33 @@ impl Log {
     /// Takes note that the file holds everything below `mark`, synced.
     pub(super) fn wrote(&mut self, desk: &mut Desk, segment: SegmentId, mark: Mark) {
         self.written = mark;
-        while self.held.front().is_some_and(|held| held.mark.position <= mark.position) {
-            let Some(held) = self.held.pop_front() else { break };
-            desk.cache(
-                segment,
-                held.batch.header.base_offset,
-                held.batch.payload.len() + CACHED_OVERHEAD_BYTES,
-            );
+        let mut bytes = 0;
+        for held in self.held.drain(..self.held_upto(mark.position)) {
+            bytes += held.batch.payload.len() + CACHED_OVERHEAD_BYTES;
             self.cache.push_back(held.batch);
         }
+        if bytes > 0 {
+            desk.cache(segment, mark.end, bytes);
+        }
+    }
+
+    /// How many of the held frames end at a byte position or before it.
+    fn held_upto(&self, position: u64) -> usize {
+        self.held.partition_point(|held| held.mark.position <= position)
+    }
+
+    /// The held frames from one byte position to another, as they are written: a header, its payload, the next header.
+    pub(super) fn frames(&self, from: u64, to: u64) -> Vec<Bytes> {
+        let frames = self.held.range(self.held_upto(from)..self.held_upto(to.max(from)));
+        // One allocation for all of them.
+        let mut headers = BytesMut::with_capacity(frames.len() * HEADER_BYTES);
+        frames.clone().for_each(|held| headers.extend_from_slice(&held.header));
+        let (mut headers, mut data) = (headers.freeze(), Vec::with_capacity(frames.len() * 2));
+        for held in frames {
+            data.push(headers.split_to(HEADER_BYTES));
+            data.push(held.batch.payload.clone());
+        }
+        data
     }
 
     /// Gives back the memory that only a log in use needs. Of a settled one.
@@ -225,8 +243,9 @@ impl Log {
         self.index.rest();
     }
 
-    pub(super) fn uncache(&mut self, base: Offset) {
-        if self.cache.front().is_some_and(|batch| batch.header.base_offset == base) {
+    /// Drops the cached batches below an offset.
+    pub(super) fn uncache(&mut self, end: Offset) {
+        while self.cache.front().is_some_and(|batch| batch.header.base_offset < end) {
             self.cache.pop_front();
         }
     }

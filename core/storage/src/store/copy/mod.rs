@@ -402,10 +402,10 @@ impl Copy {
         }
     }
 
-    /// Drops a batch from the tail cache.
-    pub(super) fn uncache(&mut self, base: Offset) {
+    /// Drops the batches below an offset from the tail cache.
+    pub(super) fn uncache(&mut self, end: Offset) {
         if let Some(log) = &mut self.log {
-            log.uncache(base);
+            log.uncache(end);
         }
     }
 }
