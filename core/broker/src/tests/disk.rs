@@ -118,7 +118,8 @@ impl Disk {
     fn write(&mut self, file: FileId, at: u64, data: &[u8]) -> Result<Output, ErrorKind> {
         let at = usize::try_from(at).expect("test files are small");
         let contents = self.writable(file)?;
-        contents.resize(contents.len().max(at + data.len()), 0);
+        // Not `resize`, which an unoptimised build does byte by byte: a journal is 32 MiB of zeros.
+        contents.append(&mut vec![0; (at + data.len()).saturating_sub(contents.len())]);
         contents[at..at + data.len()].copy_from_slice(data);
         Ok(Output::Done)
     }
@@ -161,10 +162,7 @@ impl Disk {
                 self.open.remove(&file);
                 Ok(Output::Done)
             }
-            Step::Write { file, at, data } => {
-                let data: Vec<u8> = data.iter().flat_map(|slice| slice.to_vec()).collect();
-                self.write(file, at, &data)
-            }
+            Step::Write { file, at, data } => self.write(file, at, &data.concat()),
             Step::Zero { file, at, len } => self.write(file, at, &vec![0; small(len)]),
             Step::Sync(file) => self.writable(file).map(|_| Output::Done),
             Step::Truncate { file, len } => {
