@@ -60,12 +60,10 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> anyhow::Result<()> {
     if cli.core {
-        let Cost { awake, woken, checksum } =
-            bench::step::measure(&cli.dir, if cli.quick { 100 } else { 2000 })?;
-        let ratio = awake / checksum;
+        let Cost { core, checksum } = bench::step::measure(&cli.dir, if cli.quick { 3 } else { 1000 })?;
+        let ratio = core / checksum;
         let line = format!(
-            "core: {awake:.2} µs a request of 100 records, {ratio:.2} times their checksum; {woken:.2} µs when it \
-             sleeps during syncs; all read back"
+            "core: {core:.2} µs a request of 100 records, {ratio:.2} times their checksum; all read back"
         );
         return Ok(writeln!(io::stdout(), "{line}")?);
     }

@@ -23,8 +23,6 @@ use crate::cases::Scratch;
 const RECORDS: u32 = 100;
 /// Requests under way: eight of each of eight producers.
 const BURST: u32 = 64;
-/// Bursts after which the driver changes between sleeping and staying awake.
-const TURN: u32 = 50;
 const PRODUCERS: u32 = 8;
 const TOPIC: &str = "t";
 const WALL: WallTime = WallTime(1_700_000_000_000);
@@ -32,10 +30,8 @@ const WALL: WallTime = WallTime(1_700_000_000_000);
 /// Microseconds for one request, medians over all bursts.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
-    /// In a core that does not sleep, as one that has more to do than it can.
-    pub awake: f64,
-    /// In one that sleeps during every sync, and finds its processor's caches cold then.
-    pub woken: f64,
+    /// In the core.
+    pub core: f64,
     /// For the checksum of its records, which its connection takes: the baseline.
     pub checksum: f64,
 }
@@ -52,20 +48,19 @@ pub fn measure(dir: &Path, bursts: u32) -> anyhow::Result<Cost> {
         Record { key: Some("key".into()), value: vec![7; 100].into(), timestamp: 0, headers: Vec::new() };
     (0..RECORDS).for_each(|_| record.encode(&mut records));
     let records = records.freeze();
-    let (mut awake, mut woken, mut checksum) = (Vec::new(), Vec::new(), Vec::new());
+    let mut times = (Vec::new(), Vec::new());
     for burst in 0..bursts {
-        driver.stays_awake = (burst / TURN).is_multiple_of(2);
         let began = Instant::now();
         let requests: Vec<Request> = (0..BURST).map(|at| produce(&records, burst * BURST + at)).collect();
-        checksum.push(began.elapsed());
+        times.1.push(began.elapsed());
         driver.busy = Duration::ZERO;
         let replies = driver.ask(requests);
-        if driver.stays_awake { &mut awake } else { &mut woken }.push(driver.busy);
+        times.0.push(driver.busy);
         ensure!(replies == vec![Reply::Stored(RECORDS); BURST as usize], "not stored: {replies:?}");
     }
     let read = driver.read_back(&records)?;
     ensure!(read == bursts * BURST, "{read} requests of {} were read back", bursts * BURST);
-    Ok(Cost { awake: median(awake), woken: median(woken), checksum: median(checksum) })
+    Ok(Cost { core: median(times.0), checksum: median(times.1) })
 }
 
 fn median(mut times: Vec<Duration>) -> f64 {
@@ -101,8 +96,6 @@ struct Driver {
     session: Session,
     requests: u64,
     actions: Actions,
-    /// Whether it waits for its disks without sleeping.
-    stays_awake: bool,
     /// Spent in the node.
     busy: Duration,
 }
@@ -119,7 +112,6 @@ impl Driver {
             session: Session { user: "bench".into(), revision: 0 },
             requests: 0,
             actions: Actions::new(),
-            stays_awake: false,
             busy: Duration::ZERO,
         };
         driver.run(vec![Event::Wall(WALL), Event::Start]);
@@ -154,10 +146,7 @@ impl Driver {
                 }
             }
             for (disk, volume) in self.disks.iter_mut().zip([Volume::Log, Volume::Raft]) {
-                while !disk.is_idle() {
-                    let done = if self.stays_awake { disk.poll() } else { disk.wait() };
-                    events.extend(done.map(|done| Event::Disk(volume, done)));
-                }
+                events.extend(std::iter::from_fn(|| disk.wait()).map(|done| Event::Disk(volume, done)));
             }
         }
         replies

@@ -29,8 +29,8 @@ fn a_quick_run_measures_every_case_and_reads_everything_back() {
 #[test]
 fn the_core_is_measured_and_what_it_stored_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
-    let cost = bench::step::measure(dir.path(), 52).unwrap();
-    assert!(cost.awake > 0.0 && cost.woken > 0.0 && cost.checksum > 0.0, "{cost:?}");
+    let cost = bench::step::measure(dir.path(), 3).unwrap();
+    assert!(cost.core > 0.0 && cost.checksum > 0.0, "{cost:?}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "left behind");
 }
 

@@ -265,3 +265,19 @@ fn a_group_reaches_the_end_of_what_is_gone() {
     let nobody = GroupName::new(b"nobody").unwrap();
     assert_eq!(bench.node.group_info(&crate::groups::Key { topic, group: nobody }).lag, 0);
 }
+
+#[test]
+fn a_sweep_over_many_ranges_keeps_its_pauses_however_many_requests_come() {
+    let mut bench = bench(|config| config.retention.every = MINUTE);
+    for number in 0..600 {
+        let topic = Some(Bytes::from(format!("idle-{number}")));
+        assert_eq!(bench.ask(Request::CreateTopic { topic, keyspace_bits: 0 }), Reply::Created);
+    }
+    let swept = |bench: &Bench| bench.upkeep().any(|notice| matches!(notice, Upkeep::RetentionSwept { .. }));
+    bench.pass(MINUTE);
+    // Time stands still.
+    bench.fill(8);
+    assert!(!swept(&bench), "requests have paid for its steps");
+    bench.pass(Duration::from_millis(5));
+    assert!(swept(&bench));
+}

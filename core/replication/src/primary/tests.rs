@@ -249,8 +249,17 @@ impl World {
 
     fn tick(&mut self) {
         self.now = self.now.plus(Duration::from_millis(60));
-        let mut out = Vec::new();
+        let (mut out, was_at_rest) = (Vec::new(), self.primary.is_at_rest());
         self.primary.tick(self.now, &mut out);
+        if was_at_rest {
+            // A node leaves these ticks out.
+            let standing = self.primary.standing(self.now);
+            assert!(
+                out.is_empty() && self.primary.held_bytes() == 0,
+                "a primary at rest had something to do"
+            );
+            assert_eq!((standing.there, standing.behind), (self.copies.len() + 1, Duration::ZERO));
+        }
         self.perform(out);
     }
 

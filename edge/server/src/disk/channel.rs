@@ -32,17 +32,6 @@ impl ChannelDisk {
         Ok(Self { disk: RealDisk::open(root, options, complete)?, completions, outstanding: 0 })
     }
 
-    /// A completion that is there already.
-    pub fn poll(&mut self) -> Option<Completion> {
-        self.completions.try_recv().ok().inspect(|_| self.outstanding -= 1)
-    }
-
-    /// Whether every job has completed, and was taken.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.outstanding == 0
-    }
-
     /// What was done so far.
     #[must_use]
     pub fn counters(&self) -> Snapshot {
