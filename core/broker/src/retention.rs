@@ -222,9 +222,6 @@ impl Node {
         let ranges = ranges.into_iter().flatten().map(|(id, _)| id);
         let ranges: Vec<RangeId> = ranges.take(RANGES_PER_STEP).collect();
         let (mut done, mut going, mut more) = (after, Vec::new(), ranges.len() == RANGES_PER_STEP);
-        if more {
-            self.retention.pause_until = self.core.now.plus(BETWEEN_STEPS);
-        }
         let mut groups = 0;
         for range in ranges {
             if done.is_none_or(|done| done.topic != range.topic) {
@@ -242,6 +239,9 @@ impl Node {
                 more = true;
                 break;
             }
+        }
+        if more {
+            self.retention.pause_until = self.core.now.plus(BETWEEN_STEPS);
         }
         for (segment, bytes) in going {
             if self.core.config.has_bug(Bug::RemoveFirst) {

@@ -8,7 +8,7 @@
 //! - one push at a time is on its way to the socket, so a client that does not read costs one push of memory;
 //! - credit returns only when the positions it came with are stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::cursor::{Cursor, CursorMember, Tile};
@@ -124,6 +124,8 @@ struct Ack {
 pub(crate) struct Streams {
     /// By the request that opened it: ordered by connection.
     streams: BTreeMap<RequestId, Stream>,
+    /// Those that stand somewhere, by their group: what happens to one group must not cost a look at every stream.
+    placed: BTreeSet<(groups::Key, RequestId)>,
     acks: BTreeMap<RequestId, Ack>,
     /// Streams whose place is being committed once more, under which assignment.
     renewals: BTreeMap<RequestId, Generation>,
@@ -136,10 +138,7 @@ impl Streams {
 
     /// Those of a group on a topic.
     pub(crate) fn of_group(&self, key: &groups::Key) -> impl Iterator<Item = StreamInfo> {
-        let is_of = |stream: &&Stream| {
-            stream.group == key.group && stream.at.as_ref().is_some_and(|at| at.topic == key.topic)
-        };
-        self.streams.values().filter(is_of).map(|stream| StreamInfo {
+        self.ids_of(key).filter_map(|id| self.streams.get(&id)).map(|stream| StreamInfo {
             member: stream.member.clone(),
             credit: (stream.in_flight, stream.window),
             doing: match stream.doing {
@@ -151,6 +150,15 @@ impl Streams {
             since: stream.since,
             pushed_at: stream.pushed_at,
         })
+    }
+
+    /// The placed ones from a group on, inclusive, in the order of groups and then of ids.
+    fn placed_from(&self, key: groups::Key) -> impl Iterator<Item = &(groups::Key, RequestId)> {
+        self.placed.range((key, RequestId { connection: ConnectionId(0), number: 0 })..)
+    }
+
+    fn ids_of(&self, key: &groups::Key) -> impl Iterator<Item = RequestId> {
+        self.placed_from(key.clone()).take_while(move |(of, _)| of == key).map(|(_, id)| *id)
     }
 
     fn of(&self, connection: ConnectionId) -> impl Iterator<Item = RequestId> {
@@ -243,6 +251,7 @@ impl Node {
             let at = self.stream_at(&key, member.as_ref(), &[]);
             if let Some(stream) = self.streams.streams.get_mut(&id) {
                 stream.at = Some(at);
+                self.streams.placed.insert((key, id));
             }
         }
         self.stream_read_on(id);
@@ -471,13 +480,9 @@ impl Node {
     /// The shares of a group's members changed: what a stream keeps, it keeps its place in; what it gained
     /// begins at the committed positions.
     pub(crate) fn restream(&mut self, key: &groups::Key) {
-        let concerned = |stream: &Stream| {
-            stream.group == key.group
-                && stream.member.is_some()
-                && stream.at.as_ref().is_some_and(|at| at.topic == key.topic)
-        };
-        let ids: Vec<RequestId> =
-            self.streams.streams.iter().filter(|(_, s)| concerned(s)).map(|(id, _)| *id).collect();
+        let is_member =
+            |id: &RequestId| self.streams.streams.get(id).is_some_and(|stream| stream.member.is_some());
+        let ids: Vec<RequestId> = self.streams.ids_of(key).filter(is_member).collect();
         for id in ids {
             let parked = self.waiters.take(id);
             let Some(stream) = self.streams.streams.get(&id) else { continue };
@@ -501,9 +506,9 @@ impl Node {
 
     /// Ends the streams whose topic is gone.
     pub(crate) fn end_streams_of(&mut self, topic: TopicId) {
-        let at = |stream: &Stream| stream.at.as_ref().is_some_and(|at| at.topic == topic);
-        let ids: Vec<RequestId> =
-            self.streams.streams.iter().filter(|(_, stream)| at(stream)).map(|(id, _)| *id).collect();
+        let of_topic =
+            self.streams.placed_from(groups::first_key(topic)).take_while(|(key, _)| key.topic == topic);
+        let ids: BTreeSet<RequestId> = of_topic.map(|(_, id)| *id).collect();
         for id in ids {
             self.end_stream(id, Reason::NoSuchTopic);
         }
@@ -535,6 +540,9 @@ impl Node {
     fn drop_stream(&mut self, id: RequestId) {
         drop(self.waiters.take(id));
         let Some(stream) = self.streams.streams.remove(&id) else { return };
+        if let Some(at) = &stream.at {
+            self.streams.placed.remove(&(groups::Key { topic: at.topic, group: stream.group.clone() }, id));
+        }
         let Stream { at, topic, member: Some(member), group, .. } = stream else { return };
         // One that still waits for its share has joined all the same.
         let Some(topic) = at.as_ref().map(|at| at.topic).or_else(|| self.topic(&topic)) else { return };

@@ -22,6 +22,10 @@ pub const HEAD_BYTES: usize = 4;
 const ZSTD_LEVEL: i32 = 3;
 /// Most bytes that one byte of an LZ4 block stands for.
 const LZ4_RATIO_MAX: usize = 255;
+/// Records that do not pack grow by no more than this part, twice what either library may need,
+const GROWTH_SHARE_MAX: usize = 128;
+/// and so many bytes.
+const GROWTH_BYTES_MAX: usize = 256;
 /// Most bytes that one block of Zstandard comes to, and the fewest that one takes.
 const ZSTD_BLOCK: (usize, usize) = (128 * 1024, 4);
 
@@ -42,6 +46,9 @@ pub enum Error {
     /// They unpack, but not to so many whole records.
     #[error("not the records they are said to be")]
     OtherRecords,
+    /// They are larger than any packer makes them: something else travels with the records.
+    #[error("much larger packed than plain")]
+    Padded,
 }
 
 /// Packs records. `None` when that is no gain, when there are more than [`limits::BATCH_PLAIN_BYTES_MAX`] bytes of them, or
@@ -112,6 +119,10 @@ pub fn unpack(compression: Compression, records: &Bytes, max: usize) -> Result<B
 /// Whether packed bytes unpack to exactly `count` whole records, and at most `max` bytes. What they unpack to is dropped.
 pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) -> Result<(), Error> {
     let bytes = plain_len(compression, records, max)?;
+    // Every bound counts what they come to, so they must not be much more than that as they lie.
+    if records.len() > bytes + bytes / GROWTH_SHARE_MAX + GROWTH_BYTES_MAX {
+        return Err(Error::Padded);
+    }
     // Nobody has to unpack it to see that.
     if bytes / limits::RECORD_BYTES_MIN < count as usize || count == 0 {
         return Err(Error::OtherRecords);

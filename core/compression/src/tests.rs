@@ -153,3 +153,18 @@ proptest! {
         let _ = check(way, &Bytes::from(bytes), count, MAX);
     }
 }
+
+#[test]
+fn nothing_travels_with_the_records_but_what_does_not_pack_may_grow() {
+    let plain = records(3, &[7; 500]);
+    let packed = pack(Compression::Zstd, &plain).unwrap();
+    // A frame that Zstandard skips.
+    let padded = |bytes: u32| {
+        let skipped =
+            [&[0x50, 0x2A, 0x4D, 0x18][..], &bytes.to_le_bytes(), &vec![0; bytes as usize]].concat();
+        Bytes::from([&packed[..], &skipped].concat())
+    };
+    let as_large_as_plain = u32::try_from(plain.len() - packed.len()).unwrap();
+    assert_eq!(check(Compression::Zstd, &padded(as_large_as_plain + 200), 3, MAX), Ok(()));
+    assert_eq!(check(Compression::Zstd, &padded(as_large_as_plain + 300), 3, MAX), Err(Error::Padded));
+}

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::message::attend::Key;
-use types::{Generation, GroupName, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
+use types::{Generation, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
 
 use super::Member;
 use super::commits::Commits;
@@ -288,7 +288,7 @@ impl Attending {
 
     /// Groups of a topic.
     pub(super) fn keys_of(&self, topic: TopicId) -> Vec<Key> {
-        let first = Key { topic, group: GroupName::new(b"").expect("an empty name is allowed") };
+        let first = super::first_key(topic);
         let keys = self.groups.range(first..).map(|(key, _)| key);
         keys.take_while(|key| key.topic == topic).cloned().collect()
     }
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn whoever_attends_already_goes_on_waiting_when_its_group_is_another_nodes_again() {
-        let key = Key { topic: TopicId(1), group: GroupName::new(b"g").unwrap() };
+        let key = Key { topic: TopicId(1), group: types::GroupName::new(b"g").unwrap() };
         let member = MemberName::new(b"m").unwrap();
         let mut attending = Attending::default();
         let id = RequestId { connection: ConnectionId(1), number: 2 };

@@ -39,6 +39,11 @@ pub(crate) use attending::Attending;
 pub(crate) use front::Attendance;
 pub(crate) use peer::message::attend::Key;
 
+/// The least key that a group of a topic may have.
+pub(crate) fn first_key(topic: TopicId) -> Key {
+    Key { topic, group: GroupName::new(b"").expect("an empty name is allowed") }
+}
+
 /// No room for another member or group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many members")]
@@ -417,7 +422,7 @@ impl Node {
     }
 
     fn keys_of(&self, topic: TopicId) -> Vec<Key> {
-        let first = Key { topic, group: GroupName::new(b"").expect("an empty name is allowed") };
+        let first = first_key(topic);
         self.groups
             .groups
             .range(first..)

@@ -129,14 +129,10 @@ impl Node {
             .take(GROUPS_PER_STEP)
             .collect();
         let is_last = keys.len() < GROUPS_PER_STEP;
-        if !is_last {
-            self.lags.sweep.pause_until = self.core.now.plus(BETWEEN_STEPS);
-        }
         let (mut ranges, mut done) = (0, after);
         for key in keys {
             if ranges >= RANGES_PER_STEP {
-                self.lags.sweep.walk = Walk::Going { vnode, after: done };
-                return;
+                return self.pause_behind(vnode, done);
             }
             let unread = self.unread(key.topic, &self.core.positions(&key.group, key.topic));
             ranges += unread.len();
@@ -149,8 +145,13 @@ impl Node {
         }
         match is_last {
             true => self.go_through_next_vnode(Some(vnode)),
-            false => self.lags.sweep.walk = Walk::Going { vnode, after: done },
+            false => self.pause_behind(vnode, done),
         }
+    }
+
+    fn pause_behind(&mut self, vnode: VnodeId, after: Option<(TopicId, GroupName)>) {
+        self.lags.sweep.walk = Walk::Going { vnode, after };
+        self.lags.sweep.pause_until = self.core.now.plus(BETWEEN_STEPS);
     }
 
     fn look_at_pace(&mut self, key: &Key) {

@@ -132,8 +132,7 @@ impl Node {
     }
 
     fn resizes_anything(&self) -> bool {
-        self.core.config.resize.on
-            || self.core.meta.cluster().policies().any(|(_, policy)| policy.splits(false))
+        self.core.config.resize.on || self.core.meta.cluster().any_policy_splits()
     }
 
     /// Whether ranges of a topic are split and merged by themselves.

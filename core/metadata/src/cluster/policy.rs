@@ -90,6 +90,8 @@ pub struct Policy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policies {
     by_name: BTreeMap<PolicyName, Policy>,
+    /// How many of them switch splitting on.
+    splitting: usize,
 }
 
 impl Policies {
@@ -107,7 +109,17 @@ impl Policies {
     }
 
     pub(super) fn insert(&mut self, name: PolicyName, policy: Policy) {
+        self.remove(&name);
+        self.splitting += usize::from(policy.splits(false));
         self.by_name.insert(name, policy);
+    }
+
+    fn remove(&mut self, name: &PolicyName) -> Option<Policy> {
+        self.by_name.remove(name).inspect(|policy| self.splitting -= usize::from(policy.splits(false)))
+    }
+
+    pub(super) fn any_splits(&self) -> bool {
+        self.splitting > 0
     }
 }
 
@@ -150,7 +162,7 @@ impl Cluster {
 
     pub(super) fn delete_policy(&mut self, name: &Bytes) -> Result<Reply, Refusal> {
         let name = PolicyName::new(name).map_err(|_| Refusal::NoSuchPolicy)?;
-        self.policies.by_name.remove(&name).ok_or(Refusal::NoSuchPolicy)?;
+        self.policies.remove(&name).ok_or(Refusal::NoSuchPolicy)?;
         Ok(Reply::PolicyDeleted)
     }
 }

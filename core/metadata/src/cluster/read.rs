@@ -109,6 +109,12 @@ impl Cluster {
         self.policies.get(name)
     }
 
+    /// Whether a policy has ranges split and merged even where the cluster's default does not. Costs no look at them.
+    #[must_use]
+    pub fn any_policy_splits(&self) -> bool {
+        self.policies.any_splits()
+    }
+
     /// Every policy, in the byte order of names.
     pub fn policies(&self) -> impl Iterator<Item = (&PolicyName, &Policy)> {
         self.policies.iter()

@@ -139,6 +139,8 @@ fn a_load_that_cannot_be_is_refused() {
         let output = run(&fake, &["loadtest", flag, value], None);
         assert!(!output.status.success() && text(&output.stderr).contains(flag), "{output:?}");
     }
+    let output = run(&fake, &["loadtest", "--scenario", "tail", "--connections", "2", "--topics", "2"], None);
+    assert!(!output.status.success() && text(&output.stderr).contains("--topics"), "{output:?}");
 }
 
 #[test]

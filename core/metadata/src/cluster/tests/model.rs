@@ -268,6 +268,7 @@ impl Model {
         let policies: Vec<_> =
             cluster.policies().map(|(name, policy)| (bytes(name.as_str()), policy.clone())).collect();
         assert_eq!(policies, self.policies.clone().into_iter().collect::<Vec<_>>());
+        assert_eq!(cluster.any_policy_splits(), self.policies.values().any(|policy| policy.splits(false)));
         // Derived indexes are rebuilt when a snapshot is decoded, so equality checks them against a rescan.
         assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
     }

@@ -240,6 +240,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         "this --scenario needs two --connections or more: one appends, one reads"
     );
     anyhow::ensure!(
+        args.scenario != Scenario::Tail || args.connections / 2 >= args.topics,
+        "--scenario tail needs two --connections for each of the --topics: records that nobody reads have no latency"
+    );
+    anyhow::ensure!(
         args.rate == 0 || args.in_flight == 1,
         "with a --rate requests leave at their time, whatever is under way: --max-inflight bounds that, not --in-flight"
     );
