@@ -23,7 +23,7 @@ fn six_seeds_give_every_group_everything() {
 fn seeds_that_found_bugs_of_the_product_stay_clean() {
     for seed in [
         6, 25, 105, 126, 145, 2012, 3172, 30_076, 51_006, 150_033, 150_049, 2_000_860, 3_001_120, 3_003_208,
-        21_002_982,
+        21_002_982, 33_010_109,
     ] {
         records::run_groups(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }

@@ -4,7 +4,7 @@
 //! which produce requests wait for one. Does not route, answer reads or decide where replicas lie.
 //!
 //! Invariants:
-//! - A copy is created only after its registration has committed in metadata.
+//! - A copy is created only after its registration has committed in metadata, and while the tables list the segment.
 //! - Offsets are given out here and nowhere else, and only to a segment opened in this process lifetime.
 //! - A produce is answered `Stored` only after the store said that everything up to its end is durable.
 //! - `appended_at` never decreases within a range.
@@ -137,6 +137,16 @@ impl Node {
     }
 
     fn create(&mut self, id: RangeId, segment: SegmentId, base: Offset) {
+        let vnode = self.core.meta.of(id.topic);
+        if vnode.segment(segment).is_none() {
+            // News of a registration may come late: from the vnode that the topic has left, after others have ended the
+            // segment and dropped it. With no copies listed it would pass for a segment of one, and acknowledge alone.
+            let is_gone = vnode.topic(id.topic).is_none();
+            return self.registered(
+                id,
+                Err(if is_gone { meta::Error::NoSuchTopic } else { meta::Error::Unavailable }),
+            );
+        }
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.state = State::Creating { segment, base };
         self.muster(id, segment, base);

@@ -194,3 +194,18 @@ fn an_append_the_store_has_no_room_for_is_not_taken_for_an_older_one() {
     }
     assert!(refused > 0, "none of these found the store full");
 }
+
+/// Seed 33010109 of the groups world: it was opened as a segment of one copy, and what that took was lost.
+#[test]
+fn a_segment_that_the_tables_do_not_list_is_not_begun_whatever_was_heard_of_it() {
+    let mut bench = Bench::with_topic();
+    let asked = bench.send(produce("t", &["a"]));
+    let (&range, _) = bench.node.ranges.first_key_value().unwrap();
+    let segment = types::SegmentId { range, seq: types::SegmentSeq(0) };
+    assert!(!bench.node.core.meta.lists(segment), "its entry is on its way");
+    bench.node.registered(range, Ok(crate::meta::Registered { segment, base: types::Offset::ZERO }));
+    assert_eq!(bench.node.core.copy(segment), None);
+    let told = std::mem::take(&mut bench.node.core.out);
+    bench.perform(told);
+    assert_eq!(bench.reply(asked), Some(Reply::Failed(Reason::Unavailable)));
+}
