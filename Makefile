@@ -16,7 +16,7 @@
 #   make bench                  the storage engine against the machine: ARGS=...
 #   make compare                beside redis, nats and rabbitmq: installs them, writes docs/benchmarks.md; ROUNDS=n, SECONDS_EACH=n
 #   make speed                  every load of docs/speed.md beside the limit of this machine; ROUNDS=n, SECONDS_EACH=n
-#   make costs                  what an idle topic, range, segment, group, connection and stream costs; SCALE=10 for a tenth
+#   make costs                  what an idle topic, range, segment, group, connection and stream costs; SCALE=10 for a tenth, ONLY=group
 #   make scale                  many ranges, topics and connections: what each costs; SCALE=10 for a tenth
 #   make restart                three processes: how long one takes to serve after a kill; SEGMENTS=n
 #   make copies                 three processes: what is acknowledged a second with three copies, and what it costs; SECONDS_EACH=n
