@@ -502,6 +502,8 @@ pub enum Notice {
         segment: SegmentId,
         /// Offset of its first record.
         base: Offset,
+        /// Of how many copies its acknowledgements are a quorum.
+        copies: usize,
         /// How long the oldest request had to wait because the range's parents had to end first.
         paused: Option<Duration>,
         /// How long ago the one before it was full or old, if that is why it was opened.

@@ -235,7 +235,9 @@ impl Node {
             return;
         }
         let listed = self.core.meta.of(id.topic).segment(segment);
-        if listed.is_some_and(|listed| listed.replicas.len() > 1) {
+        // Others may have ended it and dropped it from the tables: that does not make it a segment of one copy.
+        let has_followers = self.ranges.get(&id).is_some_and(|range| range.crew.is_some());
+        if has_followers || listed.is_some_and(|listed| listed.replicas.len() > 1) {
             return self.leave_to_healing(id);
         }
         let Some((ending, _)) = self.ending(id) else { return };

@@ -127,6 +127,8 @@ pub enum Bug {
     /// Between copies: a copy of a segment that ended is made again for the primary that was not told. Found by its
     /// story alone.
     CreateEnded,
+    /// In groups: a segment that the tables do not list any more is begun, as one of a single copy. Found by its story alone.
+    OpenUnlisted,
     /// With losses: a reader leaves the side of a merge whose records have expired, and nobody counts them.
     PassUncounted,
     /// Repetitions: what is sealed is acknowledged, although half of an even number of copies may be all that have it.
@@ -173,7 +175,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 74] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -227,6 +229,7 @@ impl Bug {
         Self::NeverSpread,
         Self::CountLatched,
         Self::CreateEnded,
+        Self::OpenUnlisted,
         Self::EchoSealed,
         Self::Overtake,
         Self::PassUncounted,

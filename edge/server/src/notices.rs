@@ -16,10 +16,10 @@ pub(crate) fn log(notice: &Notice) {
         Notice::TopicSealed { topic } => tracing::info!(topic, "topic sealed"),
         Notice::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
         Notice::RangeReplaced { range } => tracing::info!(%range, "range split or merged"),
-        Notice::SegmentOpened { segment, base, paused, rolled } => {
+        Notice::SegmentOpened { segment, base, copies, paused, rolled } => {
             let [paused_ms, rolled_ms] =
                 [paused, rolled].map(|time| time.map(|time| time.as_secs_f64() * 1000.0));
-            tracing::info!(%segment, offset = %base, paused_ms, rolled_ms, "segment opened");
+            tracing::info!(%segment, offset = %base, copies, paused_ms, rolled_ms, "segment opened");
         }
         Notice::Assigned { topic, group, generation, members } => {
             let group = String::from_utf8_lossy(group);

@@ -377,6 +377,9 @@ impl World {
                 self.records.loss.heard(&notice);
                 self.summary.resized += u64::from(is_resize(&notice));
                 self.say(|| format!("node {id} {notice:?}"));
+                if let Notice::SegmentOpened { segment, copies, .. } = notice {
+                    return self.opened(segment, copies);
+                }
             }
             Action::Left => {
                 let leaving = std::mem::take(&mut self.process(id).is_leaving);

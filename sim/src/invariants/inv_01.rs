@@ -21,3 +21,10 @@ pub fn on_a_quorum(
 ) -> Result<(), Violation> {
     ensure(enough, "INV-1", || format!("{record} is acknowledged, and only {} hold it", found()))
 }
+
+/// Judges a segment that begins to take records, by how many copies its primary counts and how many were registered.
+pub fn counts_all(segment: impl Display, counted: usize, registered: usize) -> Result<(), Violation> {
+    ensure(counted == registered, "INV-1", || {
+        format!("{segment} was registered with {registered} copies, and its primary counts {counted}")
+    })
+}

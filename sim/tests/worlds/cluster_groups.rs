@@ -1,5 +1,6 @@
 //! Groups in whole clusters under seeds: a fast set on every build, the checker checked, and one seed in two processes.
 
+use broker::planted::Bug;
 use malachi_sim::cluster::{Options, Summary, records};
 
 use crate::common::seeds;
@@ -27,6 +28,13 @@ fn seeds_that_found_bugs_of_the_product_stay_clean() {
     ] {
         records::run_groups(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
+}
+
+#[test]
+fn a_segment_that_is_begun_unlisted_is_noticed_before_it_takes_a_record() {
+    let options = Options { bug: Some(Bug::OpenUnlisted), ..Options::default() };
+    let failure = records::run_groups(33_010_109, options).expect_err("the bug is in");
+    assert!(failure.violation.detail.ends_with("its primary counts 1"), "{failure}");
 }
 
 #[test]

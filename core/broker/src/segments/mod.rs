@@ -138,7 +138,7 @@ impl Node {
 
     fn create(&mut self, id: RangeId, segment: SegmentId, base: Offset) {
         let vnode = self.core.meta.of(id.topic);
-        if vnode.segment(segment).is_none() {
+        if vnode.segment(segment).is_none() && !self.core.config.has_bug(Bug::OpenUnlisted) {
             // News of a registration may come late: from the vnode that the topic has left, after others have ended the
             // segment and dropped it. With no copies listed it would pass for a segment of one, and acknowledge alone.
             let is_gone = vnode.topic(id.topic).is_none();
@@ -218,8 +218,9 @@ impl Node {
         });
         let paused = range.paused_at.take().map(|since| now.since(since));
         let rolled = range.rolled_at.take().map(|since| now.since(since));
+        let copies = range.crew.as_ref().map_or(1, |crew| crew.replicas.len());
         self.resume_producers(id, segment, base);
-        self.core.notice(Notice::SegmentOpened { segment, base, paused, rolled });
+        self.core.notice(Notice::SegmentOpened { segment, base, copies, paused, rolled });
         self.append_waiting(id);
         // It may have been split while its segment was being made.
         self.end_replaced(id);

@@ -1,5 +1,6 @@
 //! What the tables say of segments, looked at with every entry that is applied anywhere for the first time.
 //!
+//! - INV-1: a primary counts as many copies as were registered;
 //! - INV-7: each segment of a range starts where the one before it ended; INV-13: only the last may be active;
 //! - INV-12, INV-18: a segment starts where it always did, and what its seal recorded never changes;
 //! - INV-19: when a seal is first seen, so many disks hold everything below its end that any later loss within the
@@ -12,7 +13,7 @@ use metadata::vnode::{Sealed, Segment, SegmentState, Vnode};
 use types::{NodeId, Offset, RaftIndex, SegmentId, VnodeId};
 
 use crate::cluster::world::World;
-use crate::invariants::{Violation, ensure, inv_07, inv_12, inv_13, inv_18};
+use crate::invariants::{Violation, ensure, inv_01, inv_07, inv_12, inv_13, inv_18};
 
 /// What was seen of a segment.
 #[derive(Clone, Debug)]
@@ -26,6 +27,8 @@ struct Seen {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     segments: BTreeMap<SegmentId, Seen>,
+    /// How many copies each had while it was active.
+    registered: BTreeMap<SegmentId, usize>,
     newest: BTreeMap<VnodeId, RaftIndex>,
     /// What each vnode lists of what belongs to it, by the newest tables there ever were of it: whoever has them may
     /// not run.
@@ -59,6 +62,13 @@ enum Change {
 }
 
 impl World {
+    /// A primary takes records for a segment from now on. Every one is judged, where acknowledgements are only sampled.
+    pub(in crate::cluster) fn opened(&self, segment: SegmentId, copies: usize) -> Result<(), Violation> {
+        // One that was registered in this very step has yet to be seen.
+        let registered = self.records.known.registered.get(&segment);
+        registered.map_or(Ok(()), |registered| inv_01::counts_all(segment, copies, *registered))
+    }
+
     /// Looks at the tables of a vnode on a node that is further than any was before.
     pub(in crate::cluster) fn look_at_segments(
         &mut self,
@@ -89,6 +99,9 @@ impl World {
             };
             if self.records.known.segments.get(&segment).is_some_and(is_same) {
                 continue;
+            }
+            if sealed.is_none() {
+                self.records.known.registered.insert(segment, listed.replicas.len());
             }
             let seen = Seen { start: listed.start, replicas: listed.replicas.clone(), sealed };
             let Some(before) = self.records.known.segments.insert(segment, seen) else {
