@@ -334,6 +334,8 @@ pub(crate) enum Place {
         segment: SegmentId,
         /// Where to read.
         from: Offset,
+        /// Exclusive end of what may be read of it, unless only its copy knows.
+        end: Option<Offset>,
         /// Whether the metadata or this node vouch for a record there.
         known: bool,
     },
@@ -636,19 +638,25 @@ impl Node {
 
     fn take_batches(&mut self, reading: &mut Reading, segment: SegmentId, from: Offset, batches: &[Batch]) {
         let is_behind = self.read_behind(segment, batches);
+        // Asked once for all batches, which may be thousands: the reader stays on its tile.
+        let place = reading.current().map(|(range, tile)| self.place(range, tile.next));
+        let filter = reading.current().and_then(|(range, tile)| self.filter(range, tile));
+        let may_read = |next: Offset| {
+            matches!(place, Some(Place::Segment { segment: at, end, .. })
+                if at == segment && end.is_none_or(|end| next < end))
+        };
         for (at, batch) in batches.iter().enumerate() {
-            let Some((range, tile)) = reading.current() else {
+            let Some((_, tile)) = reading.current() else {
                 if is_behind {
                     self.keep_ahead(segment, batch.header.base_offset, batches[at..].to_vec());
                 }
                 return;
             };
             // Another segment's place, or nothing committed there: what the disk holds further is not for readers.
-            if !matches!(self.place(range, tile.next), Place::Segment { segment: at, .. } if at == segment) {
+            if !may_read(tile.next) {
                 return;
             }
             let inside = batch.header.base_offset <= tile.next && tile.next < batch.header.end_offset();
-            let filter = self.filter(range, tile);
             let take = |piece| reading.take(piece, filter.as_ref());
             let taken = inside.then(|| Piece::of(segment, batch, tile.next).and_then(take));
             match taken {

@@ -210,7 +210,11 @@ impl Node {
             (None, None) => (None, false),
         };
         let end = self.plant_end(range, end);
-        if end.is_some_and(|end| from >= end) { Place::End } else { Place::Segment { segment, from, known } }
+        if end.is_some_and(|end| from >= end) {
+            Place::End
+        } else {
+            Place::Segment { segment, from, end, known }
+        }
     }
 }
 
