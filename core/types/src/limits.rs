@@ -332,12 +332,12 @@ pub const COPY_QUEUE_MAX: usize = 4096;
 pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
 /// Bytes after which a flush takes no further frame. Were all that waits synced at once, every producer would be answered at
 /// once, and the device would rest until they have sent again.
-pub const FLUSH_BYTES: u64 = 2 * 1024 * 1024;
+pub const FLUSH_BYTES: u64 = 3 * 1024 * 1024;
 /// The unit in which devices are written: a flush is filled up with zeros to a multiple of it.
 pub const BLOCK_BYTES: u64 = 4096;
 /// Bytes of one direct write, and so of the buffer of each thread that makes them. A flush fits, with the frame that fills
 /// it: between two writes the device would rest until their thread has a processor again.
-pub const DIRECT_BUFFER_BYTES: usize = 2560 * 1024;
+pub const DIRECT_BUFFER_BYTES: usize = 3584 * 1024;
 /// Files that keep a second descriptor for direct writes.
 pub const DIRECT_DESCRIPTORS_MAX: usize = 32;
 /// Least and most zeros written ahead of a growing log at one time, bytes.
