@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::epoll;
 
-const TIME: Duration = Duration::from_secs(2);
+const TIME: Duration = Duration::from_secs(1);
 const FILE_BYTES: usize = 8 << 20;
 /// As long as the answer to a produce request.
 const ANSWER: [u8; 14] = [0; 14];
@@ -25,6 +25,28 @@ pub(crate) struct Reached {
     pub(crate) latency: [f64; 2],
 }
 
+impl Reached {
+    fn of(mut times: Vec<Duration>, took: Duration) -> Self {
+        times.sort_unstable();
+        Self {
+            per_second: times.len() as f64 / took.as_secs_f64(),
+            latency: [50, 99].map(|share| times[times.len() * share / 100].as_secs_f64() * 1e3),
+        }
+    }
+}
+
+/// Its log alone: a block written over old ones and synced, one after the other.
+pub(crate) fn synced(dir: &Path, block_bytes: usize) -> io::Result<Reached> {
+    let (mut log, block) = (Log::new(dir, block_bytes)?, vec![0xa5; block_bytes]);
+    let (began, mut times) = (Instant::now(), Vec::new());
+    while began.elapsed() < TIME {
+        let before = Instant::now();
+        log.store(&block)?;
+        times.push(before.elapsed());
+    }
+    Ok(Reached::of(times, began.elapsed()))
+}
+
 /// Runs it with one block under way on each connection.
 pub(crate) fn measure(
     dir: &Path,
@@ -33,8 +55,8 @@ pub(crate) fn measure(
     followers: usize,
 ) -> io::Result<Reached> {
     let ((clients, served), (to_followers, to_primary)) = (pairs(connections)?, pairs(followers)?);
-    let logs = (0..followers).map(|_| Log::new(dir)).collect::<io::Result<Vec<_>>>()?;
-    let log = Log::new(dir)?;
+    let logs = (0..followers).map(|_| Log::new(dir, block_bytes)).collect::<io::Result<Vec<_>>>()?;
+    let log = Log::new(dir, block_bytes)?;
     // Each ends with an error when its sockets are closed.
     std::thread::scope(|scope| {
         for (socket, log) in to_primary.into_iter().zip(logs) {
@@ -57,12 +79,7 @@ fn ask(sockets: &Sockets, block_bytes: usize) -> io::Result<Reached> {
             socket.write_all(&block)?;
         }
     }
-    let per_second = times.len() as f64 / began.elapsed().as_secs_f64();
-    times.sort_unstable();
-    Ok(Reached {
-        per_second,
-        latency: [50, 99].map(|share| times[times.len() * share / 100].as_secs_f64() * 1e3),
-    })
+    Ok(Reached::of(times, began.elapsed()))
 }
 
 fn serve(sockets: &Sockets, block_bytes: usize, followers: &[TcpStream], mut log: Log) -> io::Result<()> {
@@ -94,7 +111,7 @@ fn follow(mut socket: TcpStream, mut log: Log) -> io::Result<()> {
 }
 
 /// Both ends of so many connections.
-fn pairs(count: usize) -> io::Result<(Vec<TcpStream>, Vec<TcpStream>)> {
+pub(crate) fn pairs(count: usize) -> io::Result<(Vec<TcpStream>, Vec<TcpStream>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let pair = |_| {
         let (near, far) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0);
@@ -132,11 +149,13 @@ struct Log {
 }
 
 impl Log {
-    fn new(dir: &Path) -> io::Result<Self> {
+    /// Written once in pieces as large as what comes: they decide the size of its pages in the cache.
+    fn new(dir: &Path, block_bytes: usize) -> io::Result<Self> {
         let path = dir.join(format!("malachi-bare-{}", std::process::id()));
         let mut file = File::create_new(&path)?;
         std::fs::remove_file(path)?;
-        (0..FILE_BYTES / 4096).try_for_each(|_| file.write_all(&[0; 4096]))?;
+        let piece = vec![0; block_bytes.next_power_of_two().max(4096)];
+        (0..FILE_BYTES / piece.len()).try_for_each(|_| file.write_all(&piece))?;
         file.sync_all()?;
         Ok(Self { file, at: 0 })
     }

@@ -69,8 +69,8 @@ struct Told {
 /// Puts load on a node.
 fn load(cluster: &Cluster, program: &str, node: usize, topic: &str, more: &[&str]) -> Told {
     let (before, ended) = (cluster.processor_seconds(), spent_by_ended());
-    let report =
-        load::run(program, cluster.client_port(node), &format!("--topic {topic} {}", more.join(" ")));
+    let arguments = format!("--topic {topic} {}", more.join(" "));
+    let report = load::run(program, cluster.client_port(node), crate::setting("SECONDS_EACH", 5), &arguments);
     let spent = cluster.processor_seconds();
     let mut spent: Vec<f64> = spent.iter().zip(before).map(|(after, before)| after - before).collect();
     spent.push(spent_by_ended() - ended);

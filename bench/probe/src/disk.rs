@@ -41,7 +41,7 @@ pub(crate) fn read(dir: &Path) -> f64 {
 }
 
 /// Blocks for direct writes, which are the fastest way to the device that was found.
-struct Blocks {
+pub(crate) struct Blocks {
     memory: Vec<u8>,
 }
 
@@ -49,12 +49,12 @@ impl Blocks {
     const BYTES: usize = 4096;
     const MOST: usize = 4 << 20;
 
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { memory: vec![0xa5; Self::MOST + Self::BYTES] }
     }
 
     /// A new file that takes them.
-    fn file(path: &Path) -> io::Result<File> {
+    pub(crate) fn file(path: &Path) -> io::Result<File> {
         File::options()
             .write(true)
             .create_new(true)
@@ -63,7 +63,7 @@ impl Blocks {
     }
 
     /// Appends so many bytes, filled up to whole blocks, and syncs them.
-    fn append(&self, mut file: &File, bytes: usize) -> io::Result<()> {
+    pub(crate) fn append(&self, mut file: &File, bytes: usize) -> io::Result<()> {
         let aligned = &self.memory[self.memory.as_ptr().addr().wrapping_neg() % Self::BYTES..];
         let bytes = bytes.next_multiple_of(Self::BYTES);
         for at in (0..bytes).step_by(Self::MOST) {
@@ -118,26 +118,4 @@ pub(crate) fn scattered(dir: &Path, files: usize, block_bytes: usize, seconds: u
     let bytes = all.iter().map(|mut file| file.stream_position()).sum::<io::Result<u64>>()?;
     std::fs::remove_dir_all(dir)?;
     Ok(bytes as f64 / 1e6 / took)
-}
-
-/// The least that any durable log does at a fixed rate: blocks appended when they are due, all that are due under one sync.
-/// Gives p99 and p99.9 from due to synced, milliseconds.
-pub(crate) fn paced(dir: &Path, block_bytes: usize, per_second: u32, seconds: u32) -> io::Result<[f64; 2]> {
-    let path = dir.join("paced");
-    let (file, blocks) = (Blocks::file(&path)?, Blocks::new());
-    let (began, count) = (Instant::now(), per_second * seconds);
-    let due = |number: u32| began + Duration::from_secs(1) * number / per_second;
-    let (mut times, mut next) = (Vec::new(), 0);
-    while next < count {
-        std::thread::sleep(due(next).saturating_duration_since(Instant::now()));
-        let (first, now) = (next, Instant::now());
-        while next < count && due(next) <= now {
-            next += 1;
-        }
-        blocks.append(&file, (next - first) as usize * block_bytes)?;
-        times.extend((first..next).map(|number| due(number).elapsed()));
-    }
-    std::fs::remove_file(path)?;
-    times.sort_unstable();
-    Ok([990, 999].map(|share| times[times.len() * share / 1000].as_secs_f64() * 1e3))
 }

@@ -4,8 +4,6 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::setting;
-
 /// What a run said.
 pub(crate) struct Report(Value);
 
@@ -16,11 +14,11 @@ impl Report {
     }
 }
 
-/// Puts load on a port for `SECONDS_EACH`. Panics when what was acknowledged is not read back.
-pub(crate) fn run(program: &str, port: u16, arguments: &str) -> Report {
+/// Puts load on a port for so many seconds. Panics when what was acknowledged is not read back.
+pub(crate) fn run(program: &str, port: u16, seconds: u64, arguments: &str) -> Report {
     let out = Command::new(program)
         .args(["loadtest", "--json", "--port", &port.to_string()])
-        .args(["--duration", &setting("SECONDS_EACH", 5).to_string()])
+        .args(["--duration", &seconds.to_string()])
         .args(arguments.split_whitespace())
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())

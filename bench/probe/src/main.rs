@@ -13,6 +13,7 @@ mod failover;
 mod groups;
 mod load;
 mod metadata;
+mod paced;
 mod probe;
 mod restart;
 mod scale;

@@ -1,7 +1,8 @@
 //! The loads of `docs/speed.md`, each beside what limits it on this machine: `make speed`.
 //!
-//! Each load has a new broker, and its limit is measured just before it. Prints the median of `ROUNDS` rounds, with the
-//! least and the most. `ONLY` is one of `small`, `large`, `catch-up` and `replicated`.
+//! Each load has a new broker, and its limit is measured just before it. Both are short and there are many rounds, because
+//! a shared device is another one a few seconds later. Prints the median of `ROUNDS` rounds of `SECONDS_EACH`, with the
+//! least and the most. `ONLY` is one of `small`, `large`, `tail`, `catch-up` and `replicated`.
 
 use std::io::Write;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use crate::broker::Broker;
 use crate::cluster::Cluster;
 use crate::load::{self, Report};
 use crate::probe::{Probe, say};
-use crate::{bare, copies, disk, setting};
+use crate::{bare, copies, disk, paced, setting};
 
 const P1: &str = "--connections 1 --record-size 1000";
 const P2: &str = "--connections 64 --record-size 100";
@@ -21,8 +22,13 @@ const P4: &str = "--connections 8 --in-flight 8 --batch 4 --record-size 16384";
 const TAIL: &str = "--scenario tail --connections 2 --batch 100 --record-size 1000 --window 10000 --max 1000";
 /// Records of 1,000 bytes that a reader catches up on.
 const CATCH_UP_RECORDS: u32 = 2_000_000;
+/// Rounds of that, at the most: they are long.
+const CATCH_UP_ROUNDS: u64 = 3;
 
 const BARE: &str = "a bare durable server";
+const PACED: &str = "a bare server and consumer at that rate";
+const SYNC: &str = "a write and its sync";
+const STREAMED: &str = "a new file, streamed";
 
 type Settings = &'static [(&'static str, &'static str)];
 /// A log that has reached its retention writes over its own old files.
@@ -44,7 +50,7 @@ impl Table {
     }
 
     fn print(&self) {
-        say("| what | median | least to most | against | which is | ratio |\n|---|---:|---:|---|---:|---:|");
+        say("| what | median (least to most) | against | which is | ratio |\n|---|---:|---|---:|---:|");
         for (what, against, rounds) in &self.0 {
             let spread = |of: fn(&[f64; 2]) -> f64| {
                 let mut all: Vec<f64> = rounds.iter().map(of).collect();
@@ -52,9 +58,11 @@ impl Table {
                 [0, all.len() / 2, all.len() - 1]
                     .map(|at| format!("{:.*}", if all[at] < 100.0 { 2 } else { 0 }, all[at]))
             };
-            let ([least, median, most], [_, limit, _], [_, ratio, _]) =
-                (spread(|it| it[0]), spread(|it| it[1]), spread(|it| it[0] / it[1]));
-            say(&format!("| {what} | {median} | {least} to {most} | {against} | {limit} | {ratio} |"));
+            let [figure, limit] = [spread(|it| it[0]), spread(|it| it[1])]
+                .map(|[least, median, most]| format!("{median} ({least} to {most})"));
+            let [_, ratio, _] = spread(|it| it[0] / it[1]);
+            let ratio = if rounds.iter().any(|it| it[1] == 0.0) { "" } else { &ratio };
+            say(&format!("| {what} | {figure} | {against} | {limit} | {ratio} |"));
         }
     }
 }
@@ -63,25 +71,40 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let mut table = Table::default();
     let only = std::env::var("ONLY").unwrap_or_default();
     let wants = |part: &str| only.is_empty() || only == part;
-    for _ in 0..setting("ROUNDS", 3) {
-        if wants("small") {
-            small(program, &mut table).await;
-        }
+    for round in 0..setting("ROUNDS", 7) {
         if wants("large") {
-            let mb_per_s = large(program, &mut table).await;
-            // Half of that, in requests of 100 KB.
-            let rate = (mb_per_s * 5.0) as u32;
-            tail(program, rate, &mut table).await?;
+            large(program, &mut table).await;
         }
-        if wants("catch-up") {
-            catch_up(program, &mut table).await?;
+        if wants("tail") {
+            tail(program, round % 2 == 0, &mut table).await?;
         }
         if wants("replicated") {
             replicated(program, &mut table).await;
         }
+        if wants("small") {
+            small(program, &mut table).await;
+        }
+        if wants("catch-up") && round < CATCH_UP_ROUNDS {
+            catch_up(program, &mut table).await?;
+        }
     }
     table.print();
     Ok(())
+}
+
+fn seconds() -> u64 {
+    setting("SECONDS_EACH", 1)
+}
+
+/// What some work gives, and for how many milliseconds the processors of this virtual machine wanted to run meanwhile and
+/// were not let (`steal` in `proc_stat(5)`).
+fn withheld<T>(work: impl FnOnce() -> T) -> (T, f64) {
+    let ticks = || {
+        let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse::<f64>().ok()).unwrap_or(0.0)
+    };
+    let before = ticks();
+    (work(), (ticks() - before) * 10.0)
 }
 
 fn with_baseline(load: &str) -> String {
@@ -93,99 +116,104 @@ async fn alone(program: &str, settings: Settings, load: &str) -> Report {
     broker.settings = settings.to_vec();
     broker.start().await;
     // A topic's first record makes its first segment, and connections take some seconds to come to each.
-    let warmup = if load.contains("--topics") { 5 } else { 2 };
-    load::run(program, broker.port(), &format!("{load} --warmup {warmup}"))
+    let warmup = if load.contains("--topics") { 4 } else { 1 };
+    load::run(program, broker.port(), seconds(), &format!("{load} --warmup {warmup}"))
 }
 
 fn bare(connections: usize, block_bytes: usize, followers: usize) -> bare::Reached {
     bare::measure(&std::env::temp_dir(), connections, block_bytes, followers).expect("the volume has room")
 }
 
+fn synced(block_bytes: usize) -> bare::Reached {
+    bare::synced(&std::env::temp_dir(), block_bytes).expect("the volume has room")
+}
+
 fn streamed() -> [f64; 2] {
-    disk::streamed(&std::env::temp_dir(), 2).expect("the volume has room")
+    disk::streamed(&std::env::temp_dir(), 1).expect("the volume has room")
 }
 
 async fn small(program: &str, table: &mut Table) {
-    let told = alone(program, &[], &with_baseline(P1)).await;
-    for (share, least) in ["p50", "p99"].into_iter().zip(bare(1, 1000, 0).latency) {
-        let [ms, sync] =
-            ["/latency_ms", "/baseline/disk_sync_ms"].map(|path| told.number(&format!("{path}/{share}")));
-        table.add(&format!("P1 {share}, ms"), ms, "a write and its sync", sync);
-        table.add(&format!("P1 {share}, ms"), ms, BARE, least);
+    let (least, sync) = (bare(1, 1000, 0).latency, synced(1000).latency);
+    let told = alone(program, &[], P1).await;
+    for (at, share) in ["p50", "p99"].into_iter().enumerate() {
+        let (what, ms) = (format!("P1 {share}, ms"), told.number(&format!("/latency_ms/{share}")));
+        table.add(&what, ms, SYNC, sync[at]);
+        table.add(&what, ms, BARE, least[at]);
+        table.add(&format!("no broker: {BARE}, {share}, ms"), least[at], SYNC, sync[at]);
     }
     let told = alone(program, &[], &with_baseline(P2)).await;
-    table.add("P2, acks/s", told.number("/ops_per_s"), BARE, bare(64, 100, 0).per_second);
-    table.add(
-        "P2, acks/s",
-        told.number("/ops_per_s"),
-        "an echo server",
-        told.number("/baseline/loopback_per_s"),
-    );
+    let acks = told.number("/ops_per_s");
+    table.add("P2, acks/s", acks, BARE, bare(64, 100, 0).per_second);
+    table.add("P2, acks/s", acks, "an echo server", told.number("/baseline/loopback_per_s"));
 }
 
-/// Gives what P3 reached.
-async fn large(program: &str, table: &mut Table) -> f64 {
-    let mut reached = Vec::new();
-    for (name, load) in [("P3", P3), ("P4", P4)] {
-        let told = alone(program, &[], &with_baseline(load)).await;
-        let (what, mb_per_s) = (format!("{name}, MB/s"), told.number("/mb_per_s"));
+async fn large(program: &str, table: &mut Table) {
+    let mb_per_s = async |settings, load: &str| alone(program, settings, load).await.number("/mb_per_s");
+    let (mut plain, mut one_file) = (0.0, 0.0);
+    // P3 last: what follows is held against it.
+    for (name, load) in [("P4", P4), ("P3", P3)] {
+        let recycling = mb_per_s(RECYCLING, &format!("{load} --no-verify")).await;
         let [grown, written_over] = streamed();
-        table.add(&what, mb_per_s, "a new file, streamed", grown);
-        table.add(&what, mb_per_s, "1 MiB syncs, written over", told.number("/baseline/disk_mb_per_s"));
-        reached.push(mb_per_s);
-        let recycling = alone(program, RECYCLING, &format!("{load} --no-verify")).await.number("/mb_per_s");
         let what = format!("{name} at its retention (not read back), MB/s");
         table.add(&what, recycling, "a file, streamed over", written_over);
+        let syncs = synced(1 << 20).per_second * f64::from(1 << 20) / 1e6;
+        (plain, one_file) = (mb_per_s(&[], load).await, grown);
+        table.add(&format!("{name}, MB/s"), plain, STREAMED, grown);
+        table.add(&format!("{name}, MB/s"), plain, "1 MiB syncs, written over", syncs);
     }
-    // Packing is the client's work, and more than one thread does.
-    let (lz4, zstd) = ("--threads 2 --compression lz4", "--threads 2 --compression zstd");
-    for (name, more) in [("P5", "--topics 1000"), ("P3, lz4", lz4), ("P3, zstd", zstd)] {
-        let told = alone(program, &[], &format!("{P3} {more}")).await;
-        table.add(&format!("{name}, MB/s"), told.number("/mb_per_s"), "P3", reached[0]);
-        if name == "P5" {
-            let limit =
-                disk::scattered(&std::env::temp_dir(), 1000, 100_000, 2).expect("the volume has room");
-            table.add("P5, MB/s", told.number("/mb_per_s"), "1,000 files, appended to and synced", limit);
-        }
+    let files = disk::scattered(&std::env::temp_dir(), 1000, 100_000, 1).expect("the volume has room");
+    table.add("no broker: 1,000 files, MB/s", files, STREAMED, one_file);
+    let topics = mb_per_s(&[], &format!("{P3} --topics 1000")).await;
+    table.add("P5, MB/s", topics, "P3", plain);
+    table.add("P5, MB/s", topics, "1,000 files, appended to and synced", files);
+    for codec in ["lz4", "zstd"] {
+        // Packing is the client's work, and more than one thread does.
+        let packed = mb_per_s(&[], &format!("{P3} --threads 2 --compression {codec}")).await;
+        table.add(&format!("P3, {codec}, MB/s"), packed, "P3", plain);
     }
     let mut broker = Broker::new(program);
     broker.start().await;
     let before = broker.core_seconds();
-    let requests = load::run(program, broker.port(), &format!("{P3} --no-verify")).number("/operations");
-    table.add(
-        "P3, core thread, µs a request",
-        (broker.core_seconds() - before) * 1e6 / requests,
-        "its records",
-        100.0,
-    );
-    reached[0]
+    let told = load::run(program, broker.port(), seconds(), &format!("{P3} --no-verify"));
+    let micros = (broker.core_seconds() - before) * 1e6 / told.number("/operations");
+    table.add("P3, core thread, µs a request", micros, "its records", 100.0);
 }
 
-async fn tail(program: &str, rate: u32, table: &mut Table) -> Result<(), Error> {
+/// A device may stall at the same point of every round, so who goes first is told.
+async fn tail(program: &str, bare_first: bool, table: &mut Table) -> Result<(), Error> {
+    // In requests of 100 KB.
+    let full = (alone(program, &[], P3).await.number("/mb_per_s") * 10.0) as u32;
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    let least = disk::paced(&broker.dir, 100_000, rate, 5).expect("the volume has room");
-    let load = |topic: &str| {
-        load::run(program, broker.port(), &format!("{TAIL} --rate {rate} --warmup 2 --topic {topic}"))
+    // A thousandth of them must be more than one.
+    let seconds = seconds().max(2);
+    let load = |topic: &str, rate: u32| {
+        let arguments = format!("{TAIL} --rate {rate} --warmup 1 --topic {topic}");
+        load::run(program, broker.port(), seconds, &arguments)
     };
-    let told = load("tail");
-    for ((name, key), least) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(least) {
-        table.add(
-            &format!("C1 {name}, ms"),
-            told.number(&format!("/latency_ms/{key}")),
-            "appends and syncs alone at that rate",
-            least,
-        );
+    for (name, topic, rate) in [("C1", "half", full / 2), ("C1 at half its rate", "quarter", full / 4)] {
+        let bare =
+            || paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the volume has room");
+        let first = bare_first.then(|| withheld(bare));
+        let (told, ms) = withheld(|| load(topic, rate));
+        let (least, bare_ms) = first.unwrap_or_else(|| withheld(bare));
+        table.add(&format!("{name}, ms that the host withheld"), ms, PACED, bare_ms);
+        for ((share, key), least) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(least) {
+            table.add(
+                &format!("{name}, {share}, ms"),
+                told.number(&format!("/latency_ms/{key}")),
+                PACED,
+                least,
+            );
+        }
     }
     let probe = Probe::of(broker.pid());
     let before = probe.kib();
     // It is never asked for a page, so it acknowledges none.
     let _stopped = client.subscription("stopped", b"stopped").window(10_000).open();
-    for _ in 0..3 {
-        load("stopped");
-    }
+    load("stopped", full / 2);
     table.add(
-        "C3, MiB after three times C1 beside a stopped consumer",
+        "C3, MiB after C1 once more beside a stopped consumer",
         probe.kib() as f64 / 1024.0,
         "before it",
         before as f64 / 1024.0,
@@ -199,7 +227,7 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
     let load = format!(
         "--scenario fetch --topic old --connections 2 --max 1000 --record-size 1000 --prepopulate {CATCH_UP_RECORDS}"
     );
-    load::run(program, broker.port(), &load);
+    load::run(program, broker.port(), 1, &load);
     // Appends leave the page cache.
     disk::read(&broker.dir);
     let cached = disk::read(&broker.dir);
@@ -248,8 +276,11 @@ async fn replicated(program: &str, table: &mut Table) {
     cluster.start().await;
     let at_primary = async |topic: &str, load: &str| {
         let port = cluster.client_port(copies::topic(&cluster, topic).await[0]);
-        load::run(program, port, &format!("{load} --topic {topic} --warmup 2"))
+        load::run(program, port, seconds(), &format!("{load} --topic {topic} --warmup 1"))
     };
+    let third = streamed()[0] / 3.0;
+    let told = at_primary("large", P3).await;
+    table.add("R1 as P3, MB/s", told.number("/mb_per_s"), "a third of a new file, streamed", third);
     let told = at_primary("small", &with_baseline(P2)).await;
     table.add("R1 as P2, acks/s", told.number("/ops_per_s"), BARE, bare(64, 100, 2).per_second);
     table.add(
@@ -257,12 +288,5 @@ async fn replicated(program: &str, table: &mut Table) {
         told.number("/ops_per_s"),
         "an echo server",
         told.number("/baseline/loopback_per_s"),
-    );
-    let told = at_primary("large", P3).await;
-    table.add(
-        "R1 as P3, MB/s",
-        told.number("/mb_per_s"),
-        "a third of a new file, streamed",
-        streamed()[0] / 3.0,
     );
 }
