@@ -115,6 +115,7 @@ fn an_open_loop_stops_when_too_much_is_under_way() {
     });
     let (_, report) = loadtest(&fake, &["--rate", "400", "--max-inflight", "20", "--connections", "1"]);
     assert!(report["saturated"] == true && report["operations"].as_u64() <= Some(20), "{report:#}");
+    assert!(report["warning"].as_str().unwrap().contains("--max-inflight"), "{report:#}");
     assert_verified(&report);
 }
 
@@ -130,6 +131,18 @@ fn a_run_that_cannot_be_read_back_is_void_and_still_reported() {
     let verified = &report["verified"];
     assert_eq!((status, &verified["ok"], &verified["broke_off"]), (Some(1), &false.into(), &true.into()));
     assert_eq!(verified["missing"], verified["acknowledged"]);
+}
+
+#[test]
+fn a_run_that_loses_a_connection_and_proves_nothing_is_void() {
+    let mut served = 0;
+    let fake = Fake::scripted(move |request| {
+        served += u32::from(matches!(request, Request::Produce(_)));
+        if served == 3 && matches!(request, Request::Produce(_)) { Verdict::Close } else { Verdict::Serve }
+    });
+    let (status, report) = loadtest(&fake, &["--no-verify"]);
+    assert_eq!(status, Some(1), "{report:#}");
+    assert_eq!(report["warning"], "1 connections were lost during the run");
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// Requests a second, over all connections; 0 lets each connection go as fast as it can
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// With --rate: requests under way at which sending stops
+    /// With --rate: requests that are due and not answered at which sending stops
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_inflight: u32,
     /// Connections

@@ -37,9 +37,10 @@ impl Report<'_> {
         self.run.args.rate > 0 && self.run.args.scenario != Scenario::Stream
     }
 
-    /// Failed when the broker did not keep its word, or when more failed than was allowed.
+    /// Failed when the broker did not keep its word, when it went away and nothing shows that it did, or when more failed
+    /// than was allowed.
     pub(super) fn status(&self) -> ExitCode {
-        let broken = self.verified.is_some_and(|verified| !verified.is_good());
+        let broken = self.verified.map_or(self.tally.lost > 0, |verified| !verified.is_good());
         let errors = self.run.args.max_errors.is_some_and(|max| self.tally.error_count() > max);
         if broken || errors { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }
@@ -48,8 +49,9 @@ impl Report<'_> {
     fn warning(&self) -> Option<String> {
         match (self.tally.operations, self.tally.lost) {
             (0, _) => Some("no request succeeded".to_owned()),
-            (_, lost @ 1..) => {
-                Some(format!("{lost} connections were lost during the run, and not made again"))
+            (_, lost @ 1..) => Some(format!("{lost} connections were lost during the run")),
+            _ if self.run.saturated.load(Ordering::Relaxed) => {
+                Some("sending stopped at --max-inflight; rates are over the whole duration".to_owned())
             }
             _ => None,
         }

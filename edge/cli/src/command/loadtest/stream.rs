@@ -16,10 +16,10 @@ pub(super) async fn run(run: &Run, connection: u32, until: Instant) -> Tally {
     let mut tally = Tally::default();
     let (retry, retried) = mpsc::channel();
     if let Err(error) = receive(run, connection, until, &mut tally, retry).await {
-        tally.lost += 1;
         tally.fail(error.to_string());
     }
     retried.try_iter().for_each(|why| tally.fail(why));
+    tally.lost = u64::from(tally.error_count() > 0);
     tally
 }
 
