@@ -1,7 +1,7 @@
 //! The least that a durable server does, to hold a broker against: no protocol, no checksum, no index, no second thread.
 //!
 //! One thread takes a block from every connection that has one, sends them on to its followers, writes them over a file
-//! that was written before, syncs, waits for one follower and answers. The clients are one more thread, each follower too.
+//! that was written before, syncs, waits for the faster follower and answers. The clients are one more thread, each follower too.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -62,7 +62,7 @@ pub(crate) fn measure(
         for (socket, log) in to_primary.into_iter().zip(logs) {
             scope.spawn(move || follow(socket, log));
         }
-        scope.spawn(move || serve(&Sockets::new(served)?, block_bytes, &to_followers, log));
+        scope.spawn(move || serve(&Sockets::new(served)?, block_bytes, &Sockets::new(to_followers)?, log));
         ask(&Sockets::new(clients)?, block_bytes)
     })
 }
@@ -82,7 +82,8 @@ fn ask(sockets: &Sockets, block_bytes: usize) -> io::Result<Reached> {
     Ok(Reached::of(times, began.elapsed()))
 }
 
-fn serve(sockets: &Sockets, block_bytes: usize, followers: &[TcpStream], mut log: Log) -> io::Result<()> {
+fn serve(sockets: &Sockets, block_bytes: usize, followers: &Sockets, mut log: Log) -> io::Result<()> {
+    let (mut sent, mut stored) = (0, vec![0; followers.all.len()]);
     loop {
         let ready = sockets.readable()?;
         let mut batch = (ready.len() * block_bytes).to_ne_bytes().to_vec();
@@ -91,10 +92,16 @@ fn serve(sockets: &Sockets, block_bytes: usize, followers: &[TcpStream], mut log
             batch.resize(at + block_bytes, 0);
             socket.read_exact(&mut batch[at..])?;
         }
-        followers.iter().try_for_each(|mut follower| follower.write_all(&batch))?;
+        followers.all.iter().try_for_each(|mut follower| follower.write_all(&batch))?;
         log.store(&batch)?;
-        // What the other says is a byte each time, and stays unread.
-        followers.iter().take(1).try_for_each(|mut follower| follower.read_exact(&mut [0]))?;
+        sent += 1;
+        while stored.iter().max().is_some_and(|most| *most < sent) {
+            for (at, mut follower) in followers.readable()? {
+                // A byte for each batch.
+                follower.read_exact(&mut [0])?;
+                stored[at] += 1;
+            }
+        }
         ready.into_iter().try_for_each(|(_, mut socket)| socket.write_all(&ANSWER))?;
     }
 }

@@ -14,10 +14,10 @@ impl Report {
     }
 }
 
-/// Puts load on a port for so many seconds. Panics when what was acknowledged is not read back.
+/// Puts load on a port for so many seconds. Panics when a request fails, or what was acknowledged is not read back.
 pub(crate) fn run(program: &str, port: u16, seconds: u64, arguments: &str) -> Report {
     let out = Command::new(program)
-        .args(["loadtest", "--json", "--port", &port.to_string()])
+        .args(["loadtest", "--json", "--max-errors", "0", "--port", &port.to_string()])
         .args(["--duration", &seconds.to_string()])
         .args(arguments.split_whitespace())
         .stdin(Stdio::null())

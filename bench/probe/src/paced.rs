@@ -25,9 +25,12 @@ pub(crate) fn measure(dir: &Path, block_bytes: usize, per_second: u32, seconds: 
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, u64::from(count) * (block_bytes as u64 + 4096))?;
     file.sync_all()?;
     let (near, far) = pairs(2)?;
-    // What arrives during a sync must find room, or the server never catches up.
-    for socket in [&far[0], &near[1]] {
-        rustix::net::sockopt::set_socket_recv_buffer_size(socket, FLUSH_BLOCKS * block_bytes)?;
+    // What arrives during a sync must find room. Where so much may not be asked for, the kernel's own tuning gives more.
+    let most = std::fs::read_to_string("/proc/sys/net/core/rmem_max")?;
+    if most.trim().parse().is_ok_and(|most: usize| most >= FLUSH_BLOCKS * block_bytes) {
+        for socket in [&far[0], &near[1]] {
+            rustix::net::sockopt::set_socket_recv_buffer_size(socket, FLUSH_BLOCKS * block_bytes)?;
+        }
     }
     let (mut producer, mut consumer) = (&near[0], &near[1]);
     let began = Instant::now() + Duration::from_millis(100);

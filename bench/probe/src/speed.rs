@@ -1,6 +1,6 @@
 //! The loads of `docs/speed.md`, each beside what limits it on this machine: `make speed`.
 //!
-//! Each load has a new broker, and its limit is measured just before it. Both are short and there are many rounds, because
+//! Each load has a new broker, and its limit is measured next to it. Both are short and there are many rounds, because
 //! a shared device is another one a few seconds later. Prints the median of `ROUNDS` rounds of `SECONDS_EACH`, with the
 //! least and the most. `ONLY` is one of `small`, `large`, `tail`, `catch-up` and `replicated`.
 

@@ -27,8 +27,8 @@ struct Seen {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
     segments: BTreeMap<SegmentId, Seen>,
-    /// How many copies each had while it was active.
-    registered: BTreeMap<SegmentId, usize>,
+    /// How many copies each has while it is active: as the tables or its primary said, whoever was heard first.
+    copies: BTreeMap<SegmentId, usize>,
     newest: BTreeMap<VnodeId, RaftIndex>,
     /// What each vnode lists of what belongs to it, by the newest tables there ever were of it: whoever has them may
     /// not run.
@@ -62,11 +62,10 @@ enum Change {
 }
 
 impl World {
-    /// A primary takes records for a segment from now on. Every one is judged, where acknowledgements are only sampled.
-    pub(in crate::cluster) fn opened(&self, segment: SegmentId, copies: usize) -> Result<(), Violation> {
-        // One that was registered in this very step has yet to be seen.
-        let registered = self.records.known.registered.get(&segment);
-        registered.map_or(Ok(()), |registered| inv_01::counts_all(segment, copies, *registered))
+    /// A primary takes records for a segment from now on. Judged against every registration that is ever seen, where
+    /// acknowledgements are only sampled.
+    pub(in crate::cluster) fn opened(&mut self, segment: SegmentId, copies: usize) -> Result<(), Violation> {
+        inv_01::counts_all(segment, copies, *self.records.known.copies.entry(segment).or_insert(copies))
     }
 
     /// Looks at the tables of a vnode on a node that is further than any was before.
@@ -101,7 +100,12 @@ impl World {
                 continue;
             }
             if sealed.is_none() {
-                self.records.known.registered.insert(segment, listed.replicas.len());
+                let copies = listed.replicas.len();
+                inv_01::counts_all(
+                    segment,
+                    *self.records.known.copies.entry(segment).or_insert(copies),
+                    copies,
+                )?;
             }
             let seen = Seen { start: listed.start, replicas: listed.replicas.clone(), sealed };
             let Some(before) = self.records.known.segments.insert(segment, seen) else {
