@@ -76,7 +76,7 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             large(program, &mut table).await;
         }
         if wants("tail") {
-            tail(program, round % 2 == 0, &mut table).await?;
+            tail(program, &mut table).await?;
         }
         if wants("replicated") {
             replicated(program, &mut table).await;
@@ -179,8 +179,7 @@ async fn large(program: &str, table: &mut Table) {
     table.add("P3, core thread, µs a request", micros, "its records", 100.0);
 }
 
-/// A device may stall at the same point of every round, so who goes first is told.
-async fn tail(program: &str, bare_first: bool, table: &mut Table) -> Result<(), Error> {
+async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
     // In requests of 100 KB.
     let full = (alone(program, &[], P3).await.number("/mb_per_s") * 10.0) as u32;
     let mut broker = Broker::new(program);
@@ -191,12 +190,13 @@ async fn tail(program: &str, bare_first: bool, table: &mut Table) -> Result<(), 
         let arguments = format!("{TAIL} --rate {rate} --warmup 1 --topic {topic}");
         load::run(program, broker.port(), seconds, &arguments)
     };
+    let bare =
+        |rate| paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the volume has room");
+    // Not counted: whoever came first behind P3 met a stall of the device of 0.1 to 0.2 s in every round.
+    load("first", full / 2);
     for (name, topic, rate) in [("C1", "half", full / 2), ("C1 at half its rate", "quarter", full / 4)] {
-        let bare =
-            || paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the volume has room");
-        let first = bare_first.then(|| withheld(bare));
+        let (least, bare_ms) = withheld(|| bare(rate));
         let (told, ms) = withheld(|| load(topic, rate));
-        let (least, bare_ms) = first.unwrap_or_else(|| withheld(bare));
         table.add(&format!("{name}, ms that the host withheld"), ms, PACED, bare_ms);
         for ((share, key), least) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(least) {
             table.add(
