@@ -156,8 +156,9 @@ async fn large(program: &str, table: &mut Table) {
         let [grown, written_over] = streamed();
         let what = format!("{name} at its retention (not read back), MB/s");
         table.add(&what, recycling, "a file, streamed over", written_over);
-        let syncs = synced(1 << 20).per_second * f64::from(1 << 20) / 1e6;
-        (plain, one_file) = (mb_per_s(&[], load).await, grown);
+        let told = alone(program, &[], &with_baseline(load)).await;
+        let syncs = told.number("/baseline/disk_mb_per_s");
+        (plain, one_file) = (told.number("/mb_per_s"), grown);
         table.add(&format!("{name}, MB/s"), plain, STREAMED, grown);
         table.add(&format!("{name}, MB/s"), plain, "1 MiB syncs, written over", syncs);
     }
@@ -211,9 +212,12 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
     let before = probe.kib();
     // It is never asked for a page, so it acknowledges none.
     let _stopped = client.subscription("stopped", b"stopped").window(10_000).open();
-    load("stopped", full / 2);
+    // Several times what the broker may hold.
+    for _ in 0..3 {
+        load("stopped", full / 2);
+    }
     table.add(
-        "C3, MiB after C1 once more beside a stopped consumer",
+        "C3, MiB after three times C1 beside a stopped consumer",
         probe.kib() as f64 / 1024.0,
         "before it",
         before as f64 / 1024.0,
