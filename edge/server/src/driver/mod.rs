@@ -7,6 +7,8 @@
 //! - requests wait in a bounded queue, so a slow core slows its clients; completions have a queue of their
 //!   own and come first, because only they free what requests wait for.
 
+mod burst;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Incarnation, NodeId};
 
+use self::burst::Burst;
 use crate::audit::{Kind, Line};
 use crate::clock::Clock;
 use crate::cluster::Others;
@@ -40,8 +43,6 @@ const COMPLETIONS_MAX: usize = 16 * 1024;
 const OBSERVE_WAIT: Duration = Duration::from_millis(500);
 /// Events taken before actions are performed.
 const BATCH_MAX: usize = 256;
-/// After so long a burst takes no more of what clients asked: other nodes and the timer must not wait behind all of it.
-const BURST_MAX: Duration = Duration::from_millis(20);
 
 /// What comes from the connections.
 #[derive(Debug)]
@@ -228,6 +229,7 @@ pub(crate) fn start(node: Node, disks: Disks, queues: Queues, around: Around) ->
         waiting: (0, 0),
         wake_at: None,
         now: types::Instant(0),
+        burst: Burst::new(std::time::Instant::now()),
         state: state_in,
     };
     let (close, closed) = oneshot::channel();
@@ -266,6 +268,7 @@ struct Driver {
     wake_at: Option<types::Instant>,
     /// Of the burst under way.
     now: types::Instant,
+    burst: Burst,
     state: watch::Sender<State>,
 }
 
@@ -305,7 +308,6 @@ impl Driver {
                 }
                 () = &mut timer, if self.wake_at.is_some() => woken = true,
             }
-            let started = std::time::Instant::now();
             self.begin_burst();
             if woken || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.step_all([Event::Timer]);
@@ -322,17 +324,10 @@ impl Driver {
                 events.extend(unsent);
                 self.step_all(events);
             }
-            // Clients have their turn whatever began the burst, and are in the flush that it ends with.
-            while arrived.len() < BATCH_MAX
-                && let Ok(input) = inputs.try_recv()
-            {
-                arrived.push(input);
-            }
-            self.waiting = (inputs.len(), completions.len());
-            self.take_inputs(&mut arrived, started + BURST_MAX);
+            self.hear_clients(&mut inputs, &mut arrived, completions.len()).await;
             self.end_burst();
             self.around.metrics.core_bursts.inc();
-            self.around.metrics.core_busy.inc_by(started.elapsed().as_secs_f64());
+            self.around.metrics.core_busy.inc_by(self.burst.busy().as_secs_f64());
             if !arrived.is_empty() {
                 // Connections may share the thread.
                 tokio::task::yield_now().await;
@@ -341,12 +336,35 @@ impl Driver {
         self.disks
     }
 
+    /// Clients have their turn whatever began the burst, and are in the flush that it ends with. What it has no time for
+    /// stays in `arrived`.
+    async fn hear_clients(
+        &mut self,
+        inputs: &mut mpsc::Receiver<Input>,
+        arrived: &mut Vec<Input>,
+        completions: usize,
+    ) {
+        loop {
+            while arrived.len() < BATCH_MAX
+                && let Ok(input) = inputs.try_recv()
+            {
+                arrived.push(input);
+            }
+            self.waiting = (inputs.len(), completions);
+            self.take_inputs(arrived);
+            if !self.burst.looks_again(std::time::Instant::now()) {
+                return;
+            }
+            self.burst.lend_thread().await;
+        }
+    }
+
     /// Takes them out in order, at least one, until it is too late.
-    fn take_inputs(&mut self, arrived: &mut Vec<Input>, until: std::time::Instant) {
+    fn take_inputs(&mut self, arrived: &mut Vec<Input>) {
         let mut inputs = arrived.drain(..);
         for input in inputs.by_ref() {
             self.input(input);
-            if std::time::Instant::now() >= until {
+            if self.burst.is_overdue(std::time::Instant::now()) {
                 break;
             }
         }
@@ -385,6 +403,7 @@ impl Driver {
 
     fn step_all(&mut self, events: impl IntoIterator<Item = Event>) {
         for event in events {
+            self.burst.count(&event);
             self.node.step(self.now, event, &mut self.actions);
         }
         self.perform_all();
@@ -392,6 +411,7 @@ impl Driver {
 
     /// Tells the node what time it is; the events of a burst happen at one time.
     fn begin_burst(&mut self) {
+        self.burst = Burst::new(std::time::Instant::now());
         self.now = self.around.clock.now();
         self.node.step(self.now, Event::Wall(self.around.clock.wall()), &mut self.actions);
     }
