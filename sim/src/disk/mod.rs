@@ -49,6 +49,12 @@ pub(crate) fn block_bytes(seed: u64) -> u64 {
     [1, 1, 64, 1, 640][(seed % 5) as usize]
 }
 
+/// How much may join a flight that waits, in the run of a seed: anything, a frame or two, or nothing, which leaves more to
+/// the journal.
+pub(crate) fn join_bytes(seed: u64) -> u64 {
+    [u64::MAX, 500, 0][(seed % 3) as usize]
+}
+
 /// A volume with one data directory, and the process that has it open.
 ///
 /// A clone is an independent copy that goes on exactly as the original would: with it a test can cut one

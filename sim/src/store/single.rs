@@ -94,18 +94,21 @@ impl Single {
         (first..self.next).map(reply).collect()
     }
 
-    /// Makes a request and does not wait: what it asked of the disk is submitted.
-    pub fn send(&mut self, request: Request) {
+    /// Makes a request and does not wait: what it asked of the disk is submitted. How many jobs that is.
+    pub fn send(&mut self, request: Request) -> usize {
         let id = RequestId(self.next);
         self.next += 1;
         let mut actions = Vec::new();
         self.store.request(self.now, id, request, &mut actions);
         self.store.flush(&mut actions);
+        let mut jobs = 0;
         for action in actions {
             if let Action::Disk(job) = action {
                 self.disk.submit(job);
+                jobs += 1;
             }
         }
+        jobs
     }
 
     /// Creates a copy.

@@ -91,6 +91,7 @@ impl World {
             journal_copies_min: rng.random_range(1..4),
             journal_part_bytes_max: rng.random_range(200..6000),
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
+            join_bytes: crate::disk::join_bytes(seed),
             bug: options.bug,
             ..Config::default()
         };

@@ -91,3 +91,17 @@ fn what_waits_is_synced_in_pieces_and_all_of_it() {
     assert!((10..=20).contains(&(store.disk.counts().syncs - before)));
     assert_eq!(store.after_power_loss().read_all(segment(0)).0.len(), 40);
 }
+
+#[test]
+fn what_comes_for_a_file_joins_the_flight_that_waits_for_it() {
+    let config = Config { join_bytes: 3000, journal_bytes: 0, ..Config::default() };
+    let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
+    (0..2).for_each(|range| drop(store.create(segment(range))));
+    let mut jobs = |range, base| store.send(append(range, base, &[7; 1000]));
+    assert_eq!([jobs(0, 0), jobs(0, 1)], [1, 1], "one flight for the disk, and one that waits");
+    assert_eq!(jobs(1, 0), 0, "another file would be another sync");
+    assert_eq!([jobs(0, 2), jobs(0, 3), jobs(0, 4)], [1, 1, 0], "until it is full");
+    store.idle();
+    let mut store = store.after_power_loss();
+    assert_eq!([0, 1].map(|range| store.read_all(segment(range)).0.len()), [5, 1]);
+}

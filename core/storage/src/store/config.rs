@@ -17,6 +17,8 @@ pub struct Config {
     pub queue_max: usize,
     /// Bytes after which a flush takes no further frame, and a flight no further copy.
     pub flush_bytes: u64,
+    /// Bytes after which a flight that waits is not joined any more, `flush_bytes` at the most; 0 switches joining off.
+    pub join_bytes: u64,
     /// Every flush is filled up with zeros to a multiple of this, so that a disk can write it in whole blocks; at least 1.
     pub block_bytes: u64,
     /// Least and most bytes of zeros written ahead of a growing log in one go; both 0 switches it off.
@@ -53,6 +55,7 @@ impl Default for Config {
             tail_cache_bytes: limits::TAIL_CACHE_BYTES_DEFAULT,
             queue_max: limits::COPY_QUEUE_MAX,
             flush_bytes: limits::FLUSH_BYTES,
+            join_bytes: limits::FLUSH_BYTES,
             block_bytes: limits::BLOCK_BYTES,
             preallocate_bytes: limits::PREALLOCATE_BYTES,
             preallocate_below_bytes: limits::PREALLOCATE_BELOW_BYTES,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{Instant, Offset, SegmentId};
 
 use super::copy::{Mark, ReadOp, Recheck};
+use super::flights::Flights;
 use super::journal::Journal;
 use super::spares::{Piece, Spares};
 use super::start::Lookup;
@@ -89,9 +90,7 @@ pub(super) struct Desk {
     pub(super) journaled_last: Option<SegmentId>,
     /// Copies whose `copy.meta` could not be read yet, the next to try first.
     pub(super) unread: VecDeque<SegmentId>,
-    /// Flights under way, with the jobs each still waits for.
-    pub(super) flights: BTreeMap<u64, usize>,
-    pub(super) next_flight: u64,
+    pub(super) flights: Flights,
 }
 
 impl Desk {
@@ -126,8 +125,7 @@ impl Desk {
             flushed_last: None,
             journaled_last: None,
             unread: VecDeque::new(),
-            flights: BTreeMap::new(),
-            next_flight: 0,
+            flights: Flights::default(),
         }
     }
 

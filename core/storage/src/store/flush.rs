@@ -1,7 +1,8 @@
 //! What goes to the disk together, and by which way.
 //!
 //! Appends are gathered while earlier flushes run, so the running syncs are the batching window and no timer is
-//! needed. Two flights may be under way, so that the disk finds the next one waiting when it has done the last.
+//! needed. While one flight is synced the next waits at the disk ([`flights`](super::flights)), and what comes meanwhile for
+//! a file that this one syncs anyway joins it.
 //! A copy that has much to write gets its own write and sync; when many have little, they share the journal.
 
 use types::SegmentId;
@@ -13,8 +14,6 @@ use crate::disk::{self, Output, Step};
 use crate::format::journal::HEADER_BYTES;
 use crate::planted::Bug;
 
-/// Flights under way at one time.
-const FLIGHTS_MAX: usize = 2;
 /// The part of all log files that one flight may have to open.
 const FLIGHT_SHARE: usize = 4;
 /// Copies brought from the journal to their own files with each flight.
@@ -25,9 +24,9 @@ const WRITE_BACK_IDLE: usize = 64;
 impl Store {
     /// Sends what waits to the disk, if it is not busy with enough already.
     pub(super) fn send_gathered(&mut self) {
-        while self.desk.flights() < FLIGHTS_MAX && !self.desk.dirty.is_empty() {
+        while self.desk.flights.has_room() && !self.desk.dirty.is_empty() {
             let waiting = self.desk.take_dirty();
-            let flight = self.desk.begin_flight();
+            let flight = self.desk.flights.begin();
             let (small, mut large) = self.sort(waiting);
             let journaled = self.fitting(small, &mut large);
             self.flush_to_files(flight, large);
@@ -37,7 +36,11 @@ impl Store {
                     self.flush_to_file(flight, segment);
                 }
             }
-            self.desk.end_if_empty(flight);
+        }
+        let most = self.desk.config.join_bytes.min(self.desk.config.flush_bytes);
+        while let Some((flight, segment)) = self.desk.flights.joinable(&self.desk.dirty, most) {
+            self.desk.dirty.remove(&segment);
+            self.flush_to_file(flight, segment);
         }
     }
 
@@ -118,9 +121,9 @@ impl Store {
 
     fn flush_to_file(&mut self, flight: u64, segment: SegmentId) {
         if let Some(copy) = self.copies.get_mut(&segment)
-            && copy.flush(&mut self.desk, flight)
+            && let Some(bytes) = copy.flush(&mut self.desk, flight)
         {
-            self.desk.one_more(flight);
+            self.desk.flights.add_file(flight, segment, bytes);
         }
     }
 
@@ -142,7 +145,7 @@ impl Store {
             }
         }
         let covered = parts.iter().map(|part| (part.segment, part.mark)).collect();
-        self.desk.one_more(flight);
+        self.desk.flights.add_journal(flight);
         self.desk.run(Owner::Journal { flight, spot, covered }, steps);
     }
 
@@ -171,14 +174,13 @@ impl Store {
 
     /// Brings copies from the journal to their own files while little else is going on.
     pub(super) fn write_back(&mut self) {
-        if self.desk.flights() > 0 {
+        if !self.desk.flights.is_empty() {
             return;
         }
-        let flight = self.desk.begin_flight();
+        let flight = self.desk.flights.begin();
         for segment in self.desk.journal.owed(WRITE_BACK_IDLE) {
             self.flush_to_file(flight, segment);
         }
-        self.desk.end_if_empty(flight);
     }
 }
 
@@ -199,36 +201,8 @@ impl Desk {
         std::mem::take(&mut self.dirty).into_iter().collect()
     }
 
-    fn flights(&self) -> usize {
-        self.flights.len()
-    }
-
     /// Something is on its way to the disk, or about to be.
     pub(super) fn is_flushing(&self) -> bool {
         !self.flights.is_empty() || !self.dirty.is_empty()
-    }
-
-    fn begin_flight(&mut self) -> u64 {
-        self.next_flight += 1;
-        self.flights.insert(self.next_flight, 0);
-        self.next_flight
-    }
-
-    fn one_more(&mut self, flight: u64) {
-        *self.flights.entry(flight).or_insert(0) += 1;
-    }
-
-    fn end_if_empty(&mut self, flight: u64) {
-        if self.flights.get(&flight) == Some(&0) {
-            self.flights.remove(&flight);
-        }
-    }
-
-    /// One job of a flight has completed.
-    pub(super) fn landed(&mut self, flight: u64) {
-        if let Some(left) = self.flights.get_mut(&flight) {
-            *left = left.saturating_sub(1);
-        }
-        self.end_if_empty(flight);
     }
 }

@@ -11,6 +11,7 @@
 mod config;
 mod copy;
 mod desk;
+mod flights;
 mod flush;
 mod gauges;
 mod journal;
@@ -90,11 +91,11 @@ impl Store {
         match self.desk.owner_of(completion.job) {
             Some(Owner::Start(lookup)) => self.looked(lookup, result),
             Some(Owner::Flush { flight, segment, mark }) => {
-                self.desk.landed(flight);
+                self.desk.flights.landed(flight);
                 self.with(segment, |copy, desk| copy.flush_done(desk, mark, result));
             }
             Some(Owner::Journal { flight, spot, covered }) => {
-                self.desk.landed(flight);
+                self.desk.flights.landed(flight);
                 self.journal_done(spot, covered, result);
             }
             Some(Owner::MakeJournal(files)) => self.journal_made(files, result),

@@ -64,17 +64,17 @@ impl Copy {
     }
 
     /// Sends what is not in the file to the file, as much as one flush takes, and syncs it.
-    /// False when there is nothing to send.
-    pub(in crate::store) fn flush(&mut self, desk: &mut Desk, flight: u64) -> bool {
+    /// How many bytes that is; `None` when there is nothing to send.
+    pub(in crate::store) fn flush(&mut self, desk: &mut Desk, flight: u64) -> Option<u64> {
         let segment = self.meta.segment;
         if matches!(self.task.as_deref(), Some(Task::Open(_))) {
-            return false;
+            return None;
         }
-        let Some(log) = &mut self.log else { return false };
+        let log = self.log.as_mut()?;
         // After a failure only what the journal has is left to send, all of it again. One attempt has to end before
         // the next begins: whoever waits for the file is told of a failure once nothing is under way.
         if log.stopped.is_some() && log.flushes > 0 {
-            return false;
+            return None;
         }
         let from = log.file_submitted.position;
         // Never less than went to the journal: marks do not go back.
@@ -83,7 +83,7 @@ impl Copy {
         let mark = last.map_or(log.appended, |held| held.mark);
         let data = log.frames(from, mark.position);
         if data.is_empty() {
-            return false;
+            return None;
         }
         if mark.position < log.appended.position {
             desk.wants_flush(segment);
@@ -107,7 +107,7 @@ impl Copy {
         (log.submitted, log.file_submitted) = (mark, mark);
         log.flushes += 1;
         desk.run(Owner::Flush { flight, segment, mark }, steps);
-        true
+        Some(bytes)
     }
 
     /// Where zeros should be written behind the log's end, `(file, position, length)`, so that the next appends
