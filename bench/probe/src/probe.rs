@@ -30,8 +30,17 @@ impl Probe {
 
     /// Resident memory, KiB.
     pub(crate) fn kib(&self) -> u64 {
+        self.status_kib("VmRSS:")
+    }
+
+    /// The most that it has ever been.
+    pub(crate) fn peak_kib(&self) -> u64 {
+        self.status_kib("VmHWM:")
+    }
+
+    fn status_kib(&self, name: &str) -> u64 {
         let status = self.file("status");
-        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let kib = status.lines().find_map(|line| line.strip_prefix(name));
         kib.and_then(|kib| kib.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0)
     }
 

@@ -222,6 +222,7 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
         "before it",
         before as f64 / 1024.0,
     );
+    table.add("C3, MB at the most since its start", probe.peak_kib() as f64 * 1.024e-3, "the limit", 512.0);
     Ok(())
 }
 
