@@ -342,7 +342,7 @@ pub const DIRECT_BUFFER_BYTES: usize = 3584 * 1024;
 pub const DIRECT_DESCRIPTORS_MAX: usize = 32;
 /// Least and most zeros written ahead of a growing log at one time, bytes.
 pub const PREALLOCATE_BYTES: (u64, u64) = (64 * 1024, 1024 * 1024);
-/// A flush of at least this many bytes is not followed by zeros: writing as much again costs it what growing does.
+/// With so many bytes on their way to a file no zeros follow: writing as much again costs it what growing does.
 pub const PREALLOCATE_BELOW_BYTES: u64 = 64 * 1024;
 /// Log files of removed copies kept for reuse, per store.
 pub const RECYCLED_FILES_MAX: usize = 8;

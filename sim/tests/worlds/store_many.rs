@@ -105,3 +105,17 @@ fn what_comes_for_a_file_joins_the_flight_that_waits_for_it() {
     let mut store = store.after_power_loss();
     assert_eq!([0, 1].map(|range| store.read_all(segment(range)).0.len()), [5, 1]);
 }
+
+#[test]
+fn small_appends_that_share_a_large_sync_are_not_written_twice() {
+    let (preallocate_bytes, preallocate_below_bytes) = ((4000, 4000), 2000);
+    let config = Config { preallocate_bytes, preallocate_below_bytes, block_bytes: 1, ..Config::default() };
+    let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
+    store.create(segment(0));
+    let before = store.disk.counts().write_bytes;
+    assert!((0..40).all(|base| store.send(append(0, base, &[7; 1000])) == 1));
+    store.burst([]);
+    // Zeros follow the first, and the last once the disk rests.
+    let written = store.disk.counts().write_bytes - before;
+    assert!((40_000..52_000).contains(&written), "{written}");
+}

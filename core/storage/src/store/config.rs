@@ -23,7 +23,7 @@ pub struct Config {
     pub block_bytes: u64,
     /// Least and most bytes of zeros written ahead of a growing log in one go; both 0 switches it off.
     pub preallocate_bytes: (u64, u64),
-    /// A flush of at least this many bytes is not followed by zeros: they would cost it what growing does.
+    /// With so many bytes on their way to a file no zeros follow: they would cost it what growing does.
     pub preallocate_below_bytes: u64,
     /// Log files of removed copies kept for reuse.
     pub recycled_files_max: usize,

@@ -2,6 +2,8 @@
 //!
 //! A flight is the jobs that went together. Two may be under way: one that the disk is at, and one that it finds waiting
 //! when it is done. Owns their count, and what may still join the one that waits; what goes into a new one is `flush`'s.
+//!
+//! A disk that found both waiting runs them as one. What joins then has the next sync, which it would have had anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,7 @@ const FLIGHTS_MAX: usize = 2;
 struct Flight {
     /// Not completed yet.
     jobs: usize,
-    /// Copies whose own files it syncs.
+    /// Copies whose appends go to their own files with it.
     files: BTreeSet<SegmentId>,
     /// What it writes to these.
     bytes: u64,
@@ -43,12 +45,12 @@ impl Flights {
         self.last
     }
 
-    /// A flight has one more job, for the journal.
-    pub(super) fn add_journal(&mut self, flight: u64) {
+    /// A flight has one more job, which nothing joins.
+    pub(super) fn add(&mut self, flight: u64) {
         self.under_way.entry(flight).or_default().jobs += 1;
     }
 
-    /// The same for so many bytes to a copy's own file.
+    /// One more of so many bytes, to a copy's own file.
     pub(super) fn add_file(&mut self, flight: u64, segment: SegmentId, bytes: u64) {
         let flight = self.under_way.entry(flight).or_default();
         flight.jobs += 1;

@@ -33,7 +33,7 @@ impl Store {
             if !journaled.is_empty() {
                 self.flush_to_journal(flight, journaled);
                 for segment in self.desk.journal.overdue(WRITE_BACK) {
-                    self.flush_to_file(flight, segment);
+                    self.bring_home(flight, segment);
                 }
             }
         }
@@ -127,6 +127,15 @@ impl Store {
         }
     }
 
+    /// The same for what the journal holds of it. Its next appends do not join: they are to go to the journal again.
+    fn bring_home(&mut self, flight: u64, segment: SegmentId) {
+        if let Some(copy) = self.copies.get_mut(&segment)
+            && copy.flush(&mut self.desk, flight).is_some()
+        {
+            self.desk.flights.add(flight);
+        }
+    }
+
     fn flush_to_journal(&mut self, flight: u64, small: Vec<SegmentId>) {
         let mut parts = Vec::with_capacity(small.len());
         for segment in small {
@@ -145,7 +154,7 @@ impl Store {
             }
         }
         let covered = parts.iter().map(|part| (part.segment, part.mark)).collect();
-        self.desk.flights.add_journal(flight);
+        self.desk.flights.add(flight);
         self.desk.run(Owner::Journal { flight, spot, covered }, steps);
     }
 
@@ -179,7 +188,7 @@ impl Store {
         }
         let flight = self.desk.flights.begin();
         for segment in self.desk.journal.owed(WRITE_BACK_IDLE) {
-            self.flush_to_file(flight, segment);
+            self.bring_home(flight, segment);
         }
     }
 }

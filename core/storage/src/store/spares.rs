@@ -85,7 +85,7 @@ impl Desk {
         self.spares.full_at.is_some_and(|at| self.now.since(at) < AFTER_FULL)
     }
 
-    /// Takes note that so many bytes go to a copy's file at once.
+    /// Takes note that so many bytes are on their way to a copy's file.
     pub(super) fn flushes(&mut self, bytes: u64) {
         if bytes >= self.config.preallocate_below_bytes {
             self.spares.rest_until = self.spares.rest_until.max(Some(self.now.plus(AFTER_LARGE)));

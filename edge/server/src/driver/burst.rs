@@ -5,8 +5,9 @@
 //! own, and stay apart from then on. So a burst of small appends asks the connections once more, for as long as that brings
 //! others.
 //!
-//! - Nobody is waited for: a look that finds nothing ends the burst, and a request that comes alone is not held at all.
-//! - Answers are not held; they are written while the connections have their turn.
+//! - Nobody is waited for: a look that finds nothing ends the burst, and a burst of one event does not look.
+//! - Answers that clients were given are written meanwhile. What goes to disks and other nodes waits for the end, and what
+//!   comes from them for the next burst.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ const SMALL_BYTES: usize = 64 * 1024;
 #[derive(Debug)]
 pub(super) struct Burst {
     began: Instant,
-    /// Of the time since, what the connections had.
+    /// Of the time since, what it was not at work.
     lent: Duration,
     events: usize,
     /// Of records.
@@ -58,7 +59,7 @@ impl Burst {
             && now - self.began < LOOKS_FOR
     }
 
-    /// Lets the connections of this thread read and write, and comes back whether they had anything or not.
+    /// Lets connections read and write, if they share the thread; comes back whether they had anything or not.
     pub(super) async fn lend_thread(&mut self) {
         let since = Instant::now();
         tokio::task::yield_now().await;

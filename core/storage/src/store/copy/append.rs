@@ -88,12 +88,13 @@ impl Copy {
         if mark.position < log.appended.position {
             desk.wants_flush(segment);
         }
-        let bytes = mark.position - from;
-        desk.flushes(bytes);
+        // Not this job's bytes: many small ones may share a large sync.
+        let under_way = mark.position - log.written.position;
+        desk.flushes(under_way);
         let mut steps = Vec::with_capacity(4);
         let file = log.file_or_open(desk, segment, &mut steps);
         steps.push(Step::Write { file, at: from, data });
-        let zeros = log.zeros_ahead(desk, mark.position, bytes);
+        let zeros = log.zeros_ahead(desk, mark.position, under_way);
         if zeros > 0 {
             steps.push(Step::Zero { file, at: mark.position, len: zeros });
         }
@@ -107,7 +108,7 @@ impl Copy {
         (log.submitted, log.file_submitted) = (mark, mark);
         log.flushes += 1;
         desk.run(Owner::Flush { flight, segment, mark }, steps);
-        Some(bytes)
+        Some(mark.position - from)
     }
 
     /// Where zeros should be written behind the log's end, `(file, position, length)`, so that the next appends

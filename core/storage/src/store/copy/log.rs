@@ -287,10 +287,11 @@ impl Log {
             .then(|| len.next_multiple_of(desk.config.block_bytes))
     }
 
-    /// Zeros to write behind a flush that ends at `end`: to the end of a block, and so that later ones need not grow the file.
-    pub(super) fn zeros_ahead(&self, desk: &Desk, end: u64, flush_bytes: u64) -> u64 {
+    /// Zeros to write behind a flush that ends at `end`: to the end of a block, and so that later ones need not grow the file,
+    /// unless many bytes are on their way to it.
+    pub(super) fn zeros_ahead(&self, desk: &Desk, end: u64, under_way: u64) -> u64 {
         let (least, most) = desk.config.preallocate_bytes;
-        let grows = end > self.allocated && flush_bytes < desk.config.preallocate_below_bytes;
+        let grows = end > self.allocated && under_way < desk.config.preallocate_below_bytes;
         let ahead = if grows { end.clamp(least, most) } else { 0 };
         (end + ahead).next_multiple_of(desk.config.block_bytes) - end
     }
