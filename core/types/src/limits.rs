@@ -330,8 +330,8 @@ pub const REPLICA_READ_BYTES: usize = 512 * 1024;
 pub const COPY_QUEUE_MAX: usize = 4096;
 /// Bytes of their volume that records leave free, an eighth of it at the most: more than the Raft log goes round in.
 pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
-/// Bytes after which a flush takes no further frame. Were all that waits synced at once, every producer would be answered at
-/// once, and the device would rest until they have sent again.
+/// Bytes after which a flush takes no further frame. It bounds how long the first of them waits for the last, and the buffer
+/// of a direct write; between 2 and 6 MiB throughput is the same.
 pub const FLUSH_BYTES: u64 = 3 * 1024 * 1024;
 /// The unit in which devices are written: a flush is filled up with zeros to a multiple of it.
 pub const BLOCK_BYTES: u64 = 4096;
