@@ -50,9 +50,9 @@ pub(crate) fn block_bytes(seed: u64) -> u64 {
 }
 
 /// How much may join a flight that waits, in the run of a seed: anything, a frame or two, or nothing, which leaves more to
-/// the journal.
+/// the journal. By runs of seeds: policies and plots have every third, and are to meet all of these.
 pub(crate) fn join_bytes(seed: u64) -> u64 {
-    [u64::MAX, 500, 0][(seed % 3) as usize]
+    [u64::MAX, 500, 0][(seed / 14 % 3) as usize]
 }
 
 /// A volume with one data directory, and the process that has it open.
