@@ -2,11 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
+use std::num::NonZeroU64;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::OFlags;
+use rustix::fs::{Advice, OFlags, fadvise};
 
 /// Does something with every file below a directory; gives the sum of what that gave.
 fn each_file(dir: &Path, with: &impl Fn(File) -> io::Result<usize>) -> io::Result<usize> {
@@ -22,18 +23,31 @@ fn each_file(dir: &Path, with: &impl Fn(File) -> io::Result<usize>) -> io::Resul
 /// Takes the files below a directory out of the page cache, and waits until that memory is as cold as any: a virtual
 /// machine hands free pages back within seconds, and whoever reads before that is several times as fast.
 pub(crate) fn evict(dir: &Path) {
-    let evict = |file| Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).map(|()| 0)?);
+    let evict = |file| Ok(fadvise(file, 0, None, Advice::DontNeed).map(|()| 0)?);
     each_file(dir, &evict).expect("the files are ours");
     std::thread::sleep(Duration::from_secs(6));
 }
 
+/// What becomes of the pages of a file that is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pages {
+    /// As `cat` leaves them.
+    Kept,
+    /// Behind the reader, which is the fastest way from the device that was found.
+    GivenBack,
+}
+
 /// MB/s at which they are read, one after the other.
-pub(crate) fn read(dir: &Path) -> f64 {
+pub(crate) fn read(dir: &Path, pages: Pages) -> f64 {
     let began = Instant::now();
     let read = |mut file: File| {
         let (mut block, mut bytes) = (vec![0; 1 << 20], 0);
+        fadvise(&file, 0, None, Advice::Sequential)?;
         while let more @ 1.. = file.read(&mut block)? {
             bytes += more;
+            if pages == Pages::GivenBack {
+                fadvise(&file, 0, NonZeroU64::new(bytes as u64), Advice::DontNeed)?;
+            }
         }
         Ok(bytes)
     };

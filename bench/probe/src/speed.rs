@@ -11,6 +11,7 @@ use client::{Client, Error, Fetch};
 
 use crate::broker::Broker;
 use crate::cluster::Cluster;
+use crate::disk::Pages;
 use crate::load::{self, Report};
 use crate::probe::{Probe, say};
 use crate::{bare, copies, disk, paced, setting};
@@ -234,20 +235,27 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
     );
     load::run(program, broker.port(), 1, &load);
     // Appends leave the page cache.
-    disk::read(&broker.dir);
-    let cached = disk::read(&broker.dir);
+    disk::read(&broker.dir, Pages::Kept);
+    let cached = disk::read(&broker.dir, Pages::Kept);
     table.add(
         "C2 cached, one reader with checksums, MB/s",
         read_through(&client).await?,
         "its files read",
         cached,
     );
-    disk::evict(&broker.dir);
-    let cold = disk::read(&broker.dir);
-    disk::evict(&broker.dir);
-    table.add("C2 cold, MB/s", read_through(&client).await?, "its files read", cold);
-    disk::evict(&broker.dir);
-    table.add("C2 cold, pushed, MB/s", pushed_through(&client).await?, "its files read", cold);
+    let limits = [("its files read", Pages::Kept), ("the same, their pages given back", Pages::GivenBack)];
+    let limits = limits.map(|(against, pages)| {
+        disk::evict(&broker.dir);
+        (against, disk::read(&broker.dir, pages))
+    });
+    for (what, is_pushed) in [("C2 cold, MB/s", false), ("C2 cold, pushed, MB/s", true)] {
+        // A broker that has just read its files would keep them for whoever comes next.
+        broker.kill();
+        let client = broker.start().await;
+        disk::evict(&broker.dir);
+        let rate = if is_pushed { pushed_through(&client).await? } else { read_through(&client).await? };
+        limits.into_iter().for_each(|(against, limit)| table.add(what, rate, against, limit));
+    }
     Ok(())
 }
 

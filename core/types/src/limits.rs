@@ -295,6 +295,10 @@ pub const READ_WINDOW_BYTES: usize = 256 * 1024;
 pub const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Most bytes read at one time for a reader that is catching up, before it asks for them.
 pub const READ_BEHIND_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes that the page cache keeps behind such a reader, at the least; what lies further back is given up in such pieces.
+pub const READ_TRAIL_BYTES: u64 = 2 * 1024 * 1024;
+/// Who reads a file through within so many milliseconds of another reader has it kept for a third.
+pub const READ_AGAIN_WITHIN_MS: u64 = 300_000;
 /// Ranges of one reader that are read at one time, once it has found little in those before.
 pub const READS_AHEAD_PER_READER_MAX: usize = 32;
 /// Ranges read ahead of their readers at one time, over all readers of a node.

@@ -171,7 +171,7 @@ const STORAGE: &[Setting] = &[
     is("SEGMENT_MAX_BYTES", STRICT_FROM_1, "67108864", "size at which an active segment is sealed, bytes"),
     is("SEGMENT_PREPARE", Bool, "true", "whether the segment that follows one is registered before that one is full, which makes a roll shorter"),
     is("SEGMENT_BALANCE", Bool, "true", "whether sealed copies move to nodes that hold much less than the others, at the rate of repairs; the same on every node"),
-    is("LOG_DIRECT_IO", Bool, "true", "whether appends pass the page cache (`O_DIRECT`), where the file system allows it; they are synced either way. The first reader behind the tail cache then reads from the device"),
+    is("LOG_DIRECT_IO", Bool, "true", "whether appends pass the page cache (`O_DIRECT`), where the file system allows it; they are synced either way. The first reader behind the tail cache then reads from the device, and the cache keeps that only for who follows a second reader"),
     is("SEGMENT_MAX_AGE_MS", Strict(60_000, u64::MAX), "604800000", "age at which an active segment is sealed, ms"),
     never("LOG_ROLL_MAX_BYTES", FROM_1, "1073741824", "a copy is one log file here"),
     never("GROUP_COMMIT", On, "false", "appends always share their syncs here"),

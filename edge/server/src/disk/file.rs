@@ -1,9 +1,11 @@
 //! One open file: positional reads, writes and syncs, all or an error.
 
 use std::io::IoSlice;
+use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustix::fs::Advice;
@@ -14,6 +16,7 @@ use types::limits;
 use super::counters::Counters;
 use super::direct;
 use super::failure::Failure;
+use super::trail::Trail;
 
 /// Slices one call takes (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
@@ -34,6 +37,7 @@ pub(super) struct OpenFile {
     poisoned: AtomicBool,
     /// Where the last write's data ended, and what its block holds before that; of direct writes only.
     head: Mutex<Option<(u64, Vec<u8>)>>,
+    trail: Mutex<Trail>,
 }
 
 /// Bytes that lie back to back in a file: slices, none of them empty, then zeros.
@@ -83,7 +87,14 @@ pub(super) struct Unwritten {
 
 impl OpenFile {
     pub(super) fn new(fd: OwnedFd, path: Path, read_only: bool) -> Self {
-        Self { fd, path, read_only, poisoned: AtomicBool::new(false), head: Mutex::default() }
+        Self {
+            fd,
+            path,
+            read_only,
+            poisoned: AtomicBool::new(false),
+            head: Mutex::default(),
+            trail: Mutex::default(),
+        }
     }
 
     /// Takes no more writes and syncs. Cached pages that did not reach the device are dropped, as far as the
@@ -199,7 +210,7 @@ impl OpenFile {
             // Nothing was written through this file, so nothing can be missing.
             return Ok(());
         }
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         let result = rustix::fs::fdatasync(&self.fd);
         counters.synced(started.elapsed());
         result.map_err(|errno| Failure::from_errno(format_args!("sync of {}", self.path), errno))
@@ -223,10 +234,6 @@ impl OpenFile {
         // The length bounds what is allocated, whatever was asked for.
         let available = usize::try_from(self.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(available);
-        if len >= limits::READ_BEHIND_BYTES_MAX {
-            // Somebody reads the file through: the kernel then keeps twice as far ahead.
-            let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
-        }
         let mut content = Vec::with_capacity(len);
         while content.len() < len {
             let place = at + content.len() as u64;
@@ -242,5 +249,17 @@ impl OpenFile {
         content.truncate(len);
         counters.read(content.len());
         Ok(content.into())
+    }
+
+    /// Somebody reads the file through and has come to `at`: the kernel is to keep twice as far ahead, and little behind
+    /// unless it `keeps` all.
+    pub(super) fn advise(&self, at: u64, keeps: bool) {
+        // Advice only: where it fails, reads are as they were.
+        let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
+        let follow = || self.trail.lock().unwrap_or_else(PoisonError::into_inner).follow(at, Instant::now());
+        if !keeps && let Some(passed) = follow() {
+            let len = NonZeroU64::new(passed.end - passed.start);
+            let _ = rustix::fs::fadvise(&self.fd, passed.start, len, Advice::DontNeed);
+        }
     }
 }

@@ -29,6 +29,7 @@ mod root;
 mod syncers;
 #[cfg(test)]
 mod tests;
+mod trail;
 mod volume;
 
 use std::io;
@@ -88,7 +89,7 @@ impl RealDisk {
         options: &Options,
         complete: impl Fn(Completion) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new(root::open(root)?));
+        let shared = Arc::new(Shared::new(root::open(root)?, !options.direct));
         let complete: Complete = Arc::new(complete);
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new() };

@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output, Path, Step};
+use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
 use super::direct::{self, Descriptors};
@@ -30,12 +31,14 @@ const DIR_FLAGS: OFlags =
 pub(super) struct Shared {
     root: Root,
     files: RwLock<BTreeMap<FileId, Arc<OpenFile>>>,
+    /// Whether the page cache is to keep what is written, and so what is read too.
+    caches: bool,
     pub(super) counters: Counters,
 }
 
 impl Shared {
-    pub(super) fn new(root: Root) -> Self {
-        Self { root, files: RwLock::default(), counters: Counters::default() }
+    pub(super) fn new(root: Root, caches: bool) -> Self {
+        Self { root, caches, files: RwLock::default(), counters: Counters::default() }
     }
 
     /// The open file of that number.
@@ -57,7 +60,11 @@ impl Shared {
     fn read_step(&self, step: &Step) -> Result<Output, Failure> {
         match step {
             Step::Read { file, at, len } => {
-                self.file(*file)?.read(*at, *len, &self.counters).map(Output::Data)
+                let file = self.file(*file)?;
+                if *len >= READ_WINDOW_BYTES {
+                    file.advise(*at, self.caches);
+                }
+                file.read(*at, *len, &self.counters).map(Output::Data)
             }
             Step::List(dir) => self.list(dir).map(Output::Entries),
             Step::CreateDir(_)

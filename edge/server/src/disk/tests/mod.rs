@@ -54,7 +54,7 @@ impl Bench {
     fn new() -> Self {
         let root = tempfile::tempdir().expect("a temporary directory can be made");
         let opened = root::open(root.path()).expect("it can be opened");
-        Self { volume: Volume::new(Arc::new(Shared::new(opened))), root }
+        Self { volume: Volume::new(Arc::new(Shared::new(opened, false))), root }
     }
 
     fn hold(&self, file: FileId, fd: OwnedFd) {
