@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use client::{Client, Options, Payload, Request};
 use tokio::task::JoinSet;
 
@@ -333,16 +334,25 @@ async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Resul
 async fn load(run: &Arc<Run>, workers: Vec<Worker>, time: Duration) -> anyhow::Result<(Vec<Worker>, Tally)> {
     let begin = Instant::now();
     let until = begin + time;
-    let pacer = (run.args.rate > 0).then(|| pacer::Pacer::start(run, &workers, begin, until));
+    let beats = pacer::beats(run, &workers, begin);
+    let paced = beats.iter().flatten().cloned().collect();
     let mut tasks = JoinSet::new();
-    for (n, worker) in workers.into_iter().enumerate() {
-        tasks.spawn(worker.run(Arc::clone(run), pacer.as_ref().and_then(|pacer| pacer.beat(n)), until));
+    for (worker, beat) in workers.into_iter().zip(beats) {
+        tasks.spawn(worker.run(Arc::clone(run), beat, until));
     }
+    // A task, so that it runs where the connections do.
+    let mut pacer = JoinSet::new();
+    pacer.spawn(pacer::pace(paced, until));
     let (mut workers, mut tally) = (Vec::new(), Tally::default());
-    while let Some(done) = tasks.join_next().await {
-        let (worker, part) = done?;
-        workers.push(worker);
-        tally.add(part);
+    while !tasks.is_empty() {
+        tokio::select! {
+            Some(paced) = pacer.join_next() => paced?.context("the clock of --rate failed")?,
+            Some(done) = tasks.join_next() => {
+                let (worker, part) = done?;
+                workers.push(worker);
+                tally.add(part);
+            }
+        }
     }
     workers.sort_by_key(|worker| worker.work.connection());
     Ok((workers, tally))
