@@ -348,8 +348,12 @@ pub const DIRECT_DESCRIPTORS_MAX: usize = 32;
 pub const PREALLOCATE_BYTES: (u64, u64) = (64 * 1024, 1024 * 1024);
 /// With so many bytes on their way to a file no zeros follow: writing as much again costs it what growing does.
 pub const PREALLOCATE_BELOW_BYTES: u64 = 64 * 1024;
-/// Log files of removed copies kept for reuse, per store.
-pub const RECYCLED_FILES_MAX: usize = 8;
+/// Bytes that logs of removed copies give back in one go: an append that comes meanwhile waits for no more.
+pub const REMOVAL_PIECE_BYTES: u64 = 4 * 1024 * 1024;
+/// Log files of removed copies kept for reuse, per store: what a sweep of retention removes is wanted again before the next.
+pub const RECYCLED_FILES_MAX: usize = 64;
+/// Milliseconds after which one that nobody has taken is removed.
+pub const RECYCLED_FOR_MS: u64 = 120_000;
 /// Log files of written zeros kept ahead of need, those of removed copies included, per store.
 pub const SPARE_FILES_MAX: usize = 2;
 /// Zeros written ahead of need in one go, bytes: a flush that comes meanwhile waits for no more.

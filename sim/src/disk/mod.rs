@@ -55,6 +55,11 @@ pub(crate) fn join_bytes(seed: u64) -> u64 {
     [u64::MAX, 500, 0][(seed / 14 % 3) as usize]
 }
 
+/// How much removed logs give back in one go, in the run of a seed: a few frames, or all.
+pub(crate) fn removal_piece_bytes(seed: u64) -> u64 {
+    [u64::MAX, 400][(seed / 43 % 2) as usize]
+}
+
 /// A volume with one data directory, and the process that has it open.
 ///
 /// A clone is an independent copy that goes on exactly as the original would: with it a test can cut one

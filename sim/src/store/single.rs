@@ -101,6 +101,20 @@ impl Single {
         let mut actions = Vec::new();
         self.store.request(self.now, id, request, &mut actions);
         self.store.flush(&mut actions);
+        self.submit(actions)
+    }
+
+    /// Lets the disk complete one job and no more; `false` when it has none. Answers are dropped.
+    pub fn step(&mut self) -> bool {
+        let Some(completion) = self.disk.wait() else { return false };
+        let mut actions = Vec::new();
+        self.store.complete(self.now, completion, &mut actions);
+        self.store.flush(&mut actions);
+        self.submit(actions);
+        true
+    }
+
+    fn submit(&mut self, actions: Vec<Action>) -> usize {
         let mut jobs = 0;
         for action in actions {
             if let Action::Disk(job) = action {

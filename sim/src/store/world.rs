@@ -1,6 +1,7 @@
 //! One volume, one process at a time, and the requests under way.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -92,6 +93,8 @@ impl World {
             journal_part_bytes_max: rng.random_range(200..6000),
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
+            removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
+            recycled_for: Duration::from_secs(if seed / 86 % 2 == 0 { 1 } else { 3600 }),
             bug: options.bug,
             ..Config::default()
         };
@@ -270,7 +273,7 @@ impl World {
 
     /// Lets time pass without an append.
     pub(super) fn tick(&mut self) -> Result<(), Stop> {
-        self.now = self.now.plus(std::time::Duration::from_millis(1100));
+        self.now = self.now.plus(Duration::from_millis(1100));
         let mut out = Vec::new();
         self.store.tick(self.now, &mut out);
         self.act(out)

@@ -480,6 +480,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.open_copies_max = rng.random_range(1..5);
     config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.preallocate_bytes = (0, 0);
+    config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;
     (config.store.spare_files_max, config.store.spare_bytes, config.store.spare_piece_bytes) = (1, 600, 1000);

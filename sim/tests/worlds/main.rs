@@ -20,6 +20,7 @@ mod raft_log;
 mod store;
 mod store_journal;
 mod store_many;
+mod store_removal;
 mod store_scenarios;
 mod store_spares;
 mod upkeep;

@@ -1,5 +1,7 @@
 //! What an operator may set about a store.
 
+use std::time::Duration;
+
 use types::limits;
 
 use crate::planted::Bug;
@@ -25,8 +27,12 @@ pub struct Config {
     pub preallocate_bytes: (u64, u64),
     /// With so many bytes on their way to a file no zeros follow: they would cost it what growing does.
     pub preallocate_below_bytes: u64,
+    /// Bytes that logs of removed copies give back in one go, unless more is being appended.
+    pub removal_piece_bytes: u64,
     /// Log files of removed copies kept for reuse.
     pub recycled_files_max: usize,
+    /// How long one of them waits for somebody to take it.
+    pub recycled_for: Duration,
     /// Files below this size are not worth keeping.
     pub recycled_bytes_min: u64,
     /// Log files made of written zeros while the disk is idle, once some copy fills: no more are made while so many
@@ -59,7 +65,9 @@ impl Default for Config {
             block_bytes: limits::BLOCK_BYTES,
             preallocate_bytes: limits::PREALLOCATE_BYTES,
             preallocate_below_bytes: limits::PREALLOCATE_BELOW_BYTES,
+            removal_piece_bytes: limits::REMOVAL_PIECE_BYTES,
             recycled_files_max: limits::RECYCLED_FILES_MAX,
+            recycled_for: Duration::from_millis(limits::RECYCLED_FOR_MS),
             recycled_bytes_min: limits::SEGMENT_BYTES_DEFAULT / 2,
             spare_files_max: limits::SPARE_FILES_MAX,
             spare_bytes: limits::SEGMENT_BYTES_DEFAULT,

@@ -7,10 +7,11 @@ use types::{Instant, Offset, SegmentId};
 use super::copy::{Mark, ReadOp, Recheck};
 use super::flights::Flights;
 use super::journal::Journal;
-use super::spares::{Piece, Spares};
+use super::removals::{Cut, Removals};
+use super::spares::{Piece, Recycled, Spares};
 use super::start::Lookup;
 use super::{Action, Config, Notice, Reply, RequestId};
-use crate::disk::{FileId, Job, JobId, Name, Step};
+use crate::disk::{FileId, Job, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::Spot;
 use crate::planted::Bug;
@@ -32,6 +33,8 @@ pub(super) enum Owner {
     MakeJournal([FileId; 2]),
     /// The removal of what a creation left.
     Unmake(SegmentId),
+    /// A cut of a file that nobody has reused.
+    Unused(Name, Cut),
     /// Zeros ahead of need.
     Piece(Piece),
     /// A read of a copy's log.
@@ -73,9 +76,12 @@ pub(super) struct Desk {
     cached_bytes: usize,
     /// Appended to since their durable end was last recorded.
     pub(super) unrecorded: BTreeMap<SegmentId, Instant>,
-    /// Files of removed copies, free for reuse.
-    pub(super) recycled: Vec<Name>,
+    /// Files of removed copies, free for reuse, the oldest first.
+    pub(super) recycled: VecDeque<Recycled>,
+    /// Those that are on their way there.
+    pub(super) recycling: usize,
     next_recycled: u64,
+    pub(super) removals: Removals,
     pub(super) spares: Spares,
     pub(super) journal: Journal,
     /// The store takes no requests yet.
@@ -115,8 +121,10 @@ impl Desk {
             cached: VecDeque::new(),
             cached_bytes: 0,
             unrecorded: BTreeMap::new(),
-            recycled: Vec::new(),
+            recycled: VecDeque::new(),
+            recycling: 0,
             next_recycled: 0,
+            removals: Removals::default(),
             spares: Spares::default(),
             journal,
             starting: true,
@@ -199,6 +207,11 @@ impl Desk {
     /// Where files wait for reuse.
     pub(super) fn recycle_dir(&self) -> Name {
         Name::new("recycle").expect("lower-case letters make a name")
+    }
+
+    /// One of them.
+    pub(super) fn recycle_path(&self, name: Name) -> Path {
+        Path { dir: Some(self.recycle_dir()), name }
     }
 
     /// Notes that a copy's file was used now; gives its new stamp.

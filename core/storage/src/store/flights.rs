@@ -34,6 +34,11 @@ impl Flights {
         self.under_way.is_empty()
     }
 
+    /// What they append to copies' own files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.under_way.values().map(|flight| flight.bytes).sum()
+    }
+
     /// Whether another may begin.
     pub(super) fn has_room(&self) -> bool {
         self.under_way.len() < FLIGHTS_MAX

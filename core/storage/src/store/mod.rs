@@ -15,6 +15,7 @@ mod flights;
 mod flush;
 mod gauges;
 mod journal;
+mod removals;
 pub(crate) mod replay;
 mod request;
 mod spares;
@@ -99,6 +100,7 @@ impl Store {
                 self.journal_done(spot, covered, result);
             }
             Some(Owner::MakeJournal(files)) => self.journal_made(files, result),
+            Some(Owner::Unused(name, cut)) => self.desk.unused_cut(name, cut, result.is_err()),
             Some(Owner::Piece(piece)) => self.piece_done(piece, result),
             Some(Owner::Read(segment, op)) => {
                 self.with(segment, |copy, desk| copy.read_done(desk, op, result))
@@ -133,6 +135,7 @@ impl Store {
         }
         self.write_back();
         self.read_unread();
+        self.desk.drop_unused();
         self.write_ahead(true);
         self.settle(out);
     }
@@ -253,6 +256,7 @@ impl Store {
             let Some(segment) = self.desk.wanting.pop_front() else { break };
             self.with(segment, |copy, desk| copy.may_open_now(desk));
         }
+        self.free_blocks();
         out.append(&mut self.desk.actions);
     }
 }

@@ -20,6 +20,7 @@ use types::{Instant, SegmentId};
 
 use super::Store;
 use super::desk::{Desk, Owner};
+use super::removals::Garbage;
 use crate::disk::{self, FileId, Name, Output, Path, Step};
 
 /// Who has filled such a part of a spare file will soon want one.
@@ -49,6 +50,14 @@ pub(super) struct Spares {
     full_at: Option<Instant>,
 }
 
+/// The log of a removed copy, which waits for reuse.
+#[derive(Debug)]
+pub(super) struct Recycled {
+    pub(super) name: Name,
+    pub(super) len: u64,
+    pub(super) since: Instant,
+}
+
 #[derive(Debug)]
 struct Making {
     name: Name,
@@ -70,14 +79,25 @@ impl Desk {
     /// The file of a copy that is expected to fill: one put aside, else one made of zeros, else none.
     pub(super) fn take_file(&mut self) -> Option<Name> {
         self.spares.wanted = true;
-        self.recycled.pop().or_else(|| self.spares.ready.pop())
+        self.recycled.pop_back().map(|file| file.name).or_else(|| self.spares.ready.pop())
     }
 
     /// An append found the volume full: the files that were kept for later give their space back.
     pub(super) fn ran_out_of_space(&mut self) {
         self.spares.full_at = Some(self.now);
-        for name in [std::mem::take(&mut self.recycled), std::mem::take(&mut self.spares.ready)].concat() {
-            self.run(Owner::Nobody, vec![Step::Remove(Path { dir: Some(self.recycle_dir()), name })]);
+        let recycled = std::mem::take(&mut self.recycled).into_iter().map(|file| file.name);
+        for name in recycled.chain(std::mem::take(&mut self.spares.ready)) {
+            self.run(Owner::Nobody, vec![Step::Remove(self.recycle_path(name))]);
+        }
+    }
+
+    /// Files that nobody has taken for long give their space back too, but for as many as would be made of zeros.
+    pub(super) fn drop_unused(&mut self) {
+        let is_old = |file: &&Recycled| self.now.since(file.since) >= self.config.recycled_for;
+        let surplus = self.recycled.len().saturating_sub(self.config.spare_files_max);
+        let unused = self.recycled.iter().take(surplus).take_while(is_old).count();
+        for Recycled { name, len, .. } in self.recycled.drain(..unused) {
+            self.removals.add(Garbage::Unused(name), len);
         }
     }
 
@@ -185,7 +205,7 @@ impl Store {
         let desk = &mut self.desk;
         let Some(mut making) = desk.spares.making.take() else { return };
         if failed {
-            let path = Path { dir: Some(desk.recycle_dir()), name: making.name };
+            let path = desk.recycle_path(making.name);
             desk.run(Owner::Nobody, vec![Step::Close(making.file)]);
             desk.run(Owner::Nobody, vec![Step::Remove(path)]);
         } else if end == desk.config.spare_bytes {

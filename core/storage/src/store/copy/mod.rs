@@ -17,12 +17,13 @@
 //! queue. Appends are pipelined; each is acknowledged by the completion of its own write and sync.
 
 mod append;
+mod create;
 mod decide;
-mod lifecycle;
 mod log;
 mod open;
 mod read;
 mod recheck;
+mod remove;
 mod standing;
 mod unread;
 
@@ -30,13 +31,14 @@ use std::collections::VecDeque;
 
 use types::Offset;
 
+use self::create::Create;
 use self::decide::{Fence, Latch, Rebuilt, Seal};
-use self::lifecycle::{Create, Delete};
 use self::log::Log;
 pub(super) use self::log::Mark;
 use self::open::Opening;
 pub(super) use self::read::ReadOp;
 pub(super) use self::recheck::Recheck;
+use self::remove::Delete;
 use self::unread::Identity;
 pub(super) use self::unread::META_DAMAGED;
 pub(super) use self::unread::read_meta;

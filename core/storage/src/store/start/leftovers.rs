@@ -14,6 +14,7 @@ use crate::planted::Bug;
 use crate::segment::layout;
 use crate::store::Store;
 use crate::store::desk::Owner;
+use crate::store::spares::Recycled;
 
 /// A directory without a `copy.meta`, being looked at.
 #[derive(Debug)]
@@ -32,15 +33,14 @@ impl Store {
     /// A crash inside a rename may have left a file under both of its names; used again under one of them it
     /// would change under the other. Its blocks are not worth that risk.
     pub(super) fn forget_recycled(&mut self, entries: Vec<Entry>) {
-        let dir = Some(self.desk.recycle_dir());
         let names =
             entries.into_iter().filter(|entry| !entry.is_dir).filter_map(|entry| Name::new(&entry.name));
         for name in names.filter(|name| name.as_str().ends_with(".log")) {
             if self.desk.config.has_bug(Bug::ReuseFoundFiles) {
-                self.desk.recycled.push(name);
+                self.desk.recycled.push_back(Recycled { name, len: 0, since: self.desk.now });
                 continue;
             }
-            self.desk.run(Owner::Nobody, vec![Step::Remove(Path { dir: dir.clone(), name })]);
+            self.desk.run(Owner::Nobody, vec![Step::Remove(self.desk.recycle_path(name))]);
         }
     }
 

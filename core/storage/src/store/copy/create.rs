@@ -1,14 +1,14 @@
-//! Making a copy and removing it.
+//! Making a copy.
 //!
 //! A directory is ours once it holds a `copy.meta` that names its segment. Creation writes that file first and
-//! syncs every name; removal takes it away last. A crash between the two leaves nothing that could be mistaken
-//! for a copy, and nothing that was not ours is ever touched.
+//! syncs every name: a crash before it leaves nothing that could be mistaken for a copy, and nothing that was not
+//! ours is ever touched.
 
 use types::WallTime;
 
 use super::log::{Log, Mark};
 use super::{Copy, Task};
-use crate::disk::{self, ErrorKind, FileId, Name, Output, Path, Step};
+use crate::disk::{self, ErrorKind, FileId, Name, Output, Step};
 use crate::format::meta::Meta;
 use crate::planted::Bug;
 use crate::segment::index::Sparse;
@@ -35,26 +35,6 @@ enum Making {
     Look,
     /// Everything but the directory.
     Files,
-}
-
-/// A copy being removed.
-#[derive(Debug)]
-pub(super) struct Delete {
-    /// `None` when a start finishes what an earlier life began.
-    request: Option<RequestId>,
-    stage: Removing,
-}
-
-#[derive(Debug)]
-enum Removing {
-    /// The intent is being recorded.
-    Mark,
-    /// The log is being removed, or put aside for reuse.
-    Log(Option<Name>),
-    /// The file that explains the directory is being removed.
-    Meta,
-    /// The directory is being removed.
-    Dir,
 }
 
 impl Copy {
@@ -108,7 +88,7 @@ impl Copy {
         steps.extend(self.meta_steps(desk));
         match &task.recycled {
             Some(name) => {
-                let from = Path { dir: Some(desk.recycle_dir()), name: name.clone() };
+                let from = desk.recycle_path(name.clone());
                 steps.push(Step::Rename { from, to: log.clone() });
                 steps.push(Step::SyncDir(Some(desk.recycle_dir())));
             }
@@ -220,119 +200,5 @@ impl Copy {
         desk.run(Owner::Nobody, vec![Step::Close(task.file)]);
         self.gone = true;
         desk.reply(task.request, Reply::Failed(error));
-    }
-
-    pub(super) fn start_delete(&mut self, desk: &mut Desk, request: RequestId) {
-        self.delete(desk, Some(request));
-    }
-
-    /// Removes the copy, for a request or to finish what an earlier life began.
-    pub(in crate::store) fn delete(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        self.meta.deleting = true;
-        self.task = Some(Box::new(Task::Delete(Delete { request, stage: Removing::Mark })));
-        self.replace_meta(desk, Owner::Task(self.meta.segment));
-    }
-
-    pub(super) fn delete_done(&mut self, desk: &mut Desk, task: Delete, result: Result<Output, disk::Error>) {
-        let request = task.request;
-        match (task.stage, result) {
-            // On a full volume the intent cannot be recorded, and space is what removal gives back.
-            (Removing::Mark, Ok(_) | Err(_)) => self.remove_log(desk, request),
-            (Removing::Log(recycled), Ok(_)) => {
-                desk.recycled.extend(recycled);
-                self.remove_meta(desk, request);
-            }
-            (Removing::Log(Some(_)), Err(error))
-                if error.kind == ErrorKind::NotFound && desk.config.has_bug(Bug::ForgetFailedRename) =>
-            {
-                self.remove_meta(desk, request);
-            }
-            // Whatever kept the file from being put aside, it can still be removed.
-            (Removing::Log(Some(_)), Err(_)) => self.unlink_log(desk, request),
-            (Removing::Log(None), Err(error)) if error.kind == ErrorKind::NotFound => {
-                self.remove_meta(desk, request)
-            }
-            (Removing::Meta, Ok(_)) => self.remove_dir(desk, request),
-            (Removing::Meta, Err(error)) if error.kind == ErrorKind::NotFound => {
-                self.remove_dir(desk, request)
-            }
-            (Removing::Dir, Ok(_)) => {
-                desk.marks.remove(&self.meta.segment);
-                self.deleted(desk, request);
-            }
-            // Somebody else's files keep the directory, which nothing explains any more.
-            (Removing::Dir, Err(error))
-                if matches!(error.kind, ErrorKind::NotEmpty | ErrorKind::NotFound) =>
-            {
-                self.deleted(desk, request);
-            }
-            (Removing::Log(None) | Removing::Meta | Removing::Dir, Err(error)) => {
-                self.aside_clean = false;
-                if let Some(request) = request {
-                    desk.reply(request, Reply::Failed(Error::Storage(error)));
-                }
-            }
-        }
-    }
-
-    fn remove_log(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        let segment = self.meta.segment;
-        let allocated = self.log.as_ref().map_or(self.meta.durable_position, |log| log.allocated);
-        let sound = self.meta.latched.is_none() && self.log.as_ref().is_none_or(|log| log.stopped.is_none());
-        if let Some(mut log) = self.log.take() {
-            log.close(desk);
-        }
-        desk.journal.forget(segment);
-        desk.run(Owner::Nobody, vec![Step::Remove(layout::index(segment, self.meta.base))]);
-        let room = desk.recycled.len() < desk.config.recycled_files_max && !desk.is_short_of_space();
-        if !sound || !room || allocated < desk.config.recycled_bytes_min {
-            return self.unlink_log(desk, request);
-        }
-        let (dir, name) = (desk.recycle_dir(), desk.new_recycled());
-        desk.run(Owner::Nobody, vec![Step::CreateDir(dir.clone()), Step::SyncDir(None)]);
-        let to = Path { dir: Some(dir.clone()), name: name.clone() };
-        let from = layout::log(segment, self.meta.base);
-        // Only once both names are settled is the file surely in one place: see `start` for a crash in between.
-        let source = Step::SyncDir(Some(layout::dir(segment)));
-        let steps = vec![Step::Rename { from, to }, source, Step::SyncDir(Some(dir))];
-        self.removing(desk, request, Removing::Log(Some(name)), steps);
-    }
-
-    fn unlink_log(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        let log = layout::log(self.meta.segment, self.meta.base);
-        self.removing(desk, request, Removing::Log(None), vec![Step::Remove(log)]);
-    }
-
-    fn remove_meta(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        let segment = self.meta.segment;
-        let dir = Some(layout::dir(segment));
-        desk.run(Owner::Nobody, vec![Step::Remove(layout::meta_aside(segment))]);
-        // The log is gone for good before the file that explains it: a crash leaves a removal to finish, never
-        // bytes that nothing explains.
-        let steps = vec![Step::SyncDir(dir.clone()), Step::Remove(layout::meta(segment)), Step::SyncDir(dir)];
-        self.removing(desk, request, Removing::Meta, steps);
-    }
-
-    fn remove_dir(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        let segment = self.meta.segment;
-        let mut steps = vec![Step::RemoveDir(layout::dir(segment))];
-        // Durable together: what was removed in order is not gone.
-        steps.extend(desk.marks.contains(&segment).then(|| Step::RemoveDir(layout::mark(segment))));
-        steps.push(Step::SyncDir(None));
-        self.removing(desk, request, Removing::Dir, steps);
-    }
-
-    fn removing(&mut self, desk: &mut Desk, request: Option<RequestId>, stage: Removing, steps: Vec<Step>) {
-        self.task = Some(Box::new(Task::Delete(Delete { request, stage })));
-        desk.run(Owner::Task(self.meta.segment), steps);
-    }
-
-    fn deleted(&mut self, desk: &mut Desk, request: Option<RequestId>) {
-        self.gone = true;
-        desk.unrecorded.remove(&self.meta.segment);
-        desk.unmark(self.meta.segment);
-        if let Some(request) = request {
-            desk.reply(request, Reply::Deleted);
-        }
     }
 }
