@@ -35,8 +35,8 @@ use crate::node::{Node, Owner};
 use crate::planted::Bug;
 use crate::upkeep;
 
-/// Removals under way at one time, so that the end of a large topic does not hold up appends: each takes syncs of its own.
-const REMOVALS_MAX: usize = 16;
+/// Removals under way at one time, so that the end of a large topic does not hold up appends.
+const REMOVALS_MAX: usize = 64;
 /// Pause before removals that failed are tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Longest pause.

@@ -211,10 +211,21 @@ impl Single {
 
     /// Lets time pass.
     pub fn tick(&mut self, time: std::time::Duration) {
+        let actions = self.ticked(time);
+        self.act(actions);
+    }
+
+    /// The same without waiting: what it asked of the disk is submitted. How many jobs that is.
+    pub fn send_tick(&mut self, time: std::time::Duration) -> usize {
+        let actions = self.ticked(time);
+        self.submit(actions)
+    }
+
+    fn ticked(&mut self, time: std::time::Duration) -> Vec<Action> {
         self.now = self.now.plus(time);
         let mut actions = Vec::new();
         self.store.tick(self.now, &mut actions);
-        self.act(actions);
+        actions
     }
 
     fn act(&mut self, actions: Vec<Action>) -> BTreeMap<RequestId, Reply> {

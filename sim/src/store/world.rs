@@ -94,7 +94,7 @@ impl World {
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
-            recycled_for: Duration::from_secs(if seed / 86 % 2 == 0 { 1 } else { 3600 }),
+            recycled_for: Duration::from_secs(if (seed / 86).is_multiple_of(2) { 1 } else { 3600 }),
             bug: options.bug,
             ..Config::default()
         };

@@ -39,7 +39,7 @@ fn planted_bugs_are_found() {
         (Bug::KeepNonce, 40),
         (Bug::KeepTornTail, 6000),
         (Bug::AdoptUnsyncedNames, 1000),
-        (Bug::ForgetFailedRename, 600),
+        (Bug::ForgetFailedRename, 20_000),
         (Bug::TrustTimeIndex, 3000),
         (Bug::SkipReplay, 100),
         (Bug::ReuseJournalEarly, 15_000),

@@ -1,8 +1,11 @@
 //! Ten thousand copies on one node: descriptors and memory stay bounded whatever is asked of all of them at once.
 
-use malachi_sim::disk::{Faults, SimDisk};
+use std::time::Duration;
+
+use malachi_sim::disk::{Faults, Side, SimDisk};
 use malachi_sim::store::single::Single;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
+use storage::segment::layout;
 use storage::store::{Config, Reply, Request};
 use types::limits::OPEN_COPIES_DEFAULT;
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
@@ -118,4 +121,41 @@ fn small_appends_that_share_a_large_sync_are_not_written_twice() {
     // Zeros follow the first, and the last once the disk rests.
     let written = store.disk.counts().write_bytes - before;
     assert!((40_000..52_000).contains(&written), "{written}");
+}
+
+#[test]
+fn copies_that_rest_record_their_ends_a_few_at_a_time() {
+    let config = Config { journal_bytes: 0, preallocate_bytes: (0, 0), ..Config::default() };
+    let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
+    for range in 0..40 {
+        store.create(segment(range));
+        store.append(segment(range), b"one").expect("a healthy disk");
+    }
+    let before = store.disk.counts().write_bytes;
+    assert_eq!(store.send_tick(Duration::from_secs(2)), 4, "an append would wait for no more");
+    store.burst([]);
+    let recorded = |store: &Single| (store.disk.counts().write_bytes - before) / 104;
+    assert_eq!(recorded(&store), 32, "the others of a tick follow");
+    store.idle();
+    assert_eq!(recorded(&store), 40);
+}
+
+#[test]
+fn every_copy_has_its_turn_to_record_its_end_however_slow_the_device_is() {
+    let config = Config { journal_bytes: 0, preallocate_bytes: (0, 0), ..Config::default() };
+    let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
+    (0..60).for_each(|range| drop(store.create(segment(range))));
+    let meta = |store: &Single, range| {
+        store.disk.bytes(&layout::meta(segment(range)).to_string(), Side::View).map(<[u8]>::to_vec)
+    };
+    let made: Vec<_> = (0..60).map(|range| meta(&store, range)).collect();
+    // More come to rest with each tick than it takes.
+    for base in 0..2 {
+        store.burst((0..60).map(|range| append(range, base, b"one")));
+        assert_eq!(store.send_tick(Duration::from_secs(2)), 4);
+        // The next tick is there before these are done.
+        assert_eq!(store.send_tick(Duration::from_millis(250)), 0);
+        store.burst([]);
+    }
+    assert!((0..60).zip(made).all(|(range, made)| meta(&store, range) != made));
 }

@@ -109,3 +109,19 @@ fn whenever_the_power_goes_a_copy_is_whole_or_gone() {
         }
     }
 }
+
+#[test]
+fn nothing_is_kept_for_reuse_once_a_removal_or_a_creation_has_found_the_volume_full() {
+    for removes in [true, false] {
+        let mut store = removing(4, &[3; 4], 5);
+        store.append(LIVE, &[1; 1000]).expect("a healthy disk");
+        assert_eq!(store.gauges().recycled_files, 4);
+        store.disk.faults_mut().capacity_bytes = Some(0);
+        if removes {
+            store.call(Request::Delete { segment: LIVE });
+        } else {
+            store.create(segment(9));
+        }
+        assert!(!store.disk.list(Side::View).into_keys().any(|name| name.starts_with("recycle/")));
+    }
+}

@@ -8,6 +8,7 @@ use super::copy::{Mark, ReadOp, Recheck};
 use super::flights::Flights;
 use super::journal::Journal;
 use super::removals::{Cut, Removals};
+use super::resting::Resting;
 use super::spares::{Piece, Recycled, Spares};
 use super::start::Lookup;
 use super::{Action, Config, Notice, Reply, RequestId};
@@ -35,6 +36,8 @@ pub(super) enum Owner {
     Unmake(SegmentId),
     /// A cut of a file that nobody has reused.
     Unused(Name, Cut),
+    /// The record of the end of a copy that rests.
+    Rest,
     /// Zeros ahead of need.
     Piece(Piece),
     /// A read of a copy's log.
@@ -76,6 +79,7 @@ pub(super) struct Desk {
     cached_bytes: usize,
     /// Appended to since their durable end was last recorded.
     pub(super) unrecorded: BTreeMap<SegmentId, Instant>,
+    pub(super) resting: Resting,
     /// Files of removed copies, free for reuse, the oldest first.
     pub(super) recycled: VecDeque<Recycled>,
     /// Those that are on their way there.
@@ -121,6 +125,7 @@ impl Desk {
             cached: VecDeque::new(),
             cached_bytes: 0,
             unrecorded: BTreeMap::new(),
+            resting: Resting::default(),
             recycled: VecDeque::new(),
             recycling: 0,
             next_recycled: 0,

@@ -18,13 +18,13 @@ mod journal;
 mod removals;
 pub(crate) mod replay;
 mod request;
+mod resting;
 mod spares;
 mod start;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use types::{Instant, SegmentId, limits};
+use types::{Instant, SegmentId};
 
 pub use config::Config;
 pub use gauges::Gauges;
@@ -39,10 +39,8 @@ use self::start::Start;
 use crate::disk;
 use crate::format::meta::Meta;
 
-/// Durable ends recorded with each tick: an append arriving now waits for the syncs that these share.
-const RECORDS_PER_TICK: usize = 32;
-/// The same while copies are being opened: whoever reads many of them would wait for each of these ticks.
-const RECORDS_PER_BUSY_TICK: usize = 4;
+/// Marks removed at one time: an append arriving now waits for them.
+const RELEASES_MAX: usize = 32;
 
 /// Copies whose `copy.meta` could not be read at the start that are tried again with each tick.
 const UNREAD_PER_TICK: usize = 4;
@@ -101,6 +99,7 @@ impl Store {
             }
             Some(Owner::MakeJournal(files)) => self.journal_made(files, result),
             Some(Owner::Unused(name, cut)) => self.desk.unused_cut(name, cut, result.is_err()),
+            Some(Owner::Rest) => self.end_recorded(),
             Some(Owner::Piece(piece)) => self.piece_done(piece, result),
             Some(Owner::Read(segment, op)) => {
                 self.with(segment, |copy, desk| copy.read_done(desk, op, result))
@@ -124,15 +123,7 @@ impl Store {
     /// of need, reads again what could not be read. Call it a few times a second.
     pub fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.desk.now = now;
-        let idle = Duration::from_millis(limits::IDLE_RECORD_MS);
-        let due = |(_, since): &(&SegmentId, &Instant)| now.since(**since) >= idle;
-        let most = if self.desk.opening > 0 { RECORDS_PER_BUSY_TICK } else { RECORDS_PER_TICK };
-        let due = self.desk.unrecorded.iter().filter(due).map(|(segment, _)| *segment).take(most);
-        let due: Vec<SegmentId> = due.collect();
-        for segment in due {
-            self.desk.unrecorded.remove(&segment);
-            self.with(segment, |copy, desk| copy.record_end(desk));
-        }
+        self.record_ends();
         self.write_back();
         self.read_unread();
         self.desk.drop_unused();
@@ -172,7 +163,7 @@ impl Store {
         let is_here = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Here(_)));
         let due =
             self.desk.sealed_marks.iter().copied().filter(is_here).filter(|segment| is_recorded(*segment));
-        for segment in due.take(RECORDS_PER_TICK).collect::<Vec<_>>() {
+        for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
             self.desk.unmark(segment);
         }
         self.settle(out);

@@ -46,7 +46,7 @@ pub(super) struct Spares {
     looked_at: Option<SegmentId>,
     /// Nothing is tried before: something failed, or the device has enough to do.
     rest_until: Option<Instant>,
-    /// When an append found the volume full last.
+    /// When the volume was found full last.
     full_at: Option<Instant>,
 }
 
@@ -82,7 +82,7 @@ impl Desk {
         self.recycled.pop_back().map(|file| file.name).or_else(|| self.spares.ready.pop())
     }
 
-    /// An append found the volume full: the files that were kept for later give their space back.
+    /// The volume was found full: the files that were kept for later give their space back.
     pub(super) fn ran_out_of_space(&mut self) {
         self.spares.full_at = Some(self.now);
         let recycled = std::mem::take(&mut self.recycled).into_iter().map(|file| file.name);

@@ -1,4 +1,4 @@
-//! What a reader that goes through a file leaves behind in the page cache: nothing, unless another follows it.
+//! What a reader that goes through a file leaves behind in the page cache: its last few MiB, unless another follows it.
 //!
 //! A backlog is mostly read once. Kept, it would take a new page for every 4 KiB and push out what is read often; given
 //! back, the same few pages carry all of it.

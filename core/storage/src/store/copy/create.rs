@@ -147,6 +147,9 @@ impl Copy {
             }
             (Making::Waits { .. } | Making::All | Making::Look | Making::Files, Err(error)) => {
                 let is_full = error.kind == ErrorKind::Full;
+                if is_full {
+                    desk.ran_out_of_space();
+                }
                 let made_nothing =
                     task.stage == Making::Look || (is_full && task.stage == Making::All && error.step == 0);
                 self.not_created(desk, &task, Error::Storage(error));

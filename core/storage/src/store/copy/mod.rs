@@ -372,7 +372,8 @@ impl Copy {
         };
         self.meta.durable_position = log.written.position;
         self.meta.durable_end = log.written.end;
-        self.replace_meta(desk, Owner::Nobody);
+        desk.resting.recording += 1;
+        self.replace_meta(desk, Owner::Rest);
     }
 
     /// Whether `copy.meta` says less of the durable end than there is to say.

@@ -66,7 +66,12 @@ impl Copy {
         }
         match (task.stage, result) {
             // On a full volume the intent cannot be recorded, and space is what removal gives back.
-            (Removing::Mark, marked) => self.remove_log(desk, request, marked.is_ok()),
+            (Removing::Mark, marked) => {
+                if marked.as_ref().is_err_and(|error| error.kind == ErrorKind::Full) {
+                    desk.ran_out_of_space();
+                }
+                self.remove_log(desk, request, marked.is_ok());
+            }
             (Removing::Waits, _) => unreachable!("nothing was asked of the disk"),
             (Removing::Recycle(name, len), Ok(_)) => {
                 desk.recycled.push_back(Recycled { name, len, since: desk.now });
