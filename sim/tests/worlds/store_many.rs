@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use malachi_sim::disk::{Faults, Side, SimDisk};
 use malachi_sim::store::single::Single;
+use storage::disk::Disk;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
 use storage::segment::layout;
 use storage::store::{Config, Reply, Request};
@@ -123,14 +124,30 @@ fn small_appends_that_share_a_large_sync_are_not_written_twice() {
     assert!((40_000..52_000).contains(&written), "{written}");
 }
 
-#[test]
-fn copies_that_rest_record_their_ends_a_few_at_a_time() {
+/// A store with so many copies, each of which has just been appended to.
+fn appended_to(copies: u64) -> Single {
     let config = Config { journal_bytes: 0, preallocate_bytes: (0, 0), ..Config::default() };
     let mut store = Single::start(SimDisk::new(1, Faults::none()), &config);
-    for range in 0..40 {
+    for range in 0..copies {
         store.create(segment(range));
         store.append(segment(range), b"one").expect("a healthy disk");
     }
+    store
+}
+
+#[test]
+fn on_a_slow_device_the_ends_that_are_left_are_recorded_together() {
+    for (first_took, next) in [(Duration::ZERO, 4), (Duration::from_millis(250), 28)] {
+        let mut store = appended_to(40);
+        assert_eq!([store.send_tick(Duration::from_secs(2)), store.send_tick(first_took)], [4, 0]);
+        assert!((0..4).all(|_| store.step()));
+        assert_eq!(std::iter::from_fn(|| store.disk.wait()).count(), next);
+    }
+}
+
+#[test]
+fn copies_that_rest_record_their_ends_a_few_at_a_time() {
+    let mut store = appended_to(40);
     let before = store.disk.counts().write_bytes;
     assert_eq!(store.send_tick(Duration::from_secs(2)), 4, "an append would wait for no more");
     store.burst([]);

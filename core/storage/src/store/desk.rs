@@ -214,7 +214,7 @@ impl Desk {
         Name::new("recycle").expect("lower-case letters make a name")
     }
 
-    /// One of them.
+    /// The path of a file that waits for reuse.
     pub(super) fn recycle_path(&self, name: Name) -> Path {
         Path { dir: Some(self.recycle_dir()), name }
     }
