@@ -18,6 +18,7 @@ use crate::late::Wanted;
 use crate::node::Node;
 use crate::reading::{Membered, Most, Purpose, Reading};
 use crate::tiles;
+use crate::waiters::Waits;
 
 /// Why a fetch was refused or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +63,15 @@ pub(crate) enum Parked {
     UnbornStream,
     /// For records at the end of the ranges it reads.
     AtEnd(Reading),
+}
+
+impl Waits for Parked {
+    fn tiles(&self) -> Option<&[Tile]> {
+        match self {
+            Self::AtEnd(reading) => Some(reading.tiles()),
+            Self::Unborn(..) | Self::UnbornStream => None,
+        }
+    }
 }
 
 /// Where a fetch starts.
@@ -275,18 +285,11 @@ impl Node {
             self.tell_watchers(range);
         }
         let span = range.and_then(|id| self.core.meta.of(id.topic).range(id)).map(|range| range.span);
-        let Some(span) = span else {
-            for (id, parked) in self.waiters.take_topic(topic) {
-                self.resume(id, parked, range);
-            }
-            return;
+        let woken = match span {
+            Some(span) => self.waiters.take_span(topic, span),
+            None => self.waiters.take_topic(topic),
         };
-        // Of a thousand members that wait one or two read there.
-        let reads_there = |parked: &Parked| match parked {
-            Parked::AtEnd(reading) => !tiles::overlapping(reading.tiles(), span).is_empty(),
-            Parked::Unborn(..) | Parked::UnbornStream => true,
-        };
-        for (id, parked) in self.waiters.take_topic_where(topic, reads_there) {
+        for (id, parked) in woken {
             self.resume(id, parked, range);
         }
     }

@@ -149,6 +149,13 @@ impl KeySpan {
         Some((Self { start: self.start, end: middle }, Self { start: middle, end: self.end }))
     }
 
+    /// The block that it is a half of; `None` for all `2^32` positions.
+    #[must_use]
+    pub fn doubled(self) -> Option<Self> {
+        let start = self.start & !self.size();
+        Self::new(start, start + 2 * self.size())
+    }
+
     /// Whether the two are the halves of one aligned block. Symmetric; nothing is its own buddy.
     #[must_use]
     pub fn is_buddy_of(self, other: Self) -> bool {
