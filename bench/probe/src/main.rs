@@ -4,6 +4,7 @@
 //! the device does alone. Whatever is written is read back, and a measurement that finds something missing fails.
 
 mod bare;
+mod beside;
 mod broker;
 mod cluster;
 mod copies;

@@ -2,7 +2,7 @@
 //!
 //! Each load has a new broker, and its limit is measured next to it. Both are short and there are many rounds, because
 //! a shared device is another one a few seconds later. Prints the median of `ROUNDS` rounds of `SECONDS_EACH`, with the
-//! least and the most. `ONLY` is one of `small`, `large`, `tail`, `catch-up` and `replicated`.
+//! least and the most. `ONLY` is one of `small`, `large`, `tail`, `catch-up`, `replicated` and `beside`.
 
 use std::io::Write;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::disk::Pages;
 use crate::load::{self, Report};
 use crate::probe::{Probe, say};
-use crate::{bare, copies, disk, paced, setting};
+use crate::{bare, beside, copies, disk, paced, setting};
 
 const P1: &str = "--connections 1 --record-size 1000";
 const P2: &str = "--connections 64 --record-size 100";
@@ -23,8 +23,8 @@ const P4: &str = "--connections 8 --in-flight 8 --batch 4 --record-size 16384";
 const TAIL: &str = "--scenario tail --connections 2 --batch 100 --record-size 1000 --window 10000 --max 1000";
 /// Records of 1,000 bytes that a reader catches up on.
 const CATCH_UP_RECORDS: u32 = 2_000_000;
-/// Rounds of that, at the most: they are long.
-const CATCH_UP_ROUNDS: u64 = 3;
+/// Rounds of that, and of what disturbs a producer, at the most: they are long.
+const LONG_ROUNDS: u64 = 3;
 
 const BARE: &str = "a bare durable server";
 const PACED: &str = "a bare server and consumer at that rate";
@@ -38,10 +38,10 @@ const RECYCLING: Settings =
 
 /// Figures by name, in the order in which they came first: of each round, what was reached and its limit.
 #[derive(Default)]
-struct Table(Vec<(String, &'static str, Vec<[f64; 2]>)>);
+pub(crate) struct Table(Vec<(String, &'static str, Vec<[f64; 2]>)>);
 
 impl Table {
-    fn add(&mut self, what: &str, figure: f64, against: &'static str, limit: f64) {
+    pub(crate) fn add(&mut self, what: &str, figure: f64, against: &'static str, limit: f64) {
         // Rounds take minutes.
         drop(writeln!(std::io::stderr(), "{what}: {figure:.2}; {against}: {limit:.2}"));
         match self.0.iter_mut().find(|row| row.0 == what && row.1 == against) {
@@ -85,8 +85,11 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         if wants("small") {
             small(program, &mut table).await;
         }
-        if wants("catch-up") && round < CATCH_UP_ROUNDS {
+        if wants("catch-up") && round < LONG_ROUNDS {
             catch_up(program, &mut table).await?;
+        }
+        if wants("beside") && round < LONG_ROUNDS {
+            beside::measure(program, &mut table).await?;
         }
     }
     table.print();
@@ -224,7 +227,28 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
         before as f64 / 1024.0,
     );
     table.add("C3, MB at the most since its start", probe.peak_kib() as f64 * 1.024e-3, "the limit", 512.0);
+    drop(broker);
+    tail_at_retention(program, full / 2, seconds, table).await;
     Ok(())
+}
+
+/// The state that a log is in for most of its life: no append changes the length of a file.
+async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut Table) {
+    let mut broker = Broker::new(program);
+    broker.settings = RECYCLING.to_vec();
+    broker.start().await;
+    let load = format!("{TAIL} --rate {rate} --warmup 3 --no-verify");
+    let (told, ms) = withheld(|| load::run(program, broker.port(), seconds, &load));
+    let what = "C1 at its retention (not read back)";
+    table.add(&format!("{what}, ms that the host withheld"), ms, "of", (seconds + 3) as f64 * 1e3);
+    for (share, key, wanted) in [("p99", "p99", 3.0), ("p99.9", "p999", 10.0)] {
+        table.add(
+            &format!("{what}, {share}, ms"),
+            told.number(&format!("/latency_ms/{key}")),
+            "wanted",
+            wanted,
+        );
+    }
 }
 
 async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
