@@ -600,7 +600,7 @@ pub enum Notice {
         copies: usize,
         /// The first few.
         names: Vec<String>,
-        /// Whether they are removed.
+        /// Whether all of them are to be removed.
         removing: bool,
     },
     /// Something of what is done without anybody asking.

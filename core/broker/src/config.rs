@@ -62,6 +62,8 @@ pub struct Config {
     pub prepares_segments: bool,
     /// Whether sealed copies move to nodes that hold much less than the others.
     pub balances: bool,
+    /// Segments or copies that a walk over all of them looks at in one step, at least 1: an append waits for no more.
+    pub walk_max: usize,
     /// Age at which an active segment is sealed; `None` never.
     pub segment_age: Option<Duration>,
     /// Largest body of a response, bytes.
@@ -155,6 +157,9 @@ pub enum Formation {
 pub enum Sweep {
     /// They are told of and removed.
     Delete,
+    /// They are told of, and removed if the metadata has known their topic. Metadata that is older than a topic takes its
+    /// copies for orphans too; those stay.
+    Known,
     /// They are told of.
     Report,
     /// They are not looked for.
@@ -201,6 +206,7 @@ impl Config {
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             prepares_segments: false,
             balances: true,
+            walk_max: limits::WALK_MAX,
             segment_age: None,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             waiters_max: limits::WAITERS_MAX,

@@ -93,8 +93,9 @@ impl Node {
     pub(crate) fn topic_vanished(&mut self, topic: TopicId) {
         let mut copies = Vec::new();
         if self.core.config.has_bug(Bug::GoneUnderway) {
-            copies
-                .extend(self.core.copies().map(|(segment, _)| segment).filter(|it| it.range.topic == topic));
+            copies.extend(
+                self.core.store().copies().map(|(segment, _)| segment).filter(|it| it.range.topic == topic),
+            );
         }
         self.topic_gone(topic, copies);
     }

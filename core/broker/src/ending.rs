@@ -175,7 +175,9 @@ impl Node {
         match cause {
             Cause::Size | Cause::Age => {
                 range.rolled_at = Some(self.core.now);
-                self.make_next(id, appended_end);
+                if range.crew.is_some() {
+                    self.make_next(id, appended_end);
+                }
             }
             Cause::Restart | Cause::Failure | Cause::Replaced | Cause::Moved | Cause::Lost => {}
         }
@@ -217,6 +219,7 @@ impl Node {
         if failed {
             return self.fence(id);
         }
+        let cause = ending.cause;
         let (base, bytes, end) = (ending.base, ending.bytes, ending.committed_end.unwrap_or(ending.base));
         if self.ranges.get(&id).is_some_and(|range| range.crew.is_some()) && waits {
             // Enough copies hold all of it, and none will take more: they are sealed once the end is recorded. Whoever
@@ -225,6 +228,10 @@ impl Node {
             return self.record(id, Extent { base, end, bytes, epoch, last_append: None, rebuilding, state });
         }
         self.seal_copy(id, end);
+        // Behind the seal, which the entry waits for: the two share their first syncs, and the others run beside the entry's.
+        if matches!(cause, Cause::Size | Cause::Age) {
+            self.make_next(id, end);
+        }
     }
 
     fn fence(&mut self, id: RangeId) {

@@ -632,18 +632,9 @@ impl Core {
         self.store.request(self.now, id, request, &mut self.store_actions);
     }
 
-    pub(crate) fn store_gauges(&self) -> store::Gauges {
-        self.store.gauges()
-    }
-
-    /// The copies that are here, in the order of their ids.
-    pub(crate) fn copies(&self) -> impl Iterator<Item = (SegmentId, store::Status)> {
-        self.store.copies()
-    }
-
-    /// Segments whose copies were made here and are gone.
-    pub(crate) fn gone_copies(&self) -> impl Iterator<Item = SegmentId> {
-        self.store.gone()
+    /// To look at; whoever wants something of it asks.
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
     }
 
     /// What there is of one copy here.

@@ -16,7 +16,7 @@
 //!   or does not serve;
 //! - metadata that is *older* than a copy (a range's next segment is still to come, and its copy is here) is not
 //!   believed about any: the node does not serve, and a person is told. A topic it has never heard of is not told
-//!   from one that was removed: whoever may put older metadata back has copies told of, not removed;
+//!   from one that was removed long ago: its copies go only by [`Sweep::Delete`];
 //! - what cannot be known to be ours is left alone: a copy without a readable `copy.meta` is never removed.
 //!
 //! A copy that is listed and not this node's any more is not looked for here: whoever moved it removes it.
@@ -33,6 +33,7 @@ use crate::config::Sweep;
 use crate::meta::{CLUSTER, Purpose};
 use crate::node::{Node, Owner};
 use crate::planted::Bug;
+use crate::retention::BETWEEN_STEPS;
 use crate::upkeep;
 
 /// Removals under way at one time, so that the end of a large topic does not hold up appends.
@@ -67,8 +68,10 @@ pub(crate) struct Orphans {
 /// The search for what an earlier lifetime or a lost removal left.
 #[derive(Debug, Default)]
 struct Pass {
-    /// When the next one begins; there once the node serves.
+    /// When the next one begins, or this one goes on; there once the node serves.
     due: Option<Instant>,
+    /// The copies are being looked through, a part with each step: up to this one, and these were found.
+    walking: Option<(SegmentId, BTreeSet<SegmentId>)>,
     /// It is being learnt whether the tables are up to date: about these copies, by this ring.
     asking: Option<(BTreeSet<SegmentId>, Option<u64>)>,
 }
@@ -94,6 +97,16 @@ enum Verdict {
 }
 
 impl Orphans {
+    fn is_removing(&self, segment: SegmentId) -> bool {
+        self.waiting.contains(&segment) || self.under_way.contains(&segment)
+    }
+
+    /// Copies that no topic listed at the last pass, and those on their way out.
+    pub(crate) fn count(&self) -> usize {
+        let staying = self.seen.keys().filter(|segment| !self.is_removing(**segment)).count();
+        staying + self.waiting.union(&self.under_way).count()
+    }
+
     /// Copies that are to be removed.
     #[cfg(feature = "planted")]
     pub(crate) fn waiting(&self) -> impl Iterator<Item = SegmentId> {
@@ -102,24 +115,17 @@ impl Orphans {
 }
 
 impl Node {
-    /// Copies of which metadata says this.
-    fn judged(&self, wanted: Verdict) -> impl Iterator<Item = SegmentId> {
-        let meta = &self.core.meta;
-        let judge = move |segment: SegmentId, status| verdict(meta.of(segment.range.topic), segment, status);
-        self.core.copies().filter(move |(id, status)| judge(*id, *status) == wanted).map(|(id, _)| id)
+    fn judge(&self, segment: SegmentId, status: Status) -> Verdict {
+        verdict(self.core.meta.of(segment.range.topic), segment, status)
     }
 
-    /// Copies that nobody lists and that nobody is removing.
-    fn unexplained(&self) -> impl Iterator<Item = SegmentId> {
-        let Orphans { waiting, under_way, .. } = &self.orphans;
+    /// Whether nobody lists a copy and nobody is removing it.
+    fn is_unexplained(&self, segment: SegmentId) -> bool {
         // What is left of a copy that is gone is that it was.
-        let is_over = |id: &SegmentId| {
-            verdict(self.core.meta.of(id.range.topic), *id, Status::Unread) == Verdict::Removed
-        };
-        let gone = self.core.gone_copies().filter(is_over);
-        self.judged(Verdict::Removed)
-            .chain(gone)
-            .filter(|id| !waiting.contains(id) && !under_way.contains(id))
+        let gone = || self.core.store().is_gone(segment).then_some(Status::Unread);
+        let status = self.core.copy(segment).or_else(gone);
+        status.is_some_and(|status| self.judge(segment, status) == Verdict::Removed)
+            && !self.orphans.is_removing(segment)
     }
 
     /// Why the metadata cannot be what was here last, if it cannot: it does not know of copies that were made only
@@ -132,12 +138,14 @@ impl Node {
             let home = meta.home(topic).filter(|home| !meta.is_gone(*home)).map(|home| meta.tables_of(home));
             home.is_some_and(|tables| tables.topic(topic).is_some_and(|row| tables.owns(&row.name)))
         };
-        let unheard: Vec<SegmentId> = self.judged(Verdict::Unheard).filter(is_placed).collect();
+        let copies = self.core.store().copies();
+        let unheard = copies.filter(|(segment, status)| self.judge(*segment, *status) == Verdict::Unheard);
+        let unheard: Vec<SegmentId> = unheard.map(|(segment, _)| segment).filter(is_placed).collect();
         let stop = Stop::Outdated { copies: unheard.len(), names: names(unheard.iter()) };
         (!unheard.is_empty()).then_some(stop)
     }
 
-    /// Begins a pass when one is due.
+    /// Begins a pass when one is due, or goes on with it.
     pub(crate) fn keep_orphans(&mut self) {
         let now = self.core.now;
         let off = self.core.config.orphans == Sweep::Off || self.core.config.has_bug(Bug::KeepOrphans);
@@ -148,8 +156,20 @@ impl Node {
         if due > now {
             return;
         }
+        let (after, mut removed) = match self.orphans.pass.walking.take() {
+            Some((after, found)) => (Some(after), found),
+            None => (None, BTreeSet::new()),
+        };
+        let (store, most) = (self.core.store(), self.core.config.walk_max);
+        let part: Vec<SegmentId> = store.copies_after(after).map(|(segment, _)| segment).take(most).collect();
+        removed.extend(part.iter().filter(|segment| self.is_unexplained(**segment)));
+        if let Some(last) = part.get(most - 1) {
+            self.orphans.pass.walking = Some((*last, removed));
+            self.orphans.pass.due = Some(now.plus(BETWEEN_STEPS));
+            return;
+        }
+        removed.extend(store.gone().filter(|segment| self.is_unexplained(*segment)));
         self.orphans.pass.due = Some(now.plus(self.core.config.orphan_sweep.every));
-        let removed: BTreeSet<SegmentId> = self.unexplained().collect();
         if removed.is_empty() {
             return self.orphans.seen.clear();
         }
@@ -193,11 +213,11 @@ impl Node {
     fn sweep(&mut self, asked: &BTreeSet<SegmentId>) {
         let (now, rules) = (self.core.now, self.core.config.orphan_sweep.clone());
         let unlisted: BTreeSet<SegmentId> =
-            self.unexplained().filter(|segment| asked.contains(segment)).collect();
+            asked.iter().copied().filter(|segment| self.is_unexplained(*segment)).collect();
         let known = std::mem::take(&mut self.orphans.seen);
         let is_new = unlisted.iter().any(|segment| !known.contains_key(segment));
-        let removing = self.core.config.orphans == Sweep::Delete;
         if is_new {
+            let removing = unlisted.iter().all(|segment| self.may_sweep(*segment));
             let (copies, names) = (unlisted.len(), names(unlisted.iter()));
             self.core.notice(Notice::OrphansFound { copies, names, removing });
         }
@@ -207,26 +227,32 @@ impl Node {
         };
         let mut seen: Vec<(SegmentId, Sighting)> =
             unlisted.iter().map(|segment| (*segment, sighting(segment))).collect();
-        seen.sort_by_key(|(segment, sighting)| (sighting.since, *segment));
+        // Those that stay must not take the places of those that go.
+        seen.sort_by_key(|(segment, sighting)| (!self.may_sweep(*segment), sighting.since, *segment));
         seen.truncate(rules.tracked_max.max(1));
         let hasty = self.core.config.has_bug(Bug::SweepAtFirstSight);
         let is_due = |(_, sighting): &&(SegmentId, Sighting)| {
             (sighting.passes >= rules.sightings && now.since(sighting.since) >= rules.min_age) || hasty
         };
-        if removing {
-            let due: Vec<SegmentId> = seen
-                .iter()
-                .filter(is_due)
-                .take(rules.removals_max.max(1))
-                .map(|(segment, _)| *segment)
-                .collect();
-            // Of a copy that is gone nothing is removed.
-            let here = due.iter().filter(|segment| self.core.copy(**segment).is_some());
-            self.orphans.swept.extend(here);
-            self.orphans.waiting.extend(due);
-        }
+        let due = seen.iter().filter(is_due).map(|(segment, _)| *segment);
+        let due: Vec<SegmentId> =
+            due.filter(|segment| self.may_sweep(*segment)).take(rules.removals_max.max(1)).collect();
+        // Of a copy that is gone nothing is removed.
+        let here = due.iter().filter(|segment| self.core.copy(**segment).is_some());
+        self.orphans.swept.extend(here);
+        self.orphans.waiting.extend(due);
         self.orphans.seen = seen.into_iter().collect();
         self.remove_more();
+    }
+
+    /// Whether a copy that nobody lists is to go, once that is sure.
+    fn may_sweep(&self, segment: SegmentId) -> bool {
+        match self.core.config.orphans {
+            Sweep::Delete => true,
+            // Also of a topic that is gone, if tables or entries that this process has read had it.
+            Sweep::Known => self.core.meta.home(segment.range.topic).is_some(),
+            Sweep::Report | Sweep::Off => false,
+        }
     }
 
     /// Removes a copy that nobody lists any more.
@@ -288,10 +314,12 @@ impl Node {
         self.core.notice(Notice::CopyLeft { segment, detail: error.to_string() });
     }
 
-    /// Copies that are here and that no topic lists, those on their way out included.
-    pub(crate) fn unlisted_copies(&self) -> usize {
+    /// Copies that are here and that no topic lists, those on their way out included; it looks at every one.
+    #[cfg(any(test, feature = "planted"))]
+    #[must_use]
+    pub fn unlisted_copies(&self) -> usize {
         let is_listed = |segment: SegmentId| self.core.meta.lists(segment);
-        self.core.copies().filter(|(segment, _)| !is_listed(*segment)).count()
+        self.core.store().copies().filter(|(segment, _)| !is_listed(*segment)).count()
     }
 }
 

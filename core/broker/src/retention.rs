@@ -34,7 +34,7 @@ const GROUPS_PER_STEP: usize = 10_000;
 /// Removals from the tables on their way at one time.
 const EXPIRING_MAX: usize = 256;
 /// Pause between two steps of a sweep.
-const BETWEEN_STEPS: Duration = Duration::from_millis(1);
+pub(crate) const BETWEEN_STEPS: Duration = Duration::from_millis(types::limits::WALK_PAUSE_MS);
 
 /// How far the sweep is.
 #[derive(Debug, Default)]

@@ -128,10 +128,8 @@ impl Node {
         let sealed = |(segment, status): (SegmentId, Status)| {
             (is_sealed(status) && self.sealed_extent(segment).is_some()).then_some(segment)
         };
-        let last = self.scrub.last;
-        let later = |segment: &SegmentId| last.is_none_or(|last| *segment > last);
-        let next = self.core.copies().filter_map(sealed).find(later);
-        let next = next.or_else(|| self.core.copies().filter_map(sealed).next());
+        let after = |last| self.core.store().copies_after(last).find_map(sealed);
+        let next = after(self.scrub.last).or_else(|| after(None));
         self.scrub.left -= 1;
         if next.is_none() {
             self.scrub.left = 0;

@@ -287,6 +287,10 @@ pub const BATCH_PLAIN_BYTES_MAX: usize = 1024 * 1024;
 
 /// Default size at which an active segment is sealed, bytes.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
+/// Segments or copies that a walk over all of them looks at in one step of the core.
+pub const WALK_MAX: usize = 1000;
+/// Between two steps of a walk, milliseconds.
+pub const WALK_PAUSE_MS: u64 = 1;
 /// Window of sequential scans (recovery, verification), bytes.
 pub const SCAN_WINDOW_BYTES: usize = 1024 * 1024;
 /// First read of a fetch from disk, bytes.

@@ -11,8 +11,9 @@ use super::world::{Happening, World};
 use crate::disk::SimDisk;
 use crate::invariants::{Violation, ensure, inv_05, inv_51};
 
-/// Jobs a node may have given a disk beside those its requests explain: openings, zeros, records of ends.
-const JOBS_UNEXPLAINED_MAX: usize = 100;
+/// Jobs a node may have given a disk beside those its requests explain: openings, zeros, records of ends, and two for
+/// each of the 64 copies that it removes at one time.
+const JOBS_UNEXPLAINED_MAX: usize = 100 + 2 * 64;
 
 /// A running process.
 #[derive(Debug)]

@@ -110,7 +110,8 @@ impl World {
         if chaos.random_bool(0.3) {
             faults.names = NameLoss::Prefix;
         }
-        let mut disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)];
+        let mut disks =
+            [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)].map(|disk| disk.in_run(seed));
         if options.verbose {
             disks.iter_mut().for_each(SimDisk::record_trace);
         }
@@ -236,6 +237,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.join_bytes = crate::disk::join_bytes(seed);
     config.store.preallocate_bytes = [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)];
     config.store.preallocate_below_bytes = 2000;
+    config.walk_max = crate::disk::walk_max(seed);
     config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;

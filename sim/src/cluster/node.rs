@@ -96,7 +96,7 @@ impl World {
             name: format!("n{number}"),
             life: 0,
             incarnation: Incarnation::ZERO,
-            disks: [SimDisk::new(seed, Faults::none()), SimDisk::new(!seed, Faults::none())],
+            disks: [seed, !seed].map(|own| SimDisk::new(own, Faults::none()).in_run(self.seed)),
             memo: Memo::default(),
             process: None,
             paused_until: 0,

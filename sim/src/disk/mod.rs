@@ -60,6 +60,16 @@ pub(crate) fn removal_piece_bytes(seed: u64) -> u64 {
     [u64::MAX, 400][(seed / 43 % 2) as usize]
 }
 
+/// How many segments or copies a node looks at in one step, in the run of a seed: all that a simulated one has, or few.
+pub(crate) fn walk_max(seed: u64) -> usize {
+    [3, 1000][(seed / 5 % 2) as usize]
+}
+
+/// How many of a hundred steps a disk gives to chores while others wait too: they fall far behind, or hardly.
+fn chore_pace(seed: u64) -> u32 {
+    [2, 20, 50, 90][(seed / 11 % 4) as usize]
+}
+
 /// A volume with one data directory, and the process that has it open.
 ///
 /// A clone is an independent copy that goes on exactly as the original would: with it a test can cut one
@@ -79,9 +89,20 @@ impl SimDisk {
         let fault_rng = SmallRng::seed_from_u64(seed ^ 0x6661_756c_7473_0000);
         Self {
             machine: Machine::new(fault_rng, faults),
-            queue: Queue::default(),
+            queue: Queue::new(Some(chore_pace(seed))),
             schedule: SmallRng::seed_from_u64(seed),
         }
+    }
+
+    /// The same, but no chore is overtaken: an append waits for all that was submitted before it. Only of a new disk.
+    #[must_use]
+    pub fn in_order(self) -> Self {
+        Self { queue: Queue::new(None), ..self }
+    }
+
+    /// As it is in the run of a seed: in a quarter of them [`in_order`](Self::in_order).
+    pub(crate) fn in_run(self, seed: u64) -> Self {
+        if seed / 54 % 4 == 2 { self.in_order() } else { self }
     }
 
     /// Runs one step of one outstanding job and says how long it took; `None` when there is none to run.
@@ -137,7 +158,7 @@ impl SimDisk {
     fn cut(&mut self) {
         // A submitted job may run to its end though nobody will ever hear of it.
         while self.machine.rng.random_bool(0.75) && self.step().is_some() {}
-        self.queue = Queue::default();
+        self.queue.clear();
     }
 
     fn note(&mut self, what: &str) {

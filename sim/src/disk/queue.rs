@@ -1,10 +1,10 @@
-//! Which step runs next: jobs in order, reading jobs at any moment, several jobs under one sync, and in any order
-//! those that reach nothing in common.
+//! Which step runs next: jobs in order, reading jobs at any moment, several jobs under one sync, in any order those that
+//! reach nothing in common, and chores at a pace of their own.
 //!
 //! Owns the outstanding jobs. Does not know what a step does: the machine runs them.
 //!
-//! Invariant: ordered jobs complete in the order they were submitted, and only after a sync that started
-//! after their last write.
+//! Invariant: ordered jobs complete in the order they were submitted, but for chores that are overtaken, and only after a
+//! sync that started after their last write.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,6 +33,10 @@ struct Running {
     id: JobId,
     /// What it reaches, when others may run beside it.
     reach: Option<BTreeSet<Place>>,
+    /// Whether later jobs may overtake it.
+    is_chore: bool,
+    /// What it works on, when it may overtake chores.
+    overtakes: Option<BTreeSet<Place>>,
     left: VecDeque<Piece>,
     /// Output of the last step that ran, or the failure that ended the job.
     result: Result<Output, Error>,
@@ -41,10 +45,10 @@ struct Running {
 impl Running {
     fn new(job: Job) -> Self {
         assert!(!job.steps.is_empty(), "a job has at least one step");
-        let reach = job.reach();
+        let (reach, is_chore, overtakes) = (job.reach(), job.chore().is_some(), job.overtakes());
         let pieces = job.steps.into_iter().enumerate();
         let left = pieces.map(|(index, step)| Piece { index, step, continued: false }).collect();
-        Self { id: job.id, reach, left, result: Ok(Output::Done) }
+        Self { id: job.id, reach, is_chore, overtakes, left, result: Ok(Output::Done) }
     }
 
     fn is_over(&self) -> bool {
@@ -98,20 +102,39 @@ struct Group {
     syncs: Option<Syncs>,
 }
 
+/// Jobs that keep their order.
+#[derive(Clone, Debug, Default)]
+struct Lane {
+    waiting: VecDeque<Running>,
+    running: Option<Group>,
+}
+
 /// All outstanding jobs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
-    waiting: VecDeque<Running>,
-    running: Option<Group>,
+    /// Of a hundred steps that either could take, so many go to the chores; `None` when nothing is overtaken.
+    chore_pace: Option<u32>,
+    main: Lane,
+    /// Taken off the front of the other.
+    chores: Lane,
     readers: Vec<Running>,
     done: VecDeque<Completion>,
 }
 
 impl Queue {
+    pub(crate) fn new(chore_pace: Option<u32>) -> Self {
+        Self { chore_pace, ..Self::default() }
+    }
+
+    /// Drops all that is outstanding.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new(self.chore_pace);
+    }
+
     pub(crate) fn submit(&mut self, job: Job) {
         let reading = job.steps.iter().all(Step::is_reading);
         let job = Running::new(job);
-        if reading { self.readers.push(job) } else { self.waiting.push_back(job) }
+        if reading { self.readers.push(job) } else { self.main.waiting.push_back(job) }
     }
 
     pub(crate) fn ready(&mut self) -> Option<Completion> {
@@ -120,13 +143,12 @@ impl Queue {
 
     /// Jobs not completed, or whose completion nobody has taken.
     pub(crate) fn outstanding(&self) -> usize {
-        let running = self.running.as_ref().map_or(0, |group| group.jobs.len());
-        self.waiting.len() + running + self.readers.len() + self.done.len()
+        self.main.len() + self.chores.len() + self.readers.len() + self.done.len()
     }
 
     /// Runs one step of one job; false when there is none to run.
     pub(crate) fn step(&mut self, rng: &mut SmallRng, machine: &mut Machine) -> bool {
-        let ordered = self.running.is_some() || !self.waiting.is_empty();
+        let ordered = self.main.len() + self.chores.len() > 0;
         match (ordered, self.readers.is_empty()) {
             (false, true) => return false,
             (true, true) => self.step_ordered(rng, machine),
@@ -149,21 +171,65 @@ impl Queue {
     }
 
     fn step_ordered(&mut self, rng: &mut SmallRng, machine: &mut Machine) {
-        let watched = !self.readers.is_empty();
-        if self.running.is_none() {
-            self.running = self.gather(rng);
+        if self.main.running.is_none() {
+            self.set_chores_aside();
+            let passing = self.passing();
+            self.main.running = self.main.gather(passing, rng);
         }
-        let Some(group) = &mut self.running else { return };
-        if group.step(rng, watched, machine) {
-            let group = self.running.take().expect("it just ran");
+        let is_behind =
+            self.chores.len() > 0 && self.chore_pace.is_some_and(|pace| rng.random_ratio(pace, 100));
+        let lane = if is_behind || self.main.running.is_none() { &mut self.chores } else { &mut self.main };
+        if lane.running.is_none() {
+            lane.running = lane.gather(lane.waiting.len(), rng);
+        }
+        if let Some(group) = &mut lane.running
+            && group.step(rng, !self.readers.is_empty(), machine)
+        {
+            let group = lane.running.take().expect("it just ran");
             self.done.extend(group.jobs.into_iter().map(Running::completion));
         }
     }
 
-    /// Takes the next job, with some of those behind it when they can share its syncs or run beside it.
-    fn gather(&mut self, rng: &mut SmallRng) -> Option<Group> {
-        let able = self.waiting.iter().take_while(|job| job.can_share()).count();
-        let beside = self.waiting.iter().take(ABREAST_MAX);
+    /// Those at the front. One that only closes goes there when it has to wait.
+    fn set_chores_aside(&mut self) {
+        while self.chore_pace.is_some()
+            && let Some(first) = self.main.waiting.front()
+            && first.is_chore
+            && !self.passes(first)
+        {
+            self.chores.waiting.extend(self.main.waiting.pop_front());
+        }
+    }
+
+    /// Whether a job may overtake the chores that are set aside.
+    fn passes(&self, job: &Running) -> bool {
+        let mut reaches = self.chores.jobs().flat_map(|chore| &chore.reach);
+        job.overtakes.as_ref().is_some_and(|places| reaches.all(|reach| reach.is_disjoint(places)))
+    }
+
+    /// How many of the jobs that wait may run now.
+    fn passing(&self) -> usize {
+        if self.chores.len() == 0 {
+            return self.main.waiting.len();
+        }
+        self.main.waiting.iter().take_while(|job| self.passes(job)).count()
+    }
+}
+
+impl Lane {
+    fn jobs(&self) -> impl Iterator<Item = &Running> {
+        self.running.iter().flat_map(|group| &group.jobs).chain(&self.waiting)
+    }
+
+    fn len(&self) -> usize {
+        self.waiting.len() + self.running.as_ref().map_or(0, |group| group.jobs.len())
+    }
+
+    /// Takes the next job, with some of those behind it when they can share its syncs or run beside it; all of them among the
+    /// `first`.
+    fn gather(&mut self, first: usize, rng: &mut SmallRng) -> Option<Group> {
+        let able = self.waiting.range(..first).take_while(|job| job.can_share()).count();
+        let beside = self.waiting.range(..first).take(ABREAST_MAX);
         let beside = beside.take_while(|job| job.reach.is_some() && !job.can_share()).count();
         let (most, manner) = if able > 0 { (able, Manner::Shared) } else { (beside, Manner::Abreast) };
         let take = match most {
@@ -172,7 +238,7 @@ impl Queue {
             most if rng.random_bool(0.5) => most,
             most => rng.random_range(1..=most),
         };
-        let jobs: Vec<_> = self.waiting.drain(..take.min(self.waiting.len())).collect();
+        let jobs: Vec<_> = self.waiting.drain(..take.min(first)).collect();
         (!jobs.is_empty()).then_some(Group { jobs, manner, written: 0, syncs: None })
     }
 }

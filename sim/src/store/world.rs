@@ -108,7 +108,7 @@ impl World {
         config.spare_files_max = rng.random_range(0..3);
         config.spare_bytes = [600, 3000][rng.random_range(0..2)];
         config.spare_piece_bytes = 1000;
-        let mut disk = SimDisk::new(seed, faults);
+        let mut disk = SimDisk::new(seed, faults).in_run(seed);
         if options.verbose {
             disk.record_trace();
         }

@@ -66,7 +66,8 @@ impl World {
         if rng.random_bool(0.3) {
             faults.names = NameLoss::Prefix;
         }
-        let disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)];
+        let disks =
+            [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)].map(|disk| disk.in_run(seed));
         Self {
             options,
             config: config(seed, options, &mut rng),
@@ -139,7 +140,7 @@ impl World {
         self.read_everything()?;
         let Some(node) = &self.node else { return Ok(()) };
         let damaged: BTreeSet<SegmentId> = node.damaged().collect();
-        let unlisted = node.gauges().unlisted_copies;
+        let unlisted = node.unlisted_copies();
         crate::invariants::p_37::gone(unlisted)?;
         let here = self.directories();
         for (segment, listed) in &self.judge.listed {
@@ -480,6 +481,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.open_copies_max = rng.random_range(1..5);
     config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.preallocate_bytes = (0, 0);
+    config.walk_max = crate::disk::walk_max(seed);
     config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;

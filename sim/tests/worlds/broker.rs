@@ -6,9 +6,9 @@ use malachi_sim::broker::{self as world, Options};
 use crate::common::seeds;
 
 #[test]
-fn twelve_hundred_seeds_keep_every_promise() {
+fn two_thousand_seeds_keep_every_promise() {
     let mut total = world::Summary::default();
-    for seed in 0..1200 {
+    for seed in 0..2000 {
         match world::run(seed, Options::default()) {
             Ok(summary) => total.add(summary),
             Err(failure) => panic!("{failure}"),
@@ -25,10 +25,13 @@ fn twelve_hundred_seeds_keep_every_promise() {
     assert!(cuts.in_split > 100 && cuts.in_handover > 20, "{cuts:?}");
 }
 
-/// Seed 5792: a creation found the volume full, and was cleared away but for its mark.
+/// Seed 5792: a creation found the volume full, and was cleared away but for its mark. Seed 1928: the same, because the
+/// removal of the mark was a job of its own, which ran last.
 #[test]
 fn a_copy_that_never_was_is_not_told_as_lost() {
-    world::run(5792, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+    for seed in [5792, 1928] {
+        world::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+    }
 }
 
 /// Runs seeds with a bug put in until one fails; gives how many it took.

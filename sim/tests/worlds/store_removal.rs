@@ -1,10 +1,11 @@
 //! Stories about many copies that are removed at one time, as when a topic is deleted.
 
-use malachi_sim::disk::{Faults, Side, SimDisk};
+use malachi_sim::disk::{Class, Faults, Injection, Side, SimDisk};
 use malachi_sim::store::single::Single;
+use storage::disk::ErrorKind;
 use storage::segment::layout;
-use storage::store::{Config, Request, Status};
-use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
+use storage::store::{Config, Error, Reply, Request, Status};
+use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 const PIECE: usize = 3000;
 /// It stays, and takes appends meanwhile.
@@ -24,7 +25,8 @@ fn removing(seed: u64, batches: &[usize], recycled_files_max: usize) -> Single {
         block_bytes: 1,
         ..Config::default()
     };
-    let mut store = Single::start(SimDisk::new(seed, Faults::none()), &config);
+    // As a device has it that does one thing at a time, whichever thread asks.
+    let mut store = Single::start(SimDisk::new(seed, Faults::none()).in_order(), &config);
     store.create(LIVE);
     for (seq, count) in (0..).zip(batches) {
         store.create(segment(seq));
@@ -107,6 +109,20 @@ fn whenever_the_power_goes_a_copy_is_whole_or_gone() {
         if is_over {
             return assert_eq!(log_bytes(&store, 2), 0);
         }
+    }
+}
+
+/// Each of its syncs of a directory in turn, the last of which is the mark's.
+#[test]
+fn a_creation_that_finds_the_volume_full_never_leaves_its_mark_alone() {
+    for (seed, skip) in (0..100).zip((0..4).cycle()) {
+        let mut store = Single::start(SimDisk::new(seed, Faults::none()), &Config::default());
+        store.disk.inject(Injection { skip, ..Injection::next(Class::SyncDir, ErrorKind::Full) });
+        assert!(matches!(store.create(LIVE), Reply::Failed(_)));
+        store.burst([]);
+        let fence = Request::Fence { segment: LIVE, epoch: Epoch(2) };
+        let reply = store.after_power_loss().call(fence);
+        assert!(matches!(reply, Reply::Failed(Error::NoSuchSegment)), "seed {seed}: {reply:?}");
     }
 }
 

@@ -194,7 +194,7 @@ impl Node {
     /// What only the node itself knows.
     fn own_troubles(&self, facts: &mut Facts) -> Troubles {
         let mut troubles = Troubles::default();
-        for (_, status) in self.core.copies() {
+        for (_, status) in self.core.store().copies() {
             match status {
                 Status::Here(extent) => match extent.state {
                     CopyState::Latched(_) => troubles.latched += 1,

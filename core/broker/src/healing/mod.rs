@@ -19,12 +19,13 @@ mod pass;
 mod quiet;
 mod quorum;
 mod seal;
+mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use storage::store;
-use types::{Instant, NodeId, Offset, SegmentId};
+use types::{Instant, NodeId, Offset, SegmentId, VnodeId};
 
 use crate::action;
 use crate::copies::CopyAnswer;
@@ -59,6 +60,8 @@ pub(crate) struct Healing {
     to_mend: VecDeque<SegmentId>,
     /// Segments whose copies, of nodes that could be reached, were found whole. Of vnodes that are led here.
     settled: BTreeSet<SegmentId>,
+    /// Which vnodes those were at the last pass, and by which version of the ring; `None` while that changed.
+    led: Option<(u64, Vec<VnodeId>)>,
     /// Those that had fewer whole copies than they shall have when they were looked at last, and since when.
     short: BTreeMap<SegmentId, Instant>,
     /// Copies that are to go to emptier nodes, by the last pass.
@@ -72,6 +75,8 @@ pub(crate) struct Healing {
     /// When the segments of those are looked for next.
     away_at: Option<Instant>,
     pass_at: Instant,
+    /// What is left of the last pass.
+    walk: Option<walk::Walk>,
     /// When this node began to serve.
     began: Option<Instant>,
     /// The last segment that a pass had room for.
@@ -205,6 +210,7 @@ impl Node {
             self.healing.pass_at = now.plus(PASS_EVERY);
             self.heal();
         }
+        self.walk_on();
     }
 
     /// When something is due next.
@@ -213,7 +219,8 @@ impl Node {
         // One node has nobody to look after.
         let pass = self.has_others().then_some(healing.pass_at);
         let pace = healing.fills.values().any(fill::Fill::is_held_back).then_some(healing.pace_at);
-        Instant::earliest([self.next_seal(), pass, pace, healing.away_at]).filter(|_| self.serves())
+        let walk = healing.walk.as_ref().map(walk::Walk::due);
+        Instant::earliest([self.next_seal(), pass, walk, pace, healing.away_at]).filter(|_| self.serves())
     }
 
     /// One that was removed counts while it is connected: it may have begun a segment before it heard of that.

@@ -1,15 +1,15 @@
 //! Looking through the tables for what has to be done.
 //!
-//! Owns which segments are ended or looked at, and why. Takes time in proportion to the segments of the vnodes that are
-//! led here, a few times a minute.
+//! Owns which segments are ended, and what a pass begins with. That takes time in proportion to the active segments; the
+//! sealed ones are `walk`'s.
 
 use std::ops::Bound;
 
 use metadata::vnode::Segment;
 use storage::store;
-use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
+use types::{Instant, NodeId, RangeId, SegmentId};
 
-use super::{AWAY_AFTER, MENDS_WAITING_MAX, NEVER_SEEN_AFTER, What};
+use super::{AWAY_AFTER, NEVER_SEEN_AFTER, What};
 use crate::action::Cause;
 use crate::copies::CopyAnswer;
 use crate::ending::{Ending, Step};
@@ -26,27 +26,16 @@ impl Node {
         meta.home(segment.range.topic).and_then(|vnode| meta.group(vnode)).is_some_and(raft::Group::is_ready)
     }
 
-    /// The segments of the vnodes that are led here.
-    fn led_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
-        let meta = &self.core.meta;
-        let led: Vec<VnodeId> = meta.led_groups().collect();
-        let of = move |vnode: VnodeId| (vnode, meta.tables_of(vnode));
-        let all = led
-            .into_iter()
-            .map(of)
-            .flat_map(|(vnode, tables)| tables.segments().map(move |(id, segment)| (vnode, id, segment)));
-        // While a topic moves it may be in two.
-        let home = move |topic| meta.home(topic);
-        all.filter(move |(vnode, id, _)| home(id.range.topic) == Some(*vnode))
-            .map(|(_, id, segment)| (id, segment))
-    }
-
     /// Ends the segments whose primary is gone.
     pub(super) fn end_lost(&mut self) {
-        let is_lost = |(_, segment): &(SegmentId, &Segment)| {
-            segment.is_active() && segment.replicas.first().is_some_and(|primary| self.is_lost(*primary))
-        };
-        let lost: Vec<SegmentId> = self.led_segments().filter(is_lost).map(|(id, _)| id).collect();
+        let (meta, mut lost) = (&self.core.meta, Vec::new());
+        let is_lost = |segment: &Segment| segment.replicas.first().is_some_and(|node| self.is_lost(*node));
+        for vnode in meta.led_groups() {
+            let active = meta.tables_of(vnode).active_segments();
+            let ids = active.filter(|(_, segment)| is_lost(segment)).map(|(id, _)| id);
+            // While a topic moves it may be in two.
+            lost.extend(ids.filter(|id| meta.home(id.range.topic) == Some(vnode)));
+        }
         for segment in lost {
             self.seal_segment(segment, Cause::Lost);
         }
@@ -66,7 +55,7 @@ impl Node {
         }
     }
 
-    /// One pass.
+    /// Begins a pass.
     pub(super) fn heal(&mut self) {
         if !self.has_others() {
             return;
@@ -75,34 +64,29 @@ impl Node {
         self.drain_leaving();
         self.latch_damaged();
         self.end_latched();
-        let meta = &self.core.meta;
-        let led = |segment: &SegmentId| {
+        self.forget_unled();
+        if self.healing.walk.is_none() {
+            self.look_again();
+            self.begin_walk();
+        }
+    }
+
+    /// What was found of segments counts only while their vnode is led here.
+    fn forget_unled(&mut self) {
+        let (meta, healing) = (&self.core.meta, &mut self.healing);
+        let is_led = |segment: &SegmentId| {
             meta.home(segment.range.topic)
                 .and_then(|vnode| meta.group(vnode))
                 .is_some_and(raft::Group::is_ready)
         };
-        self.healing.settled.retain(led);
-        self.healing.short.retain(|segment, _| led(segment) && meta.lists(*segment));
-        self.look_again();
-        self.balance();
-        let living = self.living();
-        let rf = self.core.config.segment_replicas.max(1).min(living.able.len());
-        let needs = |(id, segment): &(SegmentId, &Segment)| {
-            let stays = |node: &&NodeId| living.belonging.contains(node) && !living.lost.contains(node);
-            let staying = segment.replicas.iter().filter(stays).count();
-            let is_short = staying < segment.replicas.len() || staying < rf;
-            !segment.is_active() && (is_short || !self.healing.settled.contains(id))
-        };
-        if self.healing.to_mend.is_empty() {
-            let mut found: Vec<SegmentId> = self.led_segments().filter(needs).map(|(id, _)| id).collect();
-            // Those that the last pass had no room for come first.
-            let reached = self.healing.reached;
-            found.sort_unstable_by_key(|id| (Some(*id) <= reached, *id));
-            found.truncate(MENDS_WAITING_MAX);
-            self.healing.reached = found.last().copied();
-            self.healing.to_mend.extend(found);
+        // They are many: looked through only when vnodes have changed their leader, or topics their vnode.
+        let ring = meta.cluster().topology().filter(|ring| ring.pending.is_none());
+        let led = ring.map(|ring| (ring.version, meta.led_groups().collect()));
+        if led.is_none() || led != healing.led {
+            healing.settled.retain(is_led);
         }
-        self.mend_more();
+        healing.led = led;
+        healing.short.retain(|segment, _| is_led(segment) && meta.lists(*segment));
     }
 
     /// Some of the segments that were whole are looked at again, so that each is before long.
@@ -112,7 +96,9 @@ impl Node {
         let next: Vec<SegmentId> =
             healing.settled.range((from, Bound::Unbounded)).take(AGAIN_MAX).copied().collect();
         healing.looked = next.last().copied().filter(|_| next.len() == AGAIN_MAX);
-        healing.settled.retain(|segment| next.binary_search(segment).is_err());
+        for segment in &next {
+            healing.settled.remove(segment);
+        }
     }
 
     /// Copies here whose damage was found while they were read through go out of service, so that whoever looks after

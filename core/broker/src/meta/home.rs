@@ -87,9 +87,21 @@ impl Meta {
     /// Every active segment with the name of its topic.
     pub(crate) fn active_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment, &TopicName)> {
         self.all_tables().flat_map(move |(vnode, tables)| {
-            let here = tables.segments().filter(move |(id, _)| self.home(id.range.topic) == vnode);
-            let active = here.filter(|(_, segment)| segment.is_active());
-            active.filter_map(|(id, segment)| Some((id, segment, &tables.topic(id.range.topic)?.name)))
+            let here = tables.active_segments().filter(move |(id, _)| self.home(id.range.topic) == vnode);
+            here.filter_map(|(id, segment)| Some((id, segment, &tables.topic(id.range.topic)?.name)))
+        })
+    }
+
+    /// The segments of the `wanted` vnodes behind a place, by vnode and id. While a topic moves its own may come twice.
+    pub(crate) fn segments_after(
+        &self,
+        after: Option<(VnodeId, SegmentId)>,
+        wanted: impl Fn(VnodeId) -> bool,
+    ) -> impl Iterator<Item = ((VnodeId, SegmentId), &Segment)> {
+        let shards = self.shards.range(after.map_or(VnodeId(0), |(vnode, _)| vnode)..);
+        shards.filter(move |(vnode, _)| wanted(**vnode)).flat_map(move |(vnode, shard)| {
+            let after = after.filter(|(at, _)| at == vnode).map(|(_, segment)| segment);
+            shard.tables.machine().segments_after(after).map(|(id, segment)| ((*vnode, id), segment))
         })
     }
 

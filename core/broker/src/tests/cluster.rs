@@ -396,7 +396,7 @@ fn a_topic_deleted_elsewhere_leaves_nothing_here() {
     assert!(matches!(cluster.ask(0, waiting), Reply::Fetched(_)));
     let delete = Request::Admin(Admin::DeleteTopic { topic: name("t") });
     assert_eq!(cluster.ask(2, delete), Reply::Done);
-    cluster.until("its copy is gone", |cluster| cluster.nodes[0].node.core.copies().next().is_none());
+    cluster.until("its copy is gone", |cluster| cluster.nodes[0].node.core.store().copies().next().is_none());
     assert_eq!(cluster.nodes[0].node.gauges().open_segments, 0);
     assert_eq!(cluster.ask(0, produce("t", &["b"])), Reply::Failed(Reason::NoSuchTopic));
     assert_eq!(cluster.ask(0, create("t")), Reply::Created);
@@ -438,9 +438,14 @@ fn a_node_that_is_given_tables_compares_what_it_holds_with_them() {
     let left = its.len() - 2;
     let ended = |cluster: &Cluster| cluster.nodes[away].node.gauges().open_segments == left;
     cluster.until("both segments ended", ended);
-    assert_eq!(cluster.nodes[away].node.core.copies().count(), its.len(), "it has not seen the deletion");
+    assert_eq!(
+        cluster.nodes[away].node.core.store().copies().count(),
+        its.len(),
+        "it has not seen the deletion"
+    );
     let sweep = cluster.nodes[away].config.orphan_sweep.clone();
     cluster.pass(sweep.every * sweep.sightings + sweep.min_age);
-    cluster
-        .until("one copy is gone", |cluster| cluster.nodes[away].node.core.copies().count() == its.len() - 1);
+    cluster.until("one copy is gone", |cluster| {
+        cluster.nodes[away].node.core.store().copies().count() == its.len() - 1
+    });
 }

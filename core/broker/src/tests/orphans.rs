@@ -65,6 +65,24 @@ fn an_operator_can_have_them_only_told_of_or_not_looked_for() {
 }
 
 #[test]
+fn what_is_left_of_a_topic_that_was_known_goes_and_a_topic_never_heard_of_stays() {
+    let mut bench = left(|config| config.orphans = Sweep::Known);
+    assert_eq!((bench.found(), bench.copies()), (vec![(1, true)], 1));
+    let older = bench.raft.clone();
+    assert_eq!(bench.ask(create("later")), Reply::Created);
+    assert_eq!(bench.ask(produce("later", &["a"])), Reply::Stored(1));
+    let newer = std::mem::replace(&mut bench.raft, older);
+    bench.notices.clear();
+    bench.restart();
+    bench.pass(Duration::from_secs(3600));
+    assert!(bench.ready);
+    assert_eq!((bench.found(), bench.copies()), (vec![(1, false)], 2));
+    bench.raft = newer;
+    bench.restart();
+    assert_eq!(bench.page(fetch("later")).values, ["a"]);
+}
+
+#[test]
 fn what_nobody_lists_is_looked_at_more_than_once_before_it_goes() {
     let mut bench = left(|config| config.orphan_sweep = crate::upkeep::OrphanSweep::default());
     assert_eq!((bench.found(), bench.copies()), (vec![(1, true)], 2), "it was only just seen");
@@ -79,6 +97,22 @@ fn what_nobody_lists_is_looked_at_more_than_once_before_it_goes() {
     let removed = |n: &&Notice| matches!(n, Notice::Upkeep(crate::upkeep::Notice::OrphanRemoved { .. }));
     assert_eq!(bench.notices.iter().filter(removed).count(), 1);
     assert_eq!(bench.page(fetch("u")).values, ["a"]);
+}
+
+#[test]
+fn a_pass_looks_at_a_few_copies_with_each_step_and_at_all_in_the_end() {
+    let mut bench = Bench::with(|config| (config.segment_bytes, config.walk_max) = (1, 2));
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    for _ in 0..9 {
+        assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
+    }
+    bench.send(delete("t"));
+    bench.settle_metadata();
+    bench.restart();
+    bench.pass(Duration::from_millis(3));
+    assert_eq!(bench.found(), []);
+    bench.pass(Duration::from_millis(1));
+    assert_eq!((bench.found(), bench.node.gauges().unlisted_copies), (vec![(9, true)], 9));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn damage_is_counted_each_time_told_once_and_deletes_nothing() {
 #[test]
 fn a_copy_that_holds_less_than_was_recorded_is_not_whole() {
     let mut bench = bench(2, |_| {});
-    let (segment, _) = bench.node.core.copies().next().unwrap();
+    let (segment, _) = bench.node.core.store().copies().next().unwrap();
     let report = |records, bytes| Ok(storage::store::Report { records, bytes, damage: None });
     let listed = bench.node.core.meta.of(segment.range.topic).segment(segment).unwrap();
     let bytes = listed.sealed_bytes();

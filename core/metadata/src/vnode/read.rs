@@ -149,6 +149,16 @@ impl Vnode {
         self.tables.segments.iter()
     }
 
+    /// Every segment behind one, in the order of ids; from the first when there is none before.
+    pub fn segments_after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.after(after)
+    }
+
+    /// Every segment that takes records, in the order of ids; the others cost nothing.
+    pub fn active_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.all_active()
+    }
+
     /// Who has, or is about to have, a copy of which segment: of those that are prepared, too. No order.
     pub fn holders(&self) -> impl Iterator<Item = (SegmentId, &[NodeId])> {
         let listed = self.segments().map(|(id, listed)| (id, listed.replicas.as_slice()));

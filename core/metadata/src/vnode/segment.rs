@@ -1,7 +1,7 @@
 //! Segments: who holds which run of a range's records, and where each run ended.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
@@ -144,11 +144,11 @@ impl Segment {
     /// Whether it takes records.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        self.end().is_none()
+        self.state == SegmentState::Active
     }
 }
 
-/// The table, and the derived index of segments by the offset they start at.
+/// The table, and the derived indexes of segments by the offset they start at and of those that are active.
 ///
 /// Ids sort by topic and range, so "segments of a range" needs no index; "the segment that holds an offset"
 /// does, because numbers may be missing where empty segments were removed.
@@ -156,6 +156,7 @@ impl Segment {
 pub(super) struct Segments {
     by_id: BTreeMap<SegmentId, Segment>,
     by_start: BTreeSet<(RangeId, Offset, SegmentSeq)>,
+    active: BTreeSet<SegmentId>,
 }
 
 const SEQ_MAX: SegmentSeq = SegmentSeq(u64::MAX);
@@ -172,6 +173,16 @@ impl Segments {
     /// In the order of ids.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
         self.by_id.iter().map(|(id, segment)| (*id, segment))
+    }
+
+    /// The same, of those behind `after`.
+    pub(super) fn after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.by_id.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(id, segment)| (*id, segment))
+    }
+
+    /// The same, of those that are active.
+    pub(super) fn all_active(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.active.iter().map(|id| (*id, &self.by_id[id]))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -214,12 +225,14 @@ impl Segments {
 
     pub(super) fn insert(&mut self, id: SegmentId, segment: Segment) {
         self.by_start.insert((id.range, segment.start, id.seq));
+        self.active.extend(segment.is_active().then_some(id));
         self.by_id.insert(id, segment);
     }
 
     fn remove(&mut self, id: SegmentId) -> Option<Segment> {
         let segment = self.by_id.remove(&id)?;
         self.by_start.remove(&(id.range, segment.start, id.seq));
+        self.active.remove(&id);
         Some(segment)
     }
 
@@ -318,6 +331,7 @@ impl Tables {
         let end = segment.start.checked_add(length).and_then(|end| end.checked_add(lost));
         let end = end.ok_or(Refusal::InvalidLength)?;
         segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
+        self.segments.active.remove(&seal.segment);
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
         range.sealed_end = end;
         // A range that was replaced, or whose topic was sealed, takes no more segments.

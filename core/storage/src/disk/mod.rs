@@ -4,8 +4,8 @@
 //! [`Completion`]. There is one `Disk` for each data directory. The rules below are the contract that the
 //! real disk, the simulated one and every caller share; the suite in `conformance` checks them.
 //!
-//! **Order.** Jobs take effect, and are completed, in the order they were submitted. A job made of reading
-//! steps only ([`Step::is_reading`]) is outside that order: it runs at any moment between its submission and
+//! **Order.** Jobs take effect, and are completed, in the order they were submitted, but for what is said below. A job made
+//! of reading steps only ([`Step::is_reading`]) is outside that order: it runs at any moment between its submission and
 //! its completion, beside other jobs, and sees each earlier *completed* job whole. A file is read only after
 //! the job that opened it has completed.
 //!
@@ -21,6 +21,10 @@
 //! **Side by side.** Of waiting jobs that follow each other and none of which must run alone ([`Job::reach`]), a disk
 //! may run those that reach nothing in common in any order, step by step, and sync once what several of them want
 //! synced. Each sync starts after the steps before it in its job; the jobs are completed in the order of submission.
+//!
+//! **Overtaking.** A job that leaves names alone ([`Job::overtakes`]) may take effect and be completed before earlier
+//! chores ([`Job::chore`]) that reach nothing it works on: an append need not wait while another copy is made. Whoever
+//! depends on a chore waits for its completion anyway, because it may fail.
 //!
 //! **One writer.** While a file is written under one [`FileId`] it is changed under no other: a disk may remember what it
 //! wrote last.

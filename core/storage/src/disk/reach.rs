@@ -1,6 +1,6 @@
 //! What a job reaches: by this alone a disk knows which jobs cannot tell in what order they ran.
 //!
-//! Owns the rule of "side by side" in the contract, for every disk. Does not run anything.
+//! Owns the rules of "side by side" and "overtaking" in the contract, for every disk. Does not run anything.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +53,50 @@ impl Job {
             }
         }
         Some(reach)
+    }
+
+    /// What the job reaches, when it is a chore: one that later jobs may overtake.
+    ///
+    /// That is every job with a [`reach`](Self::reach), but for an append that has to open its file first: appends keep
+    /// their order among each other.
+    #[must_use]
+    pub fn chore(&self) -> Option<BTreeSet<Place>> {
+        self.reach().filter(|_| self.only_closes() || self.overtakes().is_none())
+    }
+
+    /// Whether it closes a file and does nothing else. Such a chore is overtaken only while it waits for another that reaches
+    /// the file, so that files are not opened faster than they are closed.
+    #[must_use]
+    pub fn only_closes(&self) -> bool {
+        matches!(self.steps[..], [Step::Close(_)])
+    }
+
+    /// What the job works on, when it may overtake the chores that reach none of it: it neither changes, syncs nor lists
+    /// names, and opens a file only to write to it, and none in the data directory itself.
+    #[must_use]
+    pub fn overtakes(&self) -> Option<BTreeSet<Place>> {
+        let writes = self.steps.iter().any(|step| matches!(step, Step::Write { .. } | Step::Zero { .. }));
+        let mut places = BTreeSet::new();
+        for step in &self.steps {
+            match step {
+                Step::Open { file, path } if writes => places.extend([below(&path.dir)?, Place::File(*file)]),
+                Step::Write { file, .. }
+                | Step::Zero { file, .. }
+                | Step::Sync(file)
+                | Step::Truncate { file, .. }
+                | Step::Read { file, .. }
+                | Step::Close(file) => places.extend([Place::File(*file)]),
+                Step::CreateDir(_)
+                | Step::RemoveDir(_)
+                | Step::SyncDir(_)
+                | Step::Open { .. }
+                | Step::Create { .. }
+                | Step::Rename { .. }
+                | Step::Remove(_)
+                | Step::List(_) => return None,
+            }
+        }
+        Some(places)
     }
 }
 
@@ -110,5 +154,25 @@ mod tests {
             assert_eq!(reach(steps.clone()), None, "{steps:?}");
         }
         assert_eq!(reach(vec![Step::Close(file)]), Some(vec![Place::File(file)]));
+    }
+
+    #[test]
+    fn appends_overtake_chores_and_never_each_other() {
+        let file = FileId(7);
+        let write = Step::Write { file, at: 0, data: Vec::new() };
+        let open = |dir| Step::Open { file, path: at(dir) };
+        for (steps, is_chore, overtakes) in [
+            (vec![write.clone(), Step::Sync(file)], false, true),
+            (vec![open(Some("d")), write.clone(), Step::Sync(file)], false, true),
+            (vec![Step::Create { file, path: at(Some("d")) }, write.clone()], true, false),
+            (vec![Step::SyncDir(None)], true, false),
+            (vec![open(Some("d")), Step::Truncate { file, len: 0 }], true, false),
+            (vec![Step::Close(file)], true, true),
+            (vec![open(None), write.clone()], false, false),
+            (vec![write, Step::Remove(at(Some("d")))], false, false),
+        ] {
+            let job = Job { id: JobId(0), steps };
+            assert_eq!((job.chore().is_some(), job.overtakes().is_some()), (is_chore, overtakes), "{job:?}");
+        }
     }
 }

@@ -23,6 +23,7 @@ mod spares;
 mod start;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use types::{Instant, SegmentId};
 
@@ -143,7 +144,13 @@ impl Store {
 
     /// What there is of every copy, in order of segment; costs nothing but the walk.
     pub fn copies(&self) -> impl Iterator<Item = (SegmentId, Status)> {
-        self.copies.iter().map(|(segment, copy)| (*segment, copy.status()))
+        self.copies_after(None)
+    }
+
+    /// The same, of those behind one.
+    pub fn copies_after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, Status)> {
+        let behind = self.copies.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        behind.map(|(segment, copy)| (*segment, copy.status()))
     }
 
     /// What there is of one copy; `None` when it is not here.
@@ -155,6 +162,12 @@ impl Store {
     /// Segments whose copies were made here and are gone, though nobody removed them in order.
     pub fn gone(&self) -> impl Iterator<Item = SegmentId> {
         self.desk.marks.iter().copied().filter(|segment| !self.copies.contains_key(segment))
+    }
+
+    /// Whether a segment is one of those.
+    #[must_use]
+    pub fn is_gone(&self, segment: SegmentId) -> bool {
+        self.desk.marks.contains(&segment) && !self.copies.contains_key(&segment)
     }
 
     /// Forgets that sealed copies were made here, where the end of their segment is recorded elsewhere: from then on one that

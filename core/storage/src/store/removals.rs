@@ -1,6 +1,6 @@
 //! The order and the pace in which logs that nobody needs give their blocks back.
 //!
-//! Jobs run in order, and freeing takes time by the byte: half a millisecond for each MiB where the device is told of it.
+//! Freeing keeps the device busy by the byte: half a millisecond for each MiB where it is told of it.
 //! A topic that is deleted, or a sweep of retention, would hold up every append for as long as all of it takes. So only a
 //! piece is at the disk at one time: several small logs, or the end of a large one.
 //!

@@ -176,7 +176,8 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         orphans: match values.text("RETENTION_ORPHAN_SWEEP") {
             Some("report") => Sweep::Report,
             Some("off") => Sweep::Off,
-            Some(_) | None => Sweep::Delete,
+            Some("delete") => Sweep::Delete,
+            Some(_) | None => Sweep::Known,
         },
         upkeep: upkeep::upkeep(values),
     }
@@ -262,7 +263,7 @@ mod tests {
             ("CONNECTION_LIMIT_ENABLED", "yes", "true or false"),
             ("SEGMENT_MAX_BYTES", "0", "an integer from 1"),
             ("RA_MACHINE_VERSION", "x", "an integer from 0"),
-            ("RETENTION_ORPHAN_SWEEP", "remove", "one of delete, report, off"),
+            ("RETENTION_ORPHAN_SWEEP", "remove", "one of delete, known, report, off"),
             ("CLUSTER_STRATEGY", "dns", "one of gossip, kubernetes, epmd, empty"),
             ("TLS_VERIFY", "yes", "verify_peer"),
         ] {

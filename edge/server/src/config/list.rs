@@ -207,7 +207,7 @@ const RETENTION: &[Setting] = &[
     never("RETENTION_METRICS_MAX_GROUPS", ANY, "1000", "no metric carries the name of a group here: the log does"),
     is("RETENTION_SKIP_LEDGER_MAX", FROM_1, "10000", "moves of readers over expired records that are remembered, so that each counts once"),
     is("RETENTION_SKIP_LOG_WINDOW_MS", ANY, "600000", "ms with one line about one reader"),
-    is("RETENTION_ORPHAN_SWEEP", Words(&["delete", "report", "off"]), "report", "what becomes of segment copies that no topic lists"),
+    is("RETENTION_ORPHAN_SWEEP", Words(&["delete", "known", "report", "off"]), "known", "what becomes of segment copies that no topic lists; `known` removes those of topics that the metadata has known and reports the rest"),
     is("RETENTION_ORPHAN_SWEEP_INTERVAL_MS", FROM_1, "300000", "ms between looks for them"),
     is("RETENTION_ORPHAN_MIN_AGE_MS", ANY, "600000", "ms for which this process must have known one before it goes"),
     is("RETENTION_ORPHAN_SIGHTINGS", FROM_1, "2", "looks in a row that must have found it so before it goes"),

@@ -14,9 +14,9 @@
 //! Invariants
 //! - A step runs after all steps before it in its job, and after all jobs before it that reach what it reaches.
 //! - A sync starts after the steps before it in every job that waits for it.
-//! - A failure ends its own job only; jobs are completed in order, when all have ended.
+//! - A failure ends its own job only; jobs are completed in order, each with the round in which it and all before it have ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use storage::disk::{Completion, Dir, Error, FileId, Job, Output, Place, Step};
 
@@ -51,7 +51,7 @@ impl Member {
     }
 
     /// Runs up to the next sync.
-    fn go(&mut self, volume: &mut Volume) {
+    fn go(&mut self, volume: &Volume) {
         while !self.is_over() && !is_sync(&self.job.steps[self.next]) {
             let result = volume.run(&self.job.steps[self.next]);
             self.take(result);
@@ -71,26 +71,27 @@ fn is_sync(step: &Step) -> bool {
 
 /// Runs jobs to their end; `reaches` are theirs, in order.
 pub(super) fn run(
-    volume: &mut Volume,
+    volume: &Volume,
     jobs: impl Iterator<Item = Job>,
     reaches: Vec<BTreeSet<Place>>,
     complete: &dyn Fn(Completion),
 ) {
     let member = |(job, reach)| Member { job, reach, next: 0, result: Ok(Output::Done) };
-    let mut members: Vec<Member> = jobs.zip(reaches).map(member).collect();
-    // The first that is not over is in nobody's way but its own: each round brings it further.
-    while members.iter().any(|member| !member.is_over()) {
-        round(volume, &mut members);
-    }
-    for Member { job, result, .. } in members {
-        if result.is_err() {
-            volume.shared.counters.failed();
+    let mut members: VecDeque<Member> = jobs.zip(reaches).map(member).collect();
+    // The first is in nobody's way but its own: each round brings it further.
+    while !members.is_empty() {
+        round(volume, members.make_contiguous());
+        let over = members.iter().take_while(|member| member.is_over()).count();
+        for Member { job, result, .. } in members.drain(..over) {
+            if result.is_err() {
+                volume.shared.counters.failed();
+            }
+            complete(Completion { job: job.id, result });
         }
-        complete(Completion { job: job.id, result });
     }
 }
 
-fn round(volume: &mut Volume, members: &mut [Member]) {
+fn round(volume: &Volume, members: &mut [Member]) {
     let mut held: BTreeSet<Place> = BTreeSet::new();
     let mut running = Vec::new();
     for member in members.iter_mut().filter(|member| !member.is_over()) {
@@ -144,7 +145,7 @@ impl Syncs {
     }
 }
 
-fn sync<'a>(volume: &mut Volume, wanted: impl Iterator<Item = &'a Step>) -> Syncs {
+fn sync<'a>(volume: &Volume, wanted: impl Iterator<Item = &'a Step>) -> Syncs {
     let (mut dirs, mut files, mut targets) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
     for step in wanted {
         if let Step::SyncDir(dir) = step {

@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 use storage::disk::FileId;
@@ -38,21 +38,27 @@ thread_local! {
 #[derive(Debug, Default)]
 pub(super) struct Descriptors {
     /// The latest first.
-    open: VecDeque<(FileId, Arc<OwnedFd>)>,
+    open: Mutex<VecDeque<(FileId, Arc<OwnedFd>)>>,
 }
 
 impl Descriptors {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(FileId, Arc<OwnedFd>)>> {
+        // Whatever it holds is true.
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The one of this file; `None` when the file system gives none.
-    pub(super) fn of(&mut self, id: FileId, file: &OpenFile) -> Option<Arc<OwnedFd>> {
-        let known = self.open.iter().position(|(open, _)| *open == id).and_then(|at| self.open.remove(at));
+    pub(super) fn of(&self, id: FileId, file: &OpenFile) -> Option<Arc<OwnedFd>> {
+        let mut open = self.lock();
+        let known = open.iter().position(|(open, _)| *open == id).and_then(|at| open.remove(at));
         let fd = known.map(|(_, fd)| fd).or_else(|| reopen(file))?;
-        self.open.truncate(DIRECT_DESCRIPTORS_MAX - 1);
-        self.open.push_front((id, fd.clone()));
+        open.truncate(DIRECT_DESCRIPTORS_MAX - 1);
+        open.push_front((id, fd.clone()));
         Some(fd)
     }
 
-    pub(super) fn close(&mut self, id: FileId) {
-        self.open.retain(|(open, _)| *open != id);
+    pub(super) fn close(&self, id: FileId) {
+        self.lock().retain(|(open, _)| *open != id);
     }
 }
 

@@ -27,26 +27,33 @@ use super::file::{Extent, OpenFile, len_of};
 use super::syncers::{Pending, Target};
 use super::volume::Volume;
 
-/// Runs the next job of `waiting`, with all behind it that can share its syncs or run beside it. `waiting` is not
-/// empty.
-pub(super) fn run_next(volume: &mut Volume, waiting: &mut VecDeque<Job>, complete: &dyn Fn(Completion)) {
+/// Runs the next job of `waiting`, with all behind it that can share its syncs or run beside it, but `most` in all: at least
+/// one, and no more than wait. Says how many it has run.
+pub(super) fn run_next(
+    volume: &Volume,
+    waiting: &mut VecDeque<Job>,
+    most: usize,
+    complete: &dyn Fn(Completion),
+) -> usize {
     let mut bytes = 0;
     let shares = |job: &&Job| {
         let has_room = bytes < limits::FLUSH_BYTES;
         bytes += written_by(job);
         has_room && can_share(job)
     };
-    let able = waiting.iter().take_while(shares).count();
+    let able = waiting.range(..most).take_while(shares).count();
     if able > 0 {
         Flush::new(waiting.drain(..able)).run(volume, complete);
-        return;
+        return able;
     }
-    let reaches = abreast::gather(waiting.iter());
-    if reaches.len() > 1 {
-        abreast::run(volume, waiting.drain(..reaches.len()), reaches, complete);
+    let reaches = abreast::gather(waiting.range(..most));
+    let count = reaches.len().max(1);
+    if count > 1 {
+        abreast::run(volume, waiting.drain(..count), reaches, complete);
     } else if let Some(job) = waiting.pop_front() {
         complete(run_alone(volume, &job));
     }
+    count
 }
 
 fn written_by(job: &Job) -> u64 {
@@ -67,7 +74,7 @@ fn can_share(job: &Job) -> bool {
     syncs.into_iter().all(|step| matches!(step, Step::Sync(_)))
 }
 
-fn run_alone(volume: &mut Volume, job: &Job) -> Completion {
+fn run_alone(volume: &Volume, job: &Job) -> Completion {
     let mut result = Ok(Output::Done);
     for (index, step) in job.steps.iter().enumerate() {
         result = volume.run(step).map_err(|failure| failure.in_step(index));
@@ -143,7 +150,7 @@ struct Run {
 
 impl Run {
     /// What is to be written, and whose it is.
-    fn ready(self, volume: &mut Volume, id: FileId) -> (Pending, Vec<Part>) {
+    fn ready(self, volume: &Volume, id: FileId) -> (Pending, Vec<Part>) {
         let Self { file, extent, parts } = self;
         let direct = volume.direct(id, &file, &extent);
         (Pending { file, extent, direct, failed: OnceLock::new() }, parts)
@@ -170,7 +177,7 @@ impl Flush {
         Self { members, runs: BTreeMap::new() }
     }
 
-    fn run(mut self, volume: &mut Volume, complete: &dyn Fn(Completion)) {
+    fn run(mut self, volume: &Volume, complete: &dyn Fn(Completion)) {
         let started = Instant::now();
         for at in 0..self.members.len() {
             match self.members[at].only_file() {
@@ -195,7 +202,7 @@ impl Flush {
     }
 
     /// Adds a job's writes to the run of its file.
-    fn write_joined(&mut self, volume: &mut Volume, at: usize, file: FileId) {
+    fn write_joined(&mut self, volume: &Volume, at: usize, file: FileId) {
         let steps = std::mem::take(&mut self.members[at].steps);
         for (index, step) in steps.iter().enumerate() {
             let part = |place: u64, len: u64| {
@@ -227,7 +234,7 @@ impl Flush {
     /// run with it.
     fn add(
         &mut self,
-        volume: &mut Volume,
+        volume: &Volume,
         id: FileId,
         (place, part): (u64, Part),
         fill: impl FnOnce(&mut Extent),
@@ -249,7 +256,7 @@ impl Flush {
     }
 
     /// Runs the writes of a job that has several files, or only syncs: in its place among all the others.
-    fn write_apart(&mut self, volume: &mut Volume, at: usize) {
+    fn write_apart(&mut self, volume: &Volume, at: usize) {
         self.write_runs(volume);
         let member = &mut self.members[at];
         for (index, step) in member.steps.iter().enumerate() {
@@ -265,7 +272,7 @@ impl Flush {
         }
     }
 
-    fn write_runs(&mut self, volume: &mut Volume) {
+    fn write_runs(&mut self, volume: &Volume) {
         while let Some((file, _)) = self.runs.first_key_value() {
             let file = *file;
             self.write_run(volume, file);
@@ -273,7 +280,7 @@ impl Flush {
     }
 
     /// Writes what is gathered for one file.
-    fn write_run(&mut self, volume: &mut Volume, id: FileId) {
+    fn write_run(&mut self, volume: &Volume, id: FileId) {
         let Some((pending, parts)) = self.runs.remove(&id).map(|run| run.ready(volume, id)) else { return };
         pending.write(&volume.shared.counters);
         self.written(&pending, &parts);
@@ -291,7 +298,7 @@ impl Flush {
 
     /// Writes what is gathered, and syncs each file once for all jobs whose writes succeeded. A later job of the flush may
     /// have poisoned it; the bytes of these are in place all the same.
-    fn write_and_sync(&mut self, volume: &mut Volume) {
+    fn write_and_sync(&mut self, volume: &Volume) {
         let written = self.members.iter().filter(|member| member.result.is_ok());
         let wanted: BTreeSet<_> = written.flat_map(Member::syncs).map(|(_, file)| file).collect();
         let (mut ids, mut targets, mut runs) = (Vec::new(), Vec::new(), Vec::new());

@@ -1,9 +1,9 @@
-//! The real disk: one storage thread for each data directory, and a few readers beside it.
+//! The real disk: for each data directory a storage thread, one for its chores, and a few readers.
 //!
 //! The storage thread takes everything that waits. Consecutive jobs that write and then sync share their
 //! syncs (see [`flush`]); nothing is ever delayed to gather more, because the sync that runs *is* the time in
-//! which the next jobs gather. Other jobs that reach nothing in common run side by side (see [`abreast`]), the
-//! rest alone, in order. Jobs that only read go to the readers.
+//! which the next jobs gather. What makes, renames and removes files is handed on (see [`chores`]), and runs side by side
+//! where it reaches nothing in common (see [`abreast`]). Jobs that only read go to the readers.
 //!
 //! Owns: the threads, the open files, the lock of the data directory, the translation of the operating
 //! system's errors. Decides nothing: what to write where is the store's business, and how much may wait is
@@ -18,8 +18,10 @@
 
 mod abreast;
 mod channel;
+mod chores;
 mod counters;
 mod direct;
+mod dirs;
 mod failure;
 mod file;
 mod flush;
@@ -42,6 +44,7 @@ use storage::disk::{Completion, Job, Step};
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BUCKETS, Durations, Snapshot};
 
+use chores::Chores;
 use queue::Queue;
 use volume::{Shared, Volume};
 
@@ -52,6 +55,8 @@ pub struct Options {
     pub readers: usize,
     /// Threads that help the storage thread when one flush syncs several files; they sleep otherwise.
     pub sync_helpers: usize,
+    /// The same for chores. An append finds so many of their syncs before it at the device.
+    pub chore_helpers: usize,
     /// Whether writes that end with a block pass the page cache, where the file system allows it.
     pub direct: bool,
     /// Bytes of the volume that logs of copies leave free; an eighth of it at the most.
@@ -60,7 +65,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15, direct: true, headroom_bytes: 0 }
+        Self { readers: 4, sync_helpers: 15, chore_helpers: 7, direct: true, headroom_bytes: 0 }
     }
 }
 
@@ -89,7 +94,7 @@ impl RealDisk {
         options: &Options,
         complete: impl Fn(Completion) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new(root::open(root)?, !options.direct));
+        let shared = Arc::new(Shared::new(root::open(root)?, options.direct));
         let complete: Complete = Arc::new(complete);
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new() };
@@ -127,22 +132,34 @@ impl RealDisk {
     }
 
     fn spawn_storage(&mut self, options: &Options, complete: Complete) -> io::Result<()> {
-        let jobs = self.jobs.clone();
-        let mut volume = Volume::new(self.shared.clone());
-        volume.direct = options.direct.then(Default::default);
-        volume.headroom = headroom::Headroom::new(options.headroom_bytes);
+        let (jobs, chores) = (self.jobs.clone(), Arc::new(Chores::default()));
+        let (led, done) = (chores.clone(), complete.clone());
+        self.spawn_writer("storage", options, options.sync_helpers, move |volume| {
+            led.lead(&jobs, volume, &*done)
+        })?;
+        self.spawn_writer("chores", options, options.chore_helpers, move |volume| {
+            chores.serve(volume, &*complete)
+        })
+    }
+
+    /// A thread that changes the disk, and its helpers.
+    fn spawn_writer(
+        &mut self,
+        name: &str,
+        options: &Options,
+        helpers: usize,
+        work: impl FnOnce(&Volume) + Send + 'static,
+    ) -> io::Result<()> {
+        let volume = Volume::new(self.shared.clone(), options.headroom_bytes);
         let syncers = volume.syncers.clone();
-        self.spawn("storage".to_owned(), move || {
-            let mut waiting = std::collections::VecDeque::new();
-            while jobs.take_all(&mut waiting) {
-                flush::run_next(&mut volume, &mut waiting, &*complete);
-            }
+        self.spawn(name.to_owned(), move || {
+            work(&volume);
             volume.syncers.stop();
         })?;
-        // After the storage thread, which ends them too when one of them cannot be started.
-        for number in 0..options.sync_helpers {
+        // After the thread itself, which ends them too when one of them cannot be started.
+        for number in 0..helpers {
             let (syncers, shared) = (syncers.clone(), self.shared.clone());
-            self.spawn(format!("sync-{number}"), move || syncers.help(&shared.counters))?;
+            self.spawn(format!("{name}-{number}"), move || syncers.help(&shared.counters))?;
         }
         Ok(())
     }

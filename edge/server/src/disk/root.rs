@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
@@ -17,7 +18,7 @@ pub(super) const LOCK_NAME: &str = "lock";
 #[derive(Debug)]
 pub(super) struct Root {
     pub(super) path: PathBuf,
-    pub(super) fd: OwnedFd,
+    pub(super) fd: Arc<OwnedFd>,
     /// Unlocked by the kernel when it is closed, whatever ends the process.
     _lock: OwnedFd,
 }
@@ -29,7 +30,7 @@ pub(super) fn open(path: &Path) -> io::Result<Root> {
     let fd = rustix::fs::open(path, flags, Mode::empty())
         .map_err(|errno| explain(path, "cannot open the data directory", errno.into()))?;
     let lock = lock(path, &fd)?;
-    Ok(Root { path: path.to_owned(), fd, _lock: lock })
+    Ok(Root { path: path.to_owned(), fd: Arc::new(fd), _lock: lock })
 }
 
 fn lock(path: &Path, root: &OwnedFd) -> io::Result<OwnedFd> {

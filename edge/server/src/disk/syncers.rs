@@ -4,14 +4,12 @@
 //! layers merge cache flushes that wait. So the storage thread shares out the files of a flush among a few
 //! helpers and itself, and goes on when the last is done. A direct write waits for the device too, and goes with its sync.
 //!
-//! - One batch at a time: only the storage thread calls [`Syncers::sync_all`].
+//! - One batch at a time: only one thread calls [`Syncers::sync_all`]. That of the chores has helpers of its own.
 //! - A batch of one wakes nobody.
 //! - Without helper threads everything still works: the caller does it all.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-
-use storage::disk::{Dir, Name};
 
 use super::counters::Counters;
 use super::failure::Failure;
@@ -27,8 +25,8 @@ pub(super) enum Target {
     File(Arc<OpenFile>),
     /// The same, after a write to it; also when that failed, for what it did write.
     Written(Arc<Pending>),
-    /// The names in it. What a failure means for it is the caller's.
-    Dir(Arc<OwnedFd>, Dir),
+    /// The names in it, and its own for people. What a failure means for it is the caller's.
+    Dir(Arc<OwnedFd>, String),
 }
 
 /// A write that has yet to be made.
@@ -59,13 +57,13 @@ impl Target {
                 pending.write(counters);
                 Self::File(pending.file.clone()).sync(counters)
             }
-            Self::Dir(fd, name) => sync_dir(fd, name.as_ref().map_or(".", Name::as_str), counters),
+            Self::Dir(fd, shown) => sync_dir(fd, shown, counters),
         }
     }
 }
 
 /// Makes the names in a directory durable; `shown` names it for people.
-pub(super) fn sync_dir(fd: impl AsFd, shown: &str, counters: &Counters) -> Synced {
+fn sync_dir(fd: &OwnedFd, shown: &str, counters: &Counters) -> Synced {
     let started = std::time::Instant::now();
     let result = rustix::fs::fsync(fd);
     counters.synced(started.elapsed());

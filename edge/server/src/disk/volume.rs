@@ -1,7 +1,7 @@
 //! Runs single steps against the data directory.
 //!
-//! [`Shared`] is what readers need too: the directory and the open files. [`Volume`] is the storage thread's
-//! alone: it changes names and files.
+//! [`Shared`] is what all threads need: the directories and the open files. A [`Volume`] belongs to one of the two threads
+//! that change names and files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -14,31 +14,27 @@ use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
 use super::direct::{self, Descriptors};
+use super::dirs::{self, Dirs};
 use super::failure::Failure;
 use super::file::{Extent, OpenFile, len_of};
 use super::headroom::Headroom;
 use super::root::{LOCK_NAME, Root};
-use super::syncers::{self, Synced, Syncers, Target};
-
-/// Directories kept open, so that a sync of one costs no lookup.
-const DIRS_OPEN_MAX: usize = 64;
-
-const DIR_FLAGS: OFlags =
-    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
+use super::syncers::{Synced, Syncers, Target};
 
 /// What all threads of one disk use.
 #[derive(Debug)]
 pub(super) struct Shared {
-    root: Root,
+    dirs: Dirs,
     files: RwLock<BTreeMap<FileId, Arc<OpenFile>>>,
-    /// Whether the page cache is to keep what is written, and so what is read too.
-    caches: bool,
+    /// `None` leaves all writes to the page cache, which then is to keep what is read too.
+    direct: Option<Descriptors>,
     pub(super) counters: Counters,
 }
 
 impl Shared {
-    pub(super) fn new(root: Root, caches: bool) -> Self {
-        Self { root, caches, files: RwLock::default(), counters: Counters::default() }
+    pub(super) fn new(root: Root, direct: bool) -> Self {
+        let (dirs, direct) = (Dirs::new(root), direct.then(Descriptors::default));
+        Self { dirs, direct, files: RwLock::default(), counters: Counters::default() }
     }
 
     /// The open file of that number.
@@ -47,22 +43,12 @@ impl Shared {
         files.get(&file).cloned().ok_or_else(|| Failure::new(ErrorKind::NotOpen, format!("{file:?}")))
     }
 
-    /// A directory, for people: the data directory in full, what lies in it as other paths are shown.
-    fn shown(&self, dir: &Dir) -> String {
-        dir.as_ref().map_or_else(|| self.root.path.display().to_string(), |name| name.as_str().to_owned())
-    }
-
-    fn open_dir(&self, name: &Name) -> Result<OwnedFd, Failure> {
-        rustix::fs::openat(&self.root.fd, name.as_str(), DIR_FLAGS, Mode::empty())
-            .map_err(|errno| Failure::from_errno(name.as_str(), errno))
-    }
-
     fn read_step(&self, step: &Step) -> Result<Output, Failure> {
         match step {
             Step::Read { file, at, len } => {
                 let file = self.file(*file)?;
                 if *len >= READ_WINDOW_BYTES {
-                    file.advise(*at, self.caches);
+                    file.advise(*at, self.direct.is_none());
                 }
                 file.read(*at, *len, &self.counters).map(Output::Data)
             }
@@ -83,16 +69,10 @@ impl Shared {
     }
 
     fn list(&self, dir: &Dir) -> Result<Vec<Entry>, Failure> {
-        let shown = self.shown(dir);
+        let shown = self.dirs.shown(dir);
         let failed = |errno| Failure::from_errno(&shown, errno);
-        let opened;
-        let fd = match dir {
-            None => self.root.fd.as_fd(),
-            Some(name) => {
-                opened = self.open_dir(name)?;
-                opened.as_fd()
-            }
-        };
+        let opened = self.dirs.open(dir)?;
+        let fd = opened.as_fd();
         let mut entries = Vec::new();
         // Reads from a descriptor of its own, so that two listings do not share one place.
         for entry in rustix::fs::Dir::read_from(fd).map_err(failed)? {
@@ -130,21 +110,19 @@ pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
     Completion { job: job.id, result }
 }
 
-/// The storage thread's hold on the directory.
+/// One thread's hold on the directory.
 #[derive(Debug)]
 pub(super) struct Volume {
-    /// `None` leaves all writes to the page cache.
-    pub(super) direct: Option<Descriptors>,
-    pub(super) headroom: Headroom,
+    headroom: Headroom,
     pub(super) shared: Arc<Shared>,
     pub(super) syncers: Arc<Syncers>,
-    dirs: BTreeMap<Name, Arc<OwnedFd>>,
-    /// Directories whose sync failed on the device. The kernel reports such a failure once, so a second sync
-    /// that succeeded would prove nothing.
-    poisoned: BTreeSet<Dir>,
 }
 
 impl Volume {
+    pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
+        Self { headroom: Headroom::new(headroom_bytes), shared, syncers: Arc::default() }
+    }
+
     /// Whether `[at, at + len)` of a file may be written.
     pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
         file.check_extent(at, len)?;
@@ -152,32 +130,22 @@ impl Volume {
     }
 
     /// The descriptor by which an extent of a file passes the page cache, if it is to.
-    pub(super) fn direct(&mut self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
-        self.direct.as_mut().filter(|_| direct::suits(extent))?.of(id, file)
-    }
-
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self {
-            direct: None,
-            headroom: Headroom::default(),
-            shared,
-            syncers: Arc::default(),
-            dirs: BTreeMap::new(),
-            poisoned: BTreeSet::new(),
-        }
+    pub(super) fn direct(&self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
+        self.shared.direct.as_ref().filter(|_| direct::suits(extent))?.of(id, file)
     }
 
     /// Runs one step; a failed change of a file poisons it.
-    pub(super) fn run(&mut self, step: &Step) -> Result<Output, Failure> {
+    pub(super) fn run(&self, step: &Step) -> Result<Output, Failure> {
         match step {
             Step::Write { file, at, data } => self.write(*file, *at, len_of(data), |it| it.add_data(data)),
             Step::Zero { file, at, len } => self.write(*file, *at, *len, |it| it.add_zeros(*len)),
             Step::Truncate { file, len } => self.change(*file, |file, _| file.truncate(*len)),
             Step::Sync(file) => self.change(*file, |file, counters| file.sync(counters)),
             Step::Close(file) => {
-                let mut files = self.shared.files.write().unwrap_or_else(PoisonError::into_inner);
-                files.remove(file);
-                self.direct.iter_mut().for_each(|direct| direct.close(*file));
+                let closed = self.shared.files.write().unwrap_or_else(PoisonError::into_inner).remove(file);
+                self.shared.direct.iter().for_each(|direct| direct.close(*file));
+                // Not under the lock: the last descriptor of a file that was removed frees its blocks.
+                drop(closed);
                 Ok(Output::Done)
             }
             Step::Open { file, path } => self.open(*file, path),
@@ -192,7 +160,7 @@ impl Volume {
     }
 
     fn write(
-        &mut self,
+        &self,
         id: FileId,
         at: u64,
         len: u64,
@@ -220,40 +188,22 @@ impl Volume {
         Ok(Output::Done)
     }
 
-    /// The descriptor of a directory, kept open for the next time.
-    fn dir(&mut self, dir: &Dir) -> Result<BorrowedFd<'_>, Failure> {
-        match dir {
-            None => Ok(self.shared.root.fd.as_fd()),
-            Some(name) => self.hold_dir(name).map(|held| held.as_fd()),
-        }
-    }
-
-    fn hold_dir(&mut self, name: &Name) -> Result<&Arc<OwnedFd>, Failure> {
-        if !self.dirs.contains_key(name) {
-            if self.dirs.len() >= DIRS_OPEN_MAX {
-                self.dirs.clear();
-            }
-            self.dirs.insert(name.clone(), Arc::new(self.shared.open_dir(name)?));
-        }
-        Ok(self.dirs.get(name).expect("inserted above"))
-    }
-
     /// Runs a system call on a name in a directory.
     fn at<T>(
-        &mut self,
+        &self,
         path: &Path,
         call: impl FnOnce(BorrowedFd<'_>, &str) -> Result<T, Errno>,
     ) -> Result<T, Failure> {
-        let dir = self.dir(&path.dir)?;
-        let result = call(dir, path.name.as_str());
+        let dir = self.shared.dirs.hold(&path.dir)?;
+        let result = call(dir.as_fd(), path.name.as_str());
         // A hand may have removed the directory, and may put another in its place.
         if let (Err(Errno::NOENT), Some(name)) = (&result, &path.dir) {
-            self.dirs.remove(name);
+            self.shared.dirs.let_go(name);
         }
         result.map_err(|errno| Failure::from_errno(path, errno))
     }
 
-    fn open(&mut self, file: FileId, path: &Path) -> Result<Output, Failure> {
+    fn open(&self, file: FileId, path: &Path) -> Result<Output, Failure> {
         self.check_free(file)?;
         let flags = OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let (fd, read_only) = self.at(path, |dir, name| {
@@ -275,7 +225,7 @@ impl Volume {
         Ok(Output::Length(length))
     }
 
-    fn create(&mut self, file: FileId, path: &Path) -> Result<Output, Failure> {
+    fn create(&self, file: FileId, path: &Path) -> Result<Output, Failure> {
         self.check_free(file)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let mode = Mode::from_raw_mode(0o600);
@@ -296,100 +246,65 @@ impl Volume {
         files.insert(file, Arc::new(open));
     }
 
-    fn create_dir(&mut self, name: &Name) -> Result<Output, Failure> {
-        rustix::fs::mkdirat(&self.shared.root.fd, name.as_str(), Mode::from_raw_mode(0o700))
+    fn create_dir(&self, name: &Name) -> Result<Output, Failure> {
+        rustix::fs::mkdirat(&self.shared.dirs.root.fd, name.as_str(), Mode::from_raw_mode(0o700))
             .map_err(|errno| Failure::from_errno(name.as_str(), errno))?;
-        self.forget_dir(name);
+        self.shared.dirs.forget(name);
         Ok(Output::Done)
     }
 
-    /// A descriptor that is kept would lead to a directory without a name, not to the next of that name.
-    fn forget_dir(&mut self, name: &Name) {
-        self.dirs.remove(name);
-        self.poisoned.remove(&Some(name.clone()));
-    }
-
-    fn remove_dir(&mut self, name: &Name) -> Result<Output, Failure> {
-        rustix::fs::unlinkat(&self.shared.root.fd, name.as_str(), AtFlags::REMOVEDIR).map_err(|errno| {
-            // Both are allowed for a directory that is not empty.
-            let errno = if errno == Errno::EXIST { Errno::NOTEMPTY } else { errno };
-            Failure::from_errno(name.as_str(), errno)
-        })?;
-        self.forget_dir(name);
+    fn remove_dir(&self, name: &Name) -> Result<Output, Failure> {
+        rustix::fs::unlinkat(&self.shared.dirs.root.fd, name.as_str(), AtFlags::REMOVEDIR).map_err(
+            |errno| {
+                // Both are allowed for a directory that is not empty.
+                let errno = if errno == Errno::EXIST { Errno::NOTEMPTY } else { errno };
+                Failure::from_errno(name.as_str(), errno)
+            },
+        )?;
+        self.shared.dirs.forget(name);
         Ok(Output::Done)
     }
 
-    fn sync_dir(&mut self, dir: &Dir) -> Result<Output, Failure> {
-        self.check_dir(dir)?;
-        let (shown, shared) = (self.shared.shown(dir), self.shared.clone());
-        let result = syncers::sync_dir(self.dir(dir)?, &shown, &shared.counters);
-        self.dir_synced(dir, result).map(|()| Output::Done)
+    fn sync_dir(&self, dir: &Dir) -> Result<Output, Failure> {
+        self.sync_dirs(BTreeSet::from([dir.clone()])).into_values().collect::<Synced>().map(|()| Output::Done)
     }
 
     /// Syncs several directories side by side; each gets its own result.
-    pub(super) fn sync_dirs(&mut self, dirs: BTreeSet<Dir>) -> BTreeMap<Dir, Synced> {
-        let mut results = BTreeMap::new();
-        let mut dirs = dirs.into_iter().peekable();
-        while dirs.peek().is_some() {
+    pub(super) fn sync_dirs(&self, wanted: BTreeSet<Dir>) -> BTreeMap<Dir, Synced> {
+        let (dirs, mut results) = (&self.shared.dirs, BTreeMap::new());
+        // No more descriptors than are kept open anyway.
+        for some in Vec::from_iter(wanted).chunks(dirs::OPEN_MAX) {
             let (mut names, mut targets) = (Vec::new(), Vec::new());
-            // No more descriptors than are kept open anyway.
-            for dir in dirs.by_ref().take(DIRS_OPEN_MAX) {
-                let held = match &dir {
-                    Some(name) => self.check_dir(&dir).and_then(|()| self.hold_dir(name).cloned()),
-                    None => {
-                        let result = self.sync_dir(&None).map(|_| ());
-                        results.insert(None, result);
-                        continue;
-                    }
-                };
-                match held {
+            for dir in some {
+                match dirs.hold_sound(dir) {
                     Ok(held) => {
-                        targets.push(Target::Dir(held, dir.clone()));
-                        names.push(dir);
+                        targets.push(Target::Dir(held, dirs.shown(dir)));
+                        names.push(dir.clone());
                     }
-                    Err(failure) => drop(results.insert(dir, Err(failure))),
+                    Err(failure) => drop(results.insert(dir.clone(), Err(failure))),
                 }
             }
-            let synced = self.syncers.sync_all(targets, &self.shared.counters);
-            for (dir, result) in names.into_iter().zip(synced) {
-                let result = self.dir_synced(&dir, result);
+            for (dir, result) in names.into_iter().zip(self.syncers.sync_all(targets, &self.shared.counters))
+            {
+                dirs.synced(&dir, &result);
                 results.insert(dir, result);
             }
         }
         results
     }
 
-    fn check_dir(&self, dir: &Dir) -> Result<(), Failure> {
-        if self.poisoned.contains(dir) {
-            let shown = self.shared.shown(dir);
-            return Err(Failure::new(ErrorKind::Poisoned, format!("sync of {shown}: failed before")));
-        }
-        Ok(())
-    }
-
-    fn dir_synced(&mut self, dir: &Dir, result: Synced) -> Synced {
-        if result.as_ref().is_err_and(|failure| failure.kind == ErrorKind::Io) {
-            self.poisoned.insert(dir.clone());
-        }
-        result
-    }
-
-    fn rename(&mut self, from: &Path, to: &Path) -> Result<Output, Failure> {
+    fn rename(&self, from: &Path, to: &Path) -> Result<Output, Failure> {
         let kind = self.at(from, |dir, name| kind_of(dir, name))?;
         if kind != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{from}: not a regular file")));
         }
-        // Opening the second directory may close what the cache holds, so the first is held on its own.
-        let from_dir = self.dir(&from.dir)?.try_clone_to_owned();
-        let from_dir =
-            from_dir.map_err(|error| Failure::new(ErrorKind::Other, format!("{from}: {error}")))?;
-        let to_dir = self.dir(&to.dir)?;
+        let (from_dir, to_dir) = (self.shared.dirs.hold(&from.dir)?, self.shared.dirs.hold(&to.dir)?);
         rustix::fs::renameat(from_dir, from.name.as_str(), to_dir, to.name.as_str())
             .map_err(|errno| Failure::from_errno(format_args!("{from} to {to}"), errno))?;
         Ok(Output::Done)
     }
 
-    fn remove(&mut self, path: &Path) -> Result<Output, Failure> {
+    fn remove(&self, path: &Path) -> Result<Output, Failure> {
         self.at(path, |dir, name| rustix::fs::unlinkat(dir, name, AtFlags::empty()))?;
         Ok(Output::Done)
     }

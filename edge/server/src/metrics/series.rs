@@ -73,7 +73,7 @@ const STORE: &[Series] = &[
     ("malachi_store_latched_copies", "Damaged copies, out of service until they are made anew from another", |o| count(o.gauges.store.latched)),
     ("malachi_store_unreadable_copies", "Copies whose copy.meta cannot be read", |o| count(o.gauges.store.unreadable)),
     ("malachi_storage_failed_copies", "Copies that are stopped, latched or unreadable", |o| count(o.gauges.store.stopped + o.gauges.store.latched + o.gauges.store.unreadable)),
-    ("malachi_store_unlisted_copies", "Copies that no topic lists, those being removed included", |o| count(o.gauges.unlisted_copies)),
+    ("malachi_store_unlisted_copies", "Copies that no topic listed at the last search for orphans, and those being removed", |o| count(o.gauges.unlisted_copies)),
     ("malachi_store_open_files", "Log files of copies that are open", |o| count(o.gauges.store.open_files)),
     ("malachi_store_dirty_copies", "Copies with appends that were not sent to the disk yet", |o| count(o.gauges.store.dirty)),
     ("malachi_store_tail_cache_bytes", "Batches kept in memory because they were appended lately", |o| count(o.gauges.store.tail_cache_bytes)),

@@ -34,6 +34,6 @@ impl World {
     }
 
     fn unlisted(&self) -> usize {
-        self.process.as_ref().map_or(0, |process| process.node.gauges().unlisted_copies)
+        self.process.as_ref().map_or(0, |process| process.node.unlisted_copies())
     }
 }

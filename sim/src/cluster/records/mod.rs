@@ -67,6 +67,7 @@ struct Mix {
     flush_bytes: u64,
     join_bytes: u64,
     removal_piece_bytes: u64,
+    walk_max: usize,
     /// Least and most that is written ahead of a log's end.
     preallocate_bytes: (u64, u64),
     open_copies_max: usize,
@@ -170,6 +171,7 @@ impl Records {
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
+            walk_max: crate::disk::walk_max(seed),
             preallocate_bytes: if seed % 19 > 12 { (600, 3000) } else { (0, 0) },
             behind_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
             audits: if seed.is_multiple_of(5) { 12 } else { 30 },
@@ -212,6 +214,7 @@ impl Records {
         config.store.journal_bytes = mix.journal_bytes;
         config.store.flush_bytes = mix.flush_bytes;
         config.store.join_bytes = mix.join_bytes;
+        config.walk_max = mix.walk_max;
         config.store.removal_piece_bytes = mix.removal_piece_bytes;
         config.store.preallocate_bytes = mix.preallocate_bytes;
         config.store.preallocate_below_bytes = 2000;

@@ -145,7 +145,7 @@ fn a_copy_that_is_sealed_and_removed_before_its_end_is_recorded_does_not_have_it
     bench.raft.hold = true;
     assert_eq!(bench.ask(produce("t", &[&"b".repeat(1000)])), Reply::Stored(1));
     bench.pass(Duration::from_secs(1));
-    let (segment, status) = bench.node.core.copies().next().unwrap();
+    let (segment, status) = bench.node.core.store().copies().next().unwrap();
     assert!(matches!(status, Status::Here(extent) if extent.state == State::Sealed), "{status:?}");
     bench.log.remove(&segment.to_string());
     bench.raft.hold = false;

@@ -282,7 +282,9 @@ fn a_copy_is_not_let_go_while_one_that_stays_is_damaged_unseen() {
     let (leaving, harmed) = (at(listed.replicas[0]), at(listed.replicas[1]));
     cluster.nodes[harmed].log.flip(".log", 100);
     assert!(matches!(cluster.ask(harmed, change(leaving, NodeChange::Drain, false)), Reply::NodeChanged(_)));
-    cluster.until("it holds nothing", |cluster| cluster.nodes[leaving].node.core.copies().next().is_none());
+    cluster.until("it holds nothing", |cluster| {
+        cluster.nodes[leaving].node.core.store().copies().next().is_none()
+    });
     let mended = crate::healing::Notice::Mended { segment, node: id(harmed) };
     let is_told = |node: &Bench| node.notices.contains(&Notice::Healing(mended.clone()));
     assert!(cluster.nodes.iter().any(is_told));
@@ -300,7 +302,9 @@ fn a_node_that_is_drained_holds_nothing_and_can_be_removed() {
         cluster.is_healed(asked, "t", 3)
             && cluster.segments(asked, "t").iter().all(|(_, listed)| !listed.replicas.contains(&id(leaving)))
     });
-    cluster.until("it holds nothing", |cluster| cluster.nodes[leaving].node.core.copies().next().is_none());
+    cluster.until("it holds nothing", |cluster| {
+        cluster.nodes[leaving].node.core.store().copies().next().is_none()
+    });
     for _ in 0..600 {
         if matches!(cluster.ask(asked, change(leaving, NodeChange::Remove, false)), Reply::NodeChanged(_)) {
             assert_eq!(cluster.read_all(asked, "t"), ["a", "b"]);
@@ -481,15 +485,25 @@ fn copies_are_carried_no_faster_than_they_may_be() {
 
 #[test]
 fn a_new_node_is_given_its_share_of_sealed_copies() {
+    is_given_its_share(types::limits::WALK_MAX);
+}
+
+#[test]
+fn so_it_is_by_passes_of_many_steps() {
+    is_given_its_share(3);
+}
+
+fn is_given_its_share(walk_max: usize) {
     let mut cluster = Cluster::of(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_bytes = 1);
+    let set = |config: &mut Config| (config.segment_bytes, config.walk_max) = (1, walk_max);
+    cluster.nodes.iter_mut().for_each(|node| set(&mut node.node.core.config));
     assert_eq!(cluster.ask(0, create("t")), Reply::Created);
     for _ in 0..20 {
         assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
     }
     let new = cluster.join();
-    cluster.nodes[new].node.core.config.segment_bytes = 1;
-    let held = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.copies().count();
+    set(&mut cluster.nodes[new].node.core.config);
+    let held = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.store().copies().count();
     cluster.until("it holds nearly a quarter, and the others less", |cluster| {
         held(cluster, new) >= 14
             && (0..4).map(|node| held(cluster, node)).sum::<usize>() == 60

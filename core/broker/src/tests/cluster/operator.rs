@@ -368,7 +368,8 @@ fn a_range_goes_on_once_its_only_holder_is_forced_out() {
     cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_replicas = 1);
     assert_eq!(cluster.ask(2, create("t")), Reply::Created);
     assert_eq!(cluster.ask(2, produce("t", &["a"])), Reply::Stored(1));
-    let holder = (0..3).find(|node| cluster.nodes[*node].node.core.copies().next().is_some()).unwrap();
+    let holder =
+        (0..3).find(|node| cluster.nodes[*node].node.core.store().copies().next().is_some()).unwrap();
     let other = (holder + 1) % 3;
     cluster.cut_off(holder);
     cluster.pass(Duration::from_secs(30));

@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     fn unlisted(&self) -> usize {
-        self.nodes.iter().map(|node| node.node.gauges().unlisted_copies).sum()
+        self.nodes.iter().map(|node| node.node.unlisted_copies()).sum()
     }
 
     /// Entries applied to the vnode.

@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Copies on all nodes.
     fn copies(&self) -> usize {
-        self.nodes.iter().map(|node| node.node.core.copies().count()).sum()
+        self.nodes.iter().map(|node| node.node.core.store().copies().count()).sum()
     }
 
     fn told(&self, node: usize, what: impl Fn(&Upkeep) -> bool) -> usize {
@@ -77,7 +77,7 @@ fn a_leader_that_is_cut_off_lets_nothing_expire_and_sweeps_what_it_missed() {
     cluster
         .until("the others let them expire", |cluster| others.iter().all(|node| cluster.sealed(*node) == 0));
     assert_eq!(cluster.sealed(leader), 3, "who is cut off decides nothing");
-    let copies = cluster.nodes[leader].node.core.copies().count();
+    let copies = cluster.nodes[leader].node.core.store().copies().count();
     assert_eq!(copies, 3, "and removes nothing");
     // So much happens meanwhile that it is given tables, not entries.
     for _ in 0..25 {

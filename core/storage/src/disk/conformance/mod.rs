@@ -9,6 +9,8 @@ mod content;
 mod names;
 mod order;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 pub use content::*;
@@ -27,6 +29,7 @@ macro_rules! disk_conformance {
         $crate::disk_conformance! { @each $fresh, $reopen;
             nothing_outstanding_gives_nothing
             jobs_complete_in_order
+            only_chores_are_overtaken
             later_writes_win
             a_failure_stops_its_job_and_no_other
             the_output_is_that_of_the_last_step
@@ -70,14 +73,14 @@ macro_rules! disk_conformance {
 pub struct Lab<D> {
     disk: Option<D>,
     reopen: Box<dyn FnMut(D) -> D>,
-    jobs: u64,
+    submitted: BTreeMap<JobId, Job>,
     files: u64,
 }
 
 impl<D: Disk> Lab<D> {
     /// An empty disk, and how to open it again.
     pub fn new(fresh: D, reopen: impl FnMut(D) -> D + 'static) -> Self {
-        Self { disk: Some(fresh), reopen: Box::new(reopen), jobs: 0, files: 0 }
+        Self { disk: Some(fresh), reopen: Box::new(reopen), submitted: BTreeMap::new(), files: 0 }
     }
 
     fn disk(&mut self) -> &mut D {
@@ -85,8 +88,8 @@ impl<D: Disk> Lab<D> {
     }
 
     fn submit(&mut self, steps: Vec<Step>) -> JobId {
-        self.jobs += 1;
-        let id = JobId(self.jobs);
+        let id = JobId(self.submitted.len() as u64);
+        self.submitted.insert(id, Job { id, steps: steps.clone() });
         self.disk().submit(Job { id, steps });
         id
     }
@@ -96,17 +99,25 @@ impl<D: Disk> Lab<D> {
         self.disk().wait().expect("a job is outstanding")
     }
 
-    /// The results of jobs outstanding, which must be exactly these; in order only if they are ordered.
+    /// The results of jobs outstanding, which must be exactly these; they complete in this order, but for what may be
+    /// overtaken.
     #[track_caller]
     fn expect(&mut self, ids: &[JobId]) -> Vec<Result<Output, Error>> {
-        let mut results = Vec::new();
-        for id in ids {
-            let completion = self.next();
-            assert_eq!(completion.job, *id, "completed out of order");
-            results.push(completion.result);
+        let mut results = BTreeMap::new();
+        for _ in ids {
+            let Completion { job, result } = self.next();
+            let places = self.submitted[&job].overtakes();
+            for earlier in ids.iter().take_while(|id| **id != job).filter(|id| !results.contains_key(*id)) {
+                let both = self.submitted[earlier].chore().zip(places.as_ref());
+                assert!(
+                    both.is_some_and(|(reach, places)| reach.is_disjoint(places)),
+                    "{job:?} overtook {earlier:?}"
+                );
+            }
+            results.insert(job, result);
         }
         assert!(self.disk().wait().is_none(), "a job completed twice");
-        results
+        ids.iter().map(|id| results.remove(id).expect("each completes")).collect()
     }
 
     #[track_caller]

@@ -1,7 +1,7 @@
 //! The order of jobs, what they give, and what stops them.
 
 use super::super::{Completion, Disk, ErrorKind, FileId, Output, Step};
-use super::{Lab, data, top, write};
+use super::{Lab, below, data, name, top, write};
 
 /// `wait` does not wait for nothing.
 pub fn nothing_outstanding_gives_nothing<D: Disk>(lab: &mut Lab<D>) {
@@ -10,7 +10,7 @@ pub fn nothing_outstanding_gives_nothing<D: Disk>(lab: &mut Lab<D>) {
     assert!(lab.disk().wait().is_none());
 }
 
-/// Many jobs in flight, of all kinds, complete in the order submitted.
+/// Many jobs in flight, of all kinds, complete in the order submitted, as far as it is promised.
 pub fn jobs_complete_in_order<D: Disk>(lab: &mut Lab<D>) {
     let files: Vec<_> = (0..4).map(|at| lab.create(&top(&format!("f{at}")), b"")).collect();
     let mut ids = Vec::new();
@@ -30,6 +30,37 @@ pub fn jobs_complete_in_order<D: Disk>(lab: &mut Lab<D>) {
     for round in (0..400u64).filter(|round| round % 7 > 2) {
         let file = files[usize::try_from(round % 4).expect("below 4")];
         assert_eq!(lab.read(file, round * 8, 8)[..], round.to_be_bytes());
+    }
+}
+
+/// Files are made, appended to, renamed, opened again and removed, and nobody waits for a completion: each job finds what
+/// those before it have left, in a directory that was another one a moment ago too.
+pub fn only_chores_are_overtaken<D: Disk>(lab: &mut Lab<D>) {
+    let busy = lab.create(&top("busy"), b"");
+    let (mut ids, mut expected) = (Vec::new(), Vec::new());
+    for round in 0..60u8 {
+        let dir = format!("d{}", round % 3);
+        let (made, again, path) = (lab.file(), lab.file(), below(&dir, "f"));
+        let create = Step::Create { file: made, path: below(&dir, "aside") };
+        let life = [
+            vec![Step::CreateDir(name(&dir)), create, Step::SyncDir(None)],
+            vec![write(made, 0, &[round]), Step::Sync(made)],
+            vec![Step::Close(made)],
+            vec![
+                Step::Rename { from: below(&dir, "aside"), to: path.clone() },
+                Step::SyncDir(path.dir.clone()),
+            ],
+            vec![Step::Open { file: again, path: path.clone() }, write(again, 1, b"!"), Step::Sync(again)],
+            vec![Step::Remove(path), Step::RemoveDir(name(&dir)), Step::SyncDir(None)],
+        ];
+        for steps in life {
+            ids.extend([lab.submit(steps), lab.submit(vec![write(busy, 0, &[round]), Step::Sync(busy)])]);
+        }
+        expected.push((again, [round, b'!']));
+    }
+    lab.expect(&ids).into_iter().for_each(|result| assert_eq!(result, Ok(Output::Done)));
+    for (file, content) in expected {
+        assert_eq!(lab.read(file, 0, 9)[..], content);
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct Create {
     request: RequestId,
     file: FileId,
     recycled: Option<Name>,
+    /// Which step of its job makes the mark, if one does.
+    mark_step: Option<usize>,
     stage: Making,
 }
 
@@ -47,7 +49,7 @@ impl Copy {
     ) -> Self {
         let mut copy = Self::new(Meta { born: desk.journal.born(), ..meta });
         let stage = Making::Waits { expect_full };
-        let task = Create { request, file: desk.new_file(), recycled: None, stage };
+        let task = Create { request, file: desk.new_file(), recycled: None, mark_step: None, stage };
         copy.task = Some(Box::new(Task::Create(task)));
         if desk.may_open() {
             copy.begin_creation(desk);
@@ -65,12 +67,12 @@ impl Copy {
             return;
         };
         let recycled = if *expect_full { desk.take_file() } else { None };
-        let task = Create { request: *request, file: *file, recycled, stage: Making::All };
+        let task = Create { request: *request, file: *file, recycled, mark_step: None, stage: Making::All };
         desk.opening += 1;
         self.make(desk, task);
     }
 
-    fn make(&mut self, desk: &mut Desk, task: Create) {
+    fn make(&mut self, desk: &mut Desk, mut task: Create) {
         let segment = self.meta.segment;
         let dir = layout::dir(segment);
         let log = layout::log(segment, self.meta.base);
@@ -104,6 +106,7 @@ impl Copy {
             if task.stage != Making::All {
                 desk.run(Owner::Nobody, vec![Step::RemoveDir(layout::mark(segment))]);
             }
+            task.mark_step = Some(steps.len());
             steps.push(Step::CreateDir(layout::mark(segment)));
             steps.extend(syncs.then_some(Step::SyncDir(None)));
         }
@@ -152,11 +155,12 @@ impl Copy {
                 }
                 let made_nothing =
                     task.stage == Making::Look || (is_full && task.stage == Making::All && error.step == 0);
+                let made_mark = task.mark_step.is_some_and(|step| step < error.step);
                 self.not_created(desk, &task, Error::Storage(error));
                 if !made_nothing {
                     desk.half_created.insert(segment, self.meta.base);
                     if is_full {
-                        self.unmake(desk);
+                        self.unmake(desk, made_mark);
                     }
                 }
             }
@@ -181,17 +185,15 @@ impl Copy {
     }
 
     /// Removes what a creation left on a full volume: the node goes on, and no start comes that would.
-    fn unmake(&self, desk: &mut Desk) {
+    fn unmake(&self, desk: &mut Desk, made_mark: bool) {
         let (segment, dir) = (self.meta.segment, layout::dir(self.meta.segment));
         // Any of them may not be there.
         desk.run(Owner::Nobody, vec![Step::Remove(layout::log(segment, self.meta.base))]);
         desk.run(Owner::Nobody, vec![Step::Remove(layout::meta_aside(segment))]);
-        let mut steps = vec![Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))];
-        if !desk.marks.contains(&segment) {
-            // The mark goes before the copy: alone it would say that records were here.
-            desk.run(Owner::Nobody, vec![Step::RemoveDir(layout::mark(segment))]);
-            steps.insert(0, Step::SyncDir(None));
-        }
+        // The mark goes before the copy, and in one job with it: alone it would say that records were here.
+        let mut steps = Vec::from_iter(made_mark.then(|| Step::RemoveDir(layout::mark(segment))));
+        steps.extend((!desk.marks.contains(&segment)).then_some(Step::SyncDir(None)));
+        steps.extend([Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))]);
         desk.run(Owner::Nobody, steps);
         desk.run(
             Owner::Unmake(segment),

@@ -32,12 +32,6 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn direct_bench() -> Bench {
-    let mut bench = Bench::new();
-    bench.volume.direct = Some(Default::default());
-    bench
-}
-
 fn append(file: FileId, at: u64, data: Vec<Bytes>, more_blocks: u64) -> Vec<Step> {
     let end = at + data.iter().map(|slice| slice.len() as u64).sum::<u64>();
     let len = end.next_multiple_of(BLOCK_BYTES) - end + more_blocks * BLOCK_BYTES;
@@ -66,7 +60,7 @@ proptest! {
 
     #[test]
     fn a_file_holds_what_plain_writes_would_have_left(changes in prop::collection::vec(change(), 1..24)) {
-        let (mut bench, mut file, mut end) = (direct_bench(), A, 0);
+        let (mut bench, mut file, mut end) = (Bench::writing(true), A, 0);
         bench.create(A);
         // As in a recycled file, there is something behind the end.
         let (mut jobs, mut expected) = (vec![vec![write(A, 0, &[0xee; 30_000])]], Vec::new());
@@ -111,7 +105,7 @@ fn descriptors(below: &std::path::Path) -> Vec<OFlags> {
 
 #[test]
 fn appends_that_wait_are_one_direct_write_and_few_files_keep_a_descriptor_for_it() {
-    let mut bench = direct_bench();
+    let mut bench = Bench::writing(true);
     let root = bench.root.path().canonicalize().expect("it is there");
     let direct = || descriptors(&root).iter().filter(|flags| flags.contains(OFlags::DIRECT)).count();
     let trial =
@@ -133,7 +127,7 @@ fn appends_that_wait_are_one_direct_write_and_few_files_keep_a_descriptor_for_it
 
 #[test]
 fn zeros_that_are_not_written_fail_their_job_and_those_behind_it() {
-    let mut bench = direct_bench();
+    let mut bench = Bench::writing(true);
     bench.hold(A, sealed_file());
     let blocks = 4 * PIECE as u64 / BLOCK_BYTES;
     let jobs = [(0, 0), (1, blocks), (2, 0)].map(|(at, more)| append(A, at, vec!["x".into()], more));

@@ -1,6 +1,7 @@
 //! Shared syncs and failures that need a device that fails: `/dev/full` takes no write, `/dev/null` no
 //! sync, and a sealed memory file nothing past its end.
 
+mod chores;
 mod direct;
 
 use std::collections::VecDeque;
@@ -52,9 +53,13 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
+        Self::writing(false)
+    }
+
+    fn writing(direct: bool) -> Self {
         let root = tempfile::tempdir().expect("a temporary directory can be made");
         let opened = root::open(root.path()).expect("it can be opened");
-        Self { volume: Volume::new(Arc::new(Shared::new(opened, false))), root }
+        Self { volume: Volume::new(Arc::new(Shared::new(opened, direct)), 0), root }
     }
 
     fn hold(&self, file: FileId, fd: OwnedFd) {
@@ -73,7 +78,8 @@ impl Bench {
         let done = Mutex::new(Vec::new());
         while !waiting.is_empty() {
             let complete = |completion: Completion| done.lock().expect("no panic").push(completion);
-            flush::run_next(&mut self.volume, &mut waiting, &complete);
+            let all = waiting.len();
+            flush::run_next(&self.volume, &mut waiting, all, &complete);
         }
         let done = done.into_inner().expect("no panic");
         assert!(done.iter().map(|completion| completion.job.0).eq(0..done.len() as u64), "out of order");
@@ -156,8 +162,7 @@ fn so_does_a_direct_one() {
 }
 
 fn breaks_off(direct: bool) {
-    let mut bench = Bench::new();
-    bench.volume.direct = direct.then(Default::default);
+    let mut bench = Bench::writing(direct);
     bench.hold(A, sealed_file());
     let piece = |n: u64| vec![write(A, n * PIECE as u64, &vec![1; PIECE]), Step::Sync(A)];
     let outcomes = bench.run((0..4).map(piece).collect());
