@@ -33,8 +33,8 @@ struct Running {
     id: JobId,
     /// What it reaches, when others may run beside it.
     reach: Option<BTreeSet<Place>>,
-    /// Whether later jobs may overtake it.
-    is_chore: bool,
+    /// What it reaches, when later jobs may overtake it.
+    chore: Option<BTreeSet<Place>>,
     /// What it works on, when it may overtake chores.
     overtakes: Option<BTreeSet<Place>>,
     left: VecDeque<Piece>,
@@ -45,10 +45,10 @@ struct Running {
 impl Running {
     fn new(job: Job) -> Self {
         assert!(!job.steps.is_empty(), "a job has at least one step");
-        let (reach, is_chore, overtakes) = (job.reach(), job.chore().is_some(), job.overtakes());
+        let (reach, chore, overtakes) = (job.reach(), job.chore(), job.overtakes());
         let pieces = job.steps.into_iter().enumerate();
         let left = pieces.map(|(index, step)| Piece { index, step, continued: false }).collect();
-        Self { id: job.id, reach, is_chore, overtakes, left, result: Ok(Output::Done) }
+        Self { id: job.id, reach, chore, overtakes, left, result: Ok(Output::Done) }
     }
 
     fn is_over(&self) -> bool {
@@ -194,7 +194,7 @@ impl Queue {
     fn set_chores_aside(&mut self) {
         while self.chore_pace.is_some()
             && let Some(first) = self.main.waiting.front()
-            && first.is_chore
+            && first.chore.is_some()
             && !self.passes(first)
         {
             self.chores.waiting.extend(self.main.waiting.pop_front());
@@ -203,7 +203,7 @@ impl Queue {
 
     /// Whether a job may overtake the chores that are set aside.
     fn passes(&self, job: &Running) -> bool {
-        let mut reaches = self.chores.jobs().flat_map(|chore| &chore.reach);
+        let mut reaches = self.chores.jobs().flat_map(|job| &job.chore);
         job.overtakes.as_ref().is_some_and(|places| reaches.all(|reach| reach.is_disjoint(places)))
     }
 

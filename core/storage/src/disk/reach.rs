@@ -23,6 +23,11 @@ impl Job {
     /// itself is no place: it takes nothing away from anybody.
     #[must_use]
     pub fn reach(&self) -> Option<BTreeSet<Place>> {
+        self.places(false)
+    }
+
+    /// `None` when it works on names in the data directory itself, or changes a file that it did not open without `may_change_open`.
+    fn places(&self, may_change_open: bool) -> Option<BTreeSet<Place>> {
         let (mut reach, mut opened) = (BTreeSet::new(), BTreeSet::new());
         for step in &self.steps {
             match step {
@@ -48,7 +53,8 @@ impl Job {
                 | Step::Zero { file, .. }
                 | Step::Sync(file)
                 | Step::Truncate { file, .. } => {
-                    opened.contains(file).then_some(())?;
+                    (may_change_open || opened.contains(file)).then_some(())?;
+                    reach.insert(Place::File(*file));
                 }
             }
         }
@@ -57,11 +63,11 @@ impl Job {
 
     /// What the job reaches, when it is a chore: one that later jobs may overtake.
     ///
-    /// That is every job with a [`reach`](Self::reach), but for an append that has to open its file first: appends keep
-    /// their order among each other.
+    /// That is every job that neither [`overtakes`](Self::overtakes), for appends keep their order among each other, nor
+    /// works on names in the data directory itself.
     #[must_use]
     pub fn chore(&self) -> Option<BTreeSet<Place>> {
-        self.reach().filter(|_| self.only_closes() || self.overtakes().is_none())
+        (self.only_closes() || self.overtakes().is_none()).then(|| self.places(true))?
     }
 
     /// Whether it closes a file and does nothing else. Such a chore is overtaken only while it waits for another that reaches
@@ -76,27 +82,23 @@ impl Job {
     #[must_use]
     pub fn overtakes(&self) -> Option<BTreeSet<Place>> {
         let writes = self.steps.iter().any(|step| matches!(step, Step::Write { .. } | Step::Zero { .. }));
-        let mut places = BTreeSet::new();
-        for step in &self.steps {
-            match step {
-                Step::Open { file, path } if writes => places.extend([below(&path.dir)?, Place::File(*file)]),
-                Step::Write { file, .. }
-                | Step::Zero { file, .. }
-                | Step::Sync(file)
-                | Step::Truncate { file, .. }
-                | Step::Read { file, .. }
-                | Step::Close(file) => places.extend([Place::File(*file)]),
-                Step::CreateDir(_)
-                | Step::RemoveDir(_)
-                | Step::SyncDir(_)
-                | Step::Open { .. }
-                | Step::Create { .. }
-                | Step::Rename { .. }
-                | Step::Remove(_)
-                | Step::List(_) => return None,
-            }
-        }
-        Some(places)
+        let is_plain = |step: &Step| match step {
+            Step::Open { .. } => writes,
+            Step::Write { .. }
+            | Step::Zero { .. }
+            | Step::Sync(_)
+            | Step::Truncate { .. }
+            | Step::Read { .. }
+            | Step::Close(_) => true,
+            Step::CreateDir(_)
+            | Step::RemoveDir(_)
+            | Step::SyncDir(_)
+            | Step::Create { .. }
+            | Step::Rename { .. }
+            | Step::Remove(_)
+            | Step::List(_) => false,
+        };
+        self.steps.iter().all(is_plain).then(|| self.places(true))?
     }
 }
 
@@ -169,7 +171,8 @@ mod tests {
             (vec![open(Some("d")), Step::Truncate { file, len: 0 }], true, false),
             (vec![Step::Close(file)], true, true),
             (vec![open(None), write.clone()], false, false),
-            (vec![write, Step::Remove(at(Some("d")))], false, false),
+            (vec![write.clone(), Step::SyncDir(Some(name("d")))], true, false),
+            (vec![write, Step::Remove(at(None))], false, false),
         ] {
             let job = Job { id: JobId(0), steps };
             assert_eq!((job.chore().is_some(), job.overtakes().is_some()), (is_chore, overtakes), "{job:?}");
