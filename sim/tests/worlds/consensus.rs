@@ -23,6 +23,12 @@ fn three_hundred_seeds_keep_every_promise() {
     assert!(total.doubtful * 20 < total.groups, "most groups must go on in the end: {total:?}");
 }
 
+/// One removal of a file failed, and none was tried again until the next start.
+#[test]
+fn a_log_gives_its_files_back_after_a_removal_has_failed() {
+    world::run(40_000_108, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
 /// The leader of a group of three lost its files just when it had been asked to remove one of the others: of those that
 /// were left the group had agreed on two, one of them gone. That is more than a group survives, and was held against it.
 #[test]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::VnodeId;
 
-use crate::disk::FileId;
+use crate::disk::{FileId, Step};
 use crate::format::raft_log::{Spot, Stamp};
 
 /// The file that takes records.
@@ -59,6 +59,8 @@ pub(super) struct Files {
     pub(super) spare_failures: u64,
     /// A file is being removed from the front.
     pub(super) removing: bool,
+    /// That has failed: what is left to do about which file. The next one must not go before it, which would leave a gap.
+    pub(super) unremoved: Option<(u64, Vec<Step>)>,
     needs: Needs,
 }
 
@@ -71,7 +73,15 @@ struct Needs {
 
 impl Files {
     pub(super) fn new(all: BTreeMap<u64, Stamp>, current: Current) -> Self {
-        Self { all, current, spare: Spare::None, spare_failures: 0, removing: false, needs: Needs::default() }
+        Self {
+            all,
+            current,
+            spare: Spare::None,
+            spare_failures: 0,
+            removing: false,
+            unremoved: None,
+            needs: Needs::default(),
+        }
     }
 
     /// From now on `group` needs files from `oldest` on; none at all for `None`.

@@ -99,7 +99,10 @@ enum Task {
     Recover,
     Flush,
     Spare,
-    RemoveFront(u64),
+    RemoveFront {
+        file: u64,
+        is_retry: bool,
+    },
     Save(VnodeId),
     Load(RequestId),
     /// Files or descriptors that are not needed any more.
@@ -260,8 +263,9 @@ impl RaftLog {
     /// Lets the last flush be testified for, so that recovery can tell its loss from a flush that never
     /// completed, and that what it replaced can go. For a log that has been idle for a moment, or is about to
     /// be closed, a few times a second; does nothing when there is nothing to testify for. A next file that could
-    /// not be made is tried again.
+    /// not be made is tried again, and an old one that could not be removed.
     pub fn mark(&mut self, out: &mut Vec<Action>) {
+        self.retry_removal(out);
         let idle = self.gather.is_empty() && self.flush.is_none();
         if self.check_open().is_err() || !idle {
             return;
@@ -288,7 +292,9 @@ impl RaftLog {
             Task::Recover => self.recover(completion.result, out),
             Task::Flush => self.flushed(completion.result, out),
             Task::Spare => self.spare_done(completion.result, out),
-            Task::RemoveFront(file) => self.front_removed(file, completion.result, out),
+            Task::RemoveFront { file, is_retry } => {
+                self.front_removed(file, is_retry, completion.result, out)
+            }
             Task::Save(group) => self.save_step(group, completion.result, out),
             Task::Load(id) => self.load_step(id, completion.result, out),
             Task::CleanUp => self.cleaned_up(completion.result, out),

@@ -215,7 +215,8 @@ pub enum Notice {
         /// For people.
         detail: String,
     },
-    /// A file that is not needed any more could not be removed; it is tried again at the next start.
+    /// A file that is not needed any more could not be removed; one of the log is tried again with each mark, a snapshot at the
+    /// next start.
     NotRemoved {
         /// For people.
         detail: String,

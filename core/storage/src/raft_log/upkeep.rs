@@ -132,13 +132,31 @@ impl RaftLog {
         let Some(stamp) = self.files().removable() else { return };
         self.files().removing = true;
         let steps = vec![Step::Remove(names::log_file(stamp)), Step::SyncDir(None)];
-        self.submit(Task::RemoveFront(stamp.sequence), steps, out);
+        self.submit(Task::RemoveFront { file: stamp.sequence, is_retry: false }, steps, out);
     }
 
-    pub(super) fn front_removed(&mut self, file: u64, result: JobResult, out: &mut Vec<Action>) {
+    /// Goes on with a removal that failed.
+    pub(super) fn retry_removal(&mut self, out: &mut Vec<Action>) {
+        if self.check_open().is_ok()
+            && let Some((file, steps)) = self.files().unremoved.take()
+        {
+            self.submit(Task::RemoveFront { file, is_retry: true }, steps, out);
+        }
+    }
+
+    pub(super) fn front_removed(
+        &mut self,
+        file: u64,
+        is_retry: bool,
+        result: JobResult,
+        out: &mut Vec<Action>,
+    ) {
         if let Err(error) = result {
-            // `removing` stays set: removing the next one would leave a gap.
-            out.push(Action::Notice(Notice::NotRemoved { detail: error.to_string() }));
+            let files = self.files();
+            let stamp = files.all.get(&file).filter(|_| error.kind != disk::ErrorKind::NotFound);
+            let remove = stamp.map(|stamp| Step::Remove(names::log_file(*stamp)));
+            files.unremoved = Some((file, remove.into_iter().chain([Step::SyncDir(None)]).collect()));
+            out.extend((!is_retry).then(|| Action::Notice(Notice::NotRemoved { detail: error.to_string() })));
             return;
         }
         self.files().all.remove(&file);
