@@ -9,7 +9,9 @@ use crate::common::seeds;
 #[test]
 fn nothing_else_goes_and_nothing_goes_silently() {
     let mut total = Summary::default();
-    for seed in [0, 1, 2, 3, 21, 25, 77, 97, 2013, 2047, 3028, 3034, 3215, 30_176, 30_240, 15_000_431] {
+    for seed in
+        [0, 1, 2, 3, 21, 25, 77, 97, 2013, 2047, 3028, 3034, 3215, 30_176, 30_240, 15_000_431, 40_000_146]
+    {
         total.add(records::run_loss(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}")));
     }
     assert!(total.forfeited > 1000 && total.damaged > 10, "{total:?}");

@@ -216,7 +216,8 @@ impl Node {
         // Others may go on behind it: whatever was acknowledged and is gone must not be given out again.
         let lost = if is_lossy { self.may_have_held() } else { 0 };
         // The clock that its records were stamped by may be ahead of this one; what follows them is to be later.
-        let sealed_at = self.core.wall.max(last_append);
+        // Nor is an empty one sealed earlier than those before it.
+        let sealed_at = self.core.wall.max(last_append).max(self.last_time(segment.range));
         self.core.end_segment(SealSegment { segment, length, byte_size, lost, sealed_at, goes_over: false });
     }
 

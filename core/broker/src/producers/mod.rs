@@ -226,7 +226,9 @@ impl Node {
         // Numbers grow from parents to children, so none comes twice.
         while let Some(seq) = left.pop_last() {
             let range = RangeId { seq, ..id };
-            let ended = tables().segments_of(range).rev().filter(|(_, listed)| !listed.is_active());
+            // An empty one says nothing of those before it: it may have been sealed by any clock.
+            let holds = |(_, listed): &(_, &Segment)| listed.end().is_some_and(|end| end > listed.start);
+            let ended = tables().segments_of(range).rev().filter(holds);
             found.extend(ended.take_while(is_since).map(|(segment, _)| segment));
             left.extend(parents(range));
         }
