@@ -157,8 +157,8 @@ pub enum Formation {
 pub enum Sweep {
     /// They are told of and removed.
     Delete,
-    /// They are told of, and removed if the metadata has known their topic. Metadata that is older than a topic takes its
-    /// copies for orphans too; those stay.
+    /// They are told of, and removed if the metadata has known their topic and has let go of it, or of their offsets.
+    /// Metadata that is older than a topic takes its copies for orphans too; those stay.
     Known,
     /// They are told of.
     Report,

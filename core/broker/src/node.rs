@@ -356,6 +356,7 @@ impl Node {
             (Owner::FollowRead { segment, follower, round }, reply) => {
                 self.read_for_follower(segment, follower, round, reply);
             }
+            (Owner::Unneeded(segment), reply) => self.unneeded_seen(segment, &reply),
             (Owner::Served { .. }, reply) => self.served_copy(owner, reply),
             (Owner::Delete(segment), R::Deleted) => self.copy_removed(segment, Ok(())),
             (Owner::Delete(segment), R::Failed(error)) => self.copy_removed(segment, Err(error)),

@@ -90,7 +90,7 @@ enum Verdict {
     Listed,
     /// Its topic or its segment was removed.
     Removed,
-    /// It was never registered: the metadata is older than the copy.
+    /// It was never registered, or never begun: the metadata is older than the copy.
     Unheard,
     /// Nobody can say whose it is.
     Unreadable,
@@ -250,8 +250,22 @@ impl Node {
         match self.core.config.orphans {
             Sweep::Delete => true,
             // Also of a topic that is gone, if tables or entries that this process has read had it.
-            Sweep::Known => self.core.meta.home(segment.range.topic).is_some(),
+            Sweep::Known => self.core.meta.home(segment.range.topic).is_some() && self.is_past(segment),
             Sweep::Report | Sweep::Off => false,
+        }
+    }
+
+    /// Whether the tables have let go of the offsets that a copy begins at. If not, it may hold what they lost sight of:
+    /// the records of a segment that was ended as empty while its copy was missing.
+    fn is_past(&self, segment: SegmentId) -> bool {
+        let vnode = self.core.meta.of(segment.range.topic);
+        let Some(range) = vnode.range(segment.range) else { return true };
+        let first =
+            vnode.segments_of(segment.range).next().map_or(range.sealed_end, |(_, listed)| listed.start);
+        match self.core.copy(segment) {
+            Some(Status::Here(extent)) => extent.base < first,
+            Some(Status::Deleting) | None => true,
+            Some(Status::Creating | Status::Unread | Status::Unreadable) => false,
         }
     }
 
@@ -310,6 +324,18 @@ impl Node {
         self.remove_more();
     }
 
+    /// A copy that an earlier process had made ahead of need was opened. After a crash only that shows whether it was used,
+    /// as it was if the metadata is older than it.
+    pub(crate) fn unneeded_seen(&mut self, segment: SegmentId, reply: &store::Reply) {
+        if matches!(reply, store::Reply::Inspected(extent) if extent.end > extent.base) {
+            let detail = "it holds records that the metadata does not know of, which is older than they are";
+            return self.core.notice(Notice::CopyLeft { segment, detail: detail.to_owned() });
+        }
+        if matches!(reply, store::Reply::Inspected(_)) {
+            self.remove_copy(segment);
+        }
+    }
+
     fn removal_failed(&mut self, segment: SegmentId, error: &store::Error) {
         self.core.notice(Notice::CopyLeft { segment, detail: error.to_string() });
     }
@@ -325,7 +351,13 @@ impl Node {
 
 fn verdict(vnode: &Vnode, segment: SegmentId, status: Status) -> Verdict {
     if vnode.lists(segment) {
-        return Verdict::Listed;
+        // A segment that is only prepared takes no records.
+        let has_records = matches!(status, Status::Here(extent) if extent.end > extent.base);
+        return if has_records && vnode.segment(segment).is_none() {
+            Verdict::Unheard
+        } else {
+            Verdict::Listed
+        };
     }
     match status {
         Status::Unreadable => return Verdict::Unreadable,

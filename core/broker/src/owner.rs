@@ -23,6 +23,8 @@ pub(crate) enum Owner {
     Seal(SegmentId),
     /// An ending whose only copy is out of service.
     Loss(SegmentId),
+    /// A look at a copy that was made ahead of need, before it is removed.
+    Unneeded(SegmentId),
     /// A copy on another node, of a segment that this node is primary of; the answer is of no consequence when the
     /// segment has ended.
     Follow { segment: SegmentId, follower: usize, round: u32, bulk: bool },
@@ -60,6 +62,7 @@ impl Owner {
             | Self::Inspect(_)
             | Self::Seal(_)
             | Self::Loss(_)
+            | Self::Unneeded(_)
             | Self::Delete(_)
             | Self::Scrub(_)
             | Self::Seek { .. }
@@ -88,6 +91,7 @@ impl Owner {
             | Self::Inspect(_)
             | Self::Seal(_)
             | Self::Loss(_)
+            | Self::Unneeded(_)
             | Self::Delete(_)
             | Self::Scrub(_)
             | Self::Served { .. } => false,

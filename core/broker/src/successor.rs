@@ -145,9 +145,14 @@ impl Node {
         let Some(next) = vnode.range(ended.range).map(|range| range.next_segment_seq) else { return };
         // Only the next number can have been prepared behind it.
         let behind = SegmentId { seq: SegmentSeq(ended.seq.0 + 1), ..ended };
-        if behind.seq < next && !vnode.lists(behind) && self.core.copy(behind).is_some() {
-            self.remove_copy(behind);
+        if behind.seq >= next || vnode.lists(behind) || self.core.copy(behind).is_none() {
+            return;
         }
+        if self.has_others() {
+            return self.remove_copy(behind);
+        }
+        // Nobody would have told a node that is alone that its metadata was put back from a backup.
+        self.core.ask(Owner::Unneeded(behind), store::Request::Inspect { segment: behind });
     }
 }
 

@@ -293,6 +293,7 @@ impl Node {
             | Owner::Inspect(_)
             | Owner::Seal(_)
             | Owner::Loss(_)
+            | Owner::Unneeded(_)
             | Owner::Delete(_)
             | Owner::Scrub(_)
             | Owner::Served { .. } => unreachable!("{owner:?} asks only what is here"),

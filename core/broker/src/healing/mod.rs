@@ -224,7 +224,7 @@ impl Node {
     }
 
     /// One that was removed counts while it is connected: it may have begun a segment before it heard of that.
-    fn has_others(&self) -> bool {
+    pub(crate) fn has_others(&self) -> bool {
         self.core.meta.cluster().nodes().nth(1).is_some() || self.core.liveness.unlisted().next().is_some()
     }
 }

@@ -10,7 +10,7 @@ fn delete(topic: &'static str) -> Request {
 impl Bench {
     /// Directories of copies.
     fn copies(&self) -> usize {
-        self.log.dirs().into_iter().filter(|name| !name.starts_with("made-")).count()
+        self.log.dirs().into_iter().filter(|name| !name.starts_with("made-") && *name != "recycle").count()
     }
 
     fn found(&self) -> Vec<(usize, bool)> {
@@ -80,6 +80,23 @@ fn what_is_left_of_a_topic_that_was_known_goes_and_a_topic_never_heard_of_stays(
     bench.raft = newer;
     bench.restart();
     assert_eq!(bench.page(fetch("later")).values, ["a"]);
+}
+
+#[test]
+fn what_is_left_of_a_segment_that_expired_goes() {
+    let mut bench = Bench::with(|config| {
+        (config.segment_bytes, config.orphans, config.retention.bytes_max) = (1, Sweep::Known, Some(1));
+    });
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
+    let before = bench.log.clone();
+    bench.pass(Duration::from_secs(600));
+    assert_eq!(bench.copies(), 0);
+    bench.log = before;
+    bench.restart();
+    assert_eq!((bench.found(), bench.copies()), (vec![(1, true)], 1));
+    bench.pass(Duration::from_secs(3600));
+    assert_eq!(bench.copies(), 0);
 }
 
 #[test]
@@ -165,6 +182,38 @@ fn metadata_that_is_older_than_a_copy_serves_nobody_and_removes_nothing() {
     for topic in ["t", "later"] {
         assert_eq!(bench.page(fetch(topic)).values, ["a"]);
     }
+}
+
+/// Two segments with records, and metadata that knows the second only as prepared.
+fn restored(rest: Duration) -> Bench {
+    let mut bench = Bench::with(|config| {
+        (config.segment_bytes, config.prepares_segments, config.orphans) = (1000, true, Sweep::Known);
+    });
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    assert_eq!(bench.ask(produce("t", &[&"a".repeat(800)])), Reply::Stored(1));
+    let older = bench.raft.clone();
+    for value in ["b".repeat(400), "c".to_owned()] {
+        assert_eq!(bench.ask(produce("t", &[&value])), Reply::Stored(1));
+    }
+    bench.pass(rest);
+    bench.raft = older;
+    bench.restart();
+    bench
+}
+
+#[test]
+fn a_segment_that_was_only_prepared_and_holds_records_shows_that_the_metadata_is_older() {
+    let bench = restored(Duration::from_secs(5));
+    assert!(matches!(bench.stop, Some(Stop::Outdated { copies: 1, .. })), "{:?}", bench.stop);
+    assert_eq!(bench.copies(), 2);
+}
+
+#[test]
+fn where_that_shows_only_once_it_is_opened_it_is_told_of_and_stays() {
+    let mut bench = restored(Duration::ZERO);
+    bench.pass(Duration::from_secs(3600));
+    assert!(bench.notices.iter().any(|notice| matches!(notice, Notice::CopyLeft { .. })));
+    assert_eq!((bench.found(), bench.copies()), (vec![(1, false)], 2));
 }
 
 #[test]
