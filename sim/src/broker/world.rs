@@ -237,7 +237,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.join_bytes = crate::disk::join_bytes(seed);
     config.store.preallocate_bytes = [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)];
     config.store.preallocate_below_bytes = 2000;
-    config.walk_max = crate::disk::walk_max(seed);
+    config.walk_max = crate::disk::walk_max(seed, 3);
     config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;

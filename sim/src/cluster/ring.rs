@@ -165,6 +165,15 @@ impl World {
         Ok(())
     }
 
+    /// Whether some node knows that a vnode is off the ring. The tables that others still have of it are of no account.
+    fn has_left(&self, vnode: VnodeId) -> bool {
+        let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        processes.filter_map(|process| process.node.cluster_tables().topology()).any(|topology| {
+            let comes = topology.coming().is_some_and(|(coming, _)| coming == vnode);
+            vnode < topology.next_vnode && !comes && !topology.placements.contains_key(&vnode)
+        })
+    }
+
     /// No node is about to remove a copy that the furthest tables list.
     pub(super) fn look_at_removals(&self, id: NodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
@@ -174,7 +183,7 @@ impl World {
                 let tables = processes.filter_map(|process| process.node.vnode_tables(vnode));
                 tables.max_by_key(|tables| tables.applied())
             };
-            let listed = self.moves.vnodes.keys().find(|vnode| {
+            let listed = self.moves.vnodes.keys().filter(|vnode| !self.has_left(**vnode)).find(|vnode| {
                 tables(**vnode).is_some_and(|tables| {
                     // A topic that moved may be deleted where it is, and still be listed where it was.
                     let is_there = |topic: &metadata::vnode::Topic| {

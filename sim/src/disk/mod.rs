@@ -60,9 +60,9 @@ pub(crate) fn removal_piece_bytes(seed: u64) -> u64 {
     [u64::MAX, 400][(seed / 43 % 2) as usize]
 }
 
-/// How many segments or copies a node looks at in one step, in the run of a seed: all that a simulated one has, or few.
-pub(crate) fn walk_max(seed: u64) -> usize {
-    [3, 1000][(seed / 5 % 2) as usize]
+/// How many segments or copies a node looks at in one step, in the run of a seed: all that a simulated one has, or `few`.
+pub(crate) fn walk_max(seed: u64, few: usize) -> usize {
+    [few, 1000][(seed / 5 % 2) as usize]
 }
 
 /// How many of a hundred steps a disk gives to chores while others wait too: they fall far behind, or hardly.

@@ -481,7 +481,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.open_copies_max = rng.random_range(1..5);
     config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.preallocate_bytes = (0, 0);
-    config.walk_max = crate::disk::walk_max(seed);
+    config.walk_max = crate::disk::walk_max(seed, 3);
     config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;

@@ -171,7 +171,8 @@ impl Records {
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
-            walk_max: crate::disk::walk_max(seed),
+            // With fewer, a pass over hundreds of segments is taken for a node that finds no rest.
+            walk_max: crate::disk::walk_max(seed, 16),
             preallocate_bytes: if seed % 19 > 12 { (600, 3000) } else { (0, 0) },
             behind_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
             audits: if seed.is_multiple_of(5) { 12 } else { 30 },
