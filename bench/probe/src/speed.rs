@@ -227,7 +227,8 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
         before as f64 / 1024.0,
     );
     table.add("C3, MB at the most since its start", probe.peak_kib() as f64 * 1.024e-3, "the limit", 512.0);
-    drop(broker);
+    // Its files go afterwards: that stalls the device.
+    broker.kill();
     tail_at_retention(program, full / 2, seconds, table).await;
     Ok(())
 }
@@ -236,6 +237,7 @@ async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
 async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut Table) {
     let mut broker = Broker::new(program);
     broker.settings = RECYCLING.to_vec();
+    broker.dir.push("at-retention");
     broker.start().await;
     let load = format!("{TAIL} --rate {rate} --warmup 3 --no-verify");
     let (told, ms) = withheld(|| load::run(program, broker.port(), seconds, &load));
