@@ -15,7 +15,8 @@
 //! Invariants:
 //! - A copy of it is made only after its registration committed, and only once the offset that it begins at is given.
 //! - Whoever ends a segment for another node, or at another offset than its primary meant, does not go over: what was
-//!   prepared is forgotten in that entry, and every node removes its copy when it comes to it. Nothing was in it.
+//!   prepared is forgotten in that entry, and every node removes its copy when it comes to it. Nothing was in it; a
+//!   node that is alone looks first.
 //! - A lost primary's successor is of no use: its primary is lost too.
 
 use std::time::Duration;

@@ -26,7 +26,8 @@ impl Job {
         self.places(false)
     }
 
-    /// `None` when it works on names in the data directory itself, or changes a file that it did not open without `may_change_open`.
+    /// `None` when it works on names in the data directory itself; without `may_change_open` also when it changes a file that
+    /// it did not open.
     fn places(&self, may_change_open: bool) -> Option<BTreeSet<Place>> {
         let (mut reach, mut opened) = (BTreeSet::new(), BTreeSet::new());
         for step in &self.steps {

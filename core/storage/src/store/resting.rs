@@ -1,7 +1,7 @@
 //! Copies that nobody has appended to for a while record their durable end.
 //!
-//! That is two syncs for each, and nobody waits for it; appends do wait behind it. So those of a tick go a few at a time,
-//! each group when the one before is done, and what was appended meanwhile goes between them.
+//! That is two syncs for each, and nobody waits for it; but appends share the device with it. So those of a tick go a few
+//! at a time, each group when the one before is done.
 //! On a device so slow that this takes long, the rest go together: there it is the waiting that costs, not their number.
 
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use super::desk::Desk;
 
 /// Ends recorded after each tick, at the most.
 const PER_TICK: usize = 32;
-/// Ends recorded side by side: an append waits for no more.
+/// Ends recorded side by side: an append finds no more before it at the device.
 const PER_GROUP: usize = 4;
 /// For how long after their tick they go in groups.
 const WITHIN: Duration = Duration::from_millis(50);
