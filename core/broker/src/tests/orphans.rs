@@ -99,6 +99,21 @@ fn what_is_left_of_a_segment_that_expired_goes() {
     assert_eq!(bench.copies(), 0);
 }
 
+/// While it was away its segment was ended as empty, and dropped.
+#[test]
+fn a_copy_that_was_missing_and_is_put_back_stays() {
+    let mut bench = Bench::with(|config| config.orphans = Sweep::Known);
+    assert_eq!(bench.ask(create("t")), Reply::Created);
+    let without = bench.log.clone();
+    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
+    let with = std::mem::replace(&mut bench.log, without);
+    bench.restart();
+    bench.log = with;
+    bench.restart();
+    bench.pass(Duration::from_secs(3600));
+    assert_eq!((bench.found(), bench.copies()), (vec![(1, false)], 1));
+}
+
 #[test]
 fn what_nobody_lists_is_looked_at_more_than_once_before_it_goes() {
     let mut bench = left(|config| config.orphan_sweep = crate::upkeep::OrphanSweep::default());
