@@ -146,7 +146,7 @@ impl Engine {
 
     /// Sends what was gathered to the disk.
     fn submit(&mut self) -> anyhow::Result<()> {
-        self.store.flush(&mut self.actions);
+        self.store.flush(self.now(), &mut self.actions);
         self.perform()?;
         self.outstanding += self.jobs.len();
         self.disk.submit_all(self.jobs.drain(..));

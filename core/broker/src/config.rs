@@ -68,6 +68,8 @@ pub struct Config {
     pub segment_age: Option<Duration>,
     /// Largest body of a response, bytes.
     pub frame_bytes_max: usize,
+    /// Records of unanswered produce requests beyond which others are refused; `None` leaves that to their bytes.
+    pub records_waiting_max: Option<u64>,
     /// Long polls parked at one time.
     pub waiters_max: usize,
     /// Bytes of metadata entries after which the tables are saved and the log is cut.
@@ -209,6 +211,7 @@ impl Config {
             walk_max: limits::WALK_MAX,
             segment_age: None,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+            records_waiting_max: None,
             waiters_max: limits::WAITERS_MAX,
             snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,

@@ -171,12 +171,12 @@ impl Node {
     #[must_use]
     pub fn new(config: Config) -> Self {
         let waiters = Waiters::new(config.waiters_max);
-        let control = Control::new(&config);
+        let (control, load) = (Control::new(&config), Load::new(config.records_waiting_max));
         Self {
             core: Core::new(config),
             topics: BTreeMap::new(),
             ranges: BTreeMap::new(),
-            load: Load::default(),
+            load,
             outlets: Outlets::default(),
             reads: Reads::default(),
             watches: Watches::default(),
@@ -235,7 +235,7 @@ impl Node {
         std::mem::swap(&mut self.core.out, actions);
         loop {
             self.send_gathered();
-            self.core.store.flush(&mut self.core.store_actions);
+            self.core.store.flush(self.core.now, &mut self.core.store_actions);
             let is_silent = self.core.store_actions.is_empty();
             self.settle();
             if !is_silent || self.has_gathered() {
@@ -549,6 +549,7 @@ impl Node {
         self.settle();
         let next = Instant::earliest([
             Some(self.core.store_tick_at),
+            self.core.store.next_flush(),
             metadata,
             self.waiters.next_deadline(),
             self.watches.next_retry(),

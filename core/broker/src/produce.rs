@@ -196,10 +196,20 @@ impl Asker {
 pub(crate) struct Load {
     requests: usize,
     bytes: usize,
+    /// There when an operator has bounded the records too.
+    valve: Option<Valve>,
     /// Requests of several parts; one of a single part is not here.
     parted: BTreeMap<Asker, Parted>,
     /// What other nodes asked, with the outcomes so far.
     calls: BTreeMap<(NodeId, CallId), Vec<Option<Outcome>>>,
+}
+
+/// The records of the requests that wait.
+#[derive(Debug)]
+struct Valve {
+    of: BTreeMap<Asker, u64>,
+    all: u64,
+    most: u64,
 }
 
 /// A request of several parts.
@@ -215,6 +225,11 @@ struct Parted {
 }
 
 impl Load {
+    pub(crate) fn new(records_max: Option<u64>) -> Self {
+        let valve = records_max.map(|most| Valve { of: BTreeMap::new(), all: 0, most });
+        Self { valve, ..Self::default() }
+    }
+
     /// Requests and bytes without an answer.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         (self.requests, self.bytes)
@@ -225,15 +240,20 @@ impl Load {
         self.parted.contains_key(&asker)
     }
 
-    fn admit(&mut self, bytes: usize) -> Result<(), Error> {
+    fn admit(&mut self, asker: Asker, count: u32, bytes: usize) -> Result<(), Error> {
         let fits = self.requests < limits::PRODUCES_IN_FLIGHT_MAX
-            && self.bytes.saturating_add(bytes) <= limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
+            && self.bytes.saturating_add(bytes) <= limits::PRODUCE_BYTES_IN_FLIGHT_MAX
+            && self.valve.as_ref().is_none_or(|valve| valve.all + u64::from(count) <= valve.most);
         // One request larger than the whole allowance must still be possible on an idle node.
         if !fits && self.requests > 0 {
             return Err(Error::Overloaded);
         }
         self.requests += 1;
         self.bytes += bytes;
+        if let Some(valve) = &mut self.valve {
+            *valve.of.entry(asker).or_default() += u64::from(count);
+            valve.all += u64::from(count);
+        }
         Ok(())
     }
 
@@ -276,6 +296,9 @@ impl Load {
         };
         assert!(self.requests > 0, "a request is answered once");
         self.requests -= 1;
+        if let Some(valve) = &mut self.valve {
+            valve.all -= valve.of.remove(&asker).unwrap_or_default();
+        }
         Some(result)
     }
 }
@@ -303,12 +326,12 @@ impl Node {
         let bytes = records.bytes();
         let asker = Asker::Client(id);
         if let Some(range) = only {
-            self.load.admit(bytes)?;
+            self.load.admit(asker, count, bytes)?;
             self.append_part(range, Waiting { asker, records }, None);
             return Ok(());
         }
         let parts = self.place_records(topic, records)?;
-        self.load.admit(bytes)?;
+        self.load.admit(asker, count, bytes)?;
         self.load.part(asker, count, parts.len());
         for Part { range, records } in parts {
             self.append_part(range, Waiting { asker, records }, None);
@@ -416,7 +439,7 @@ impl Node {
             return Err(Refusal::Unavailable);
         }
         let records = Records { records, compression, count, crc, stamp };
-        self.load.admit(records.bytes()).map_err(|_| Refusal::Overloaded)?;
+        self.load.admit(asker, count, records.bytes()).map_err(|_| Refusal::Overloaded)?;
         self.know_range(range);
         self.append_to(range, Waiting { asker, records });
         Ok(())
@@ -460,28 +483,28 @@ mod tests {
     fn one_request_more_than_allowed_is_refused_and_leaves_nothing() {
         let mut load = Load::default();
         for _ in 0..limits::PRODUCES_IN_FLIGHT_MAX {
-            assert_eq!(load.admit(1), Ok(()));
+            assert_eq!(load.admit(id(1), 1, 1), Ok(()));
         }
-        assert_eq!(load.admit(1), Err(Error::Overloaded));
+        assert_eq!(load.admit(id(1), 1, 1), Err(Error::Overloaded));
         assert_eq!(load.settle(id(1), 1, Ok(1)), Some(Ok(1)));
-        assert_eq!(load.admit(1), Ok(()));
+        assert_eq!(load.admit(id(1), 1, 1), Ok(()));
     }
 
     #[test]
     fn bytes_are_bounded_but_a_single_large_request_passes() {
         let mut load = Load::default();
         let large = limits::PRODUCE_BYTES_IN_FLIGHT_MAX + 1;
-        assert_eq!(load.admit(large), Ok(()));
-        assert_eq!(load.admit(1), Err(Error::Overloaded));
+        assert_eq!(load.admit(id(1), 1, large), Ok(()));
+        assert_eq!(load.admit(id(1), 1, 1), Err(Error::Overloaded));
         assert_eq!(load.settle(id(1), large, Ok(1)), Some(Ok(1)));
-        assert_eq!(load.admit(limits::PRODUCE_BYTES_IN_FLIGHT_MAX), Ok(()));
-        assert_eq!(load.admit(1), Err(Error::Overloaded));
+        assert_eq!(load.admit(id(1), 1, limits::PRODUCE_BYTES_IN_FLIGHT_MAX), Ok(()));
+        assert_eq!(load.admit(id(1), 1, 1), Err(Error::Overloaded));
     }
 
     #[test]
     fn a_request_of_parts_is_answered_by_its_last_and_fails_with_its_first_failure() {
         let mut load = Load::default();
-        assert_eq!(load.admit(10), Ok(()));
+        assert_eq!(load.admit(id(1), 1, 10), Ok(()));
         load.part(id(1), 7, 2);
         // One of the two is parted again.
         load.part(id(1), 4, 2);
@@ -489,7 +512,7 @@ mod tests {
         assert_eq!(load.settle(id(1), 2, Err(Error::Storage)), None);
         assert_eq!(load.settle(id(1), 3, Err(Error::Unroutable)), Some(Err(Error::Storage)));
         assert!(load.parted.is_empty() && load.requests == 0 && load.bytes == 0);
-        assert_eq!(load.admit(10), Ok(()));
+        assert_eq!(load.admit(id(1), 1, 10), Ok(()));
         load.part(id(1), 7, 2);
         assert_eq!(load.settle(id(1), 5, Ok(3)), None);
         assert_eq!(load.settle(id(1), 5, Ok(4)), Some(Ok(7)));
@@ -499,7 +522,7 @@ mod tests {
     fn nobody_is_told_that_nothing_happened_when_another_part_may_be_stored() {
         let mut load = Load::default();
         let mut of_two = |first, second| {
-            assert_eq!(load.admit(10), Ok(()));
+            assert_eq!(load.admit(id(1), 1, 10), Ok(()));
             load.part(id(1), 7, 2);
             assert_eq!(load.settle(id(1), 5, first), None);
             load.settle(id(1), 5, second).unwrap()

@@ -55,6 +55,12 @@ impl Node {
         self.core.meta.is_up(node)
     }
 
+    /// When appends go to the disk that wait for the end of an interval.
+    #[must_use]
+    pub fn next_flush(&self) -> Option<Instant> {
+        self.core.store().next_flush()
+    }
+
     /// Copies that are to be removed, because no topic lists them any more.
     pub fn removals(&self) -> impl Iterator<Item = SegmentId> {
         self.orphans.waiting()

@@ -341,6 +341,8 @@ pub const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
 /// Bytes after which a flush takes no further frame. It bounds how long the first of them waits for the last, and the buffer
 /// of a direct write; between 2 and 6 MiB throughput is the same.
 pub const FLUSH_BYTES: u64 = 3 * 1024 * 1024;
+/// Longest interval between flushes that an operator may set, ms: half of the time after which an append counts as late.
+pub const FLUSH_INTERVAL_MS_MAX: u64 = 50;
 /// The unit in which devices are written: a flush is filled up with zeros to a multiple of it.
 pub const BLOCK_BYTES: u64 = 4096;
 /// Bytes of one direct write, and so of the buffer of each thread that makes them. A flush fits, with the frame that fills

@@ -329,6 +329,8 @@ fn start_core(config: &Config, clients: &Clients, made_of: Core) -> Result<Runni
     node.segment_bytes = config.storage.segment_bytes;
     node.prepares_segments = config.storage.prepares_segments;
     node.balances = config.storage.balances;
+    node.store.interval = config.storage.interval;
+    node.records_waiting_max = config.storage.records_waiting_max;
     node.frame_bytes_max = config.connections.frame_bytes_max;
     node.segment_age = Some(config.storage.segment_age);
     node.orphans = config.storage.orphans;

@@ -135,7 +135,7 @@ impl World {
         let [storage, overloaded] = [Reason::Storage, Reason::Overloaded].map(|known| known == reason);
         let metadata = reason == Reason::Unavailable || reason == Reason::Timeout;
         (storage && (tiny || self.weather.is_bad()))
-            || (overloaded && tiny)
+            || (overloaded && (tiny || self.config.records_waiting_max.is_some()))
             || (metadata && self.weather.bad[1])
     }
 }

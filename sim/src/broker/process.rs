@@ -286,6 +286,12 @@ impl World {
         if !at_rest || process.stopped || !process.ready {
             return Ok(());
         }
+        if let (Some(at), Some(interval)) = (process.node.next_flush(), self.config.store.interval) {
+            // A node asks for no timer that is less than a millisecond away.
+            let is_woken = process.wake_at.is_some_and(|wake| process.clock + wake <= at.0 + 1000);
+            let is_soon = at <= Instant(process.clock + self.now).plus(interval.period);
+            return ensure(is_woken && is_soon, "INV-5", || "appends wait beyond the interval".to_owned());
+        }
         let stuck = self.waiting.values().find(|call| {
             let call = &self.calls[**call];
             !call.may_wait(self.now)

@@ -235,6 +235,7 @@ fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     config.store.queue_max = [3, 1000][usize::from(rng.random_bool(0.7))];
     config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.join_bytes = crate::disk::join_bytes(seed);
+    (config.store.interval, config.records_waiting_max) = crate::disk::group_commit(seed);
     config.store.preallocate_bytes = [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)];
     config.store.preallocate_below_bytes = 2000;
     config.walk_max = crate::disk::walk_max(seed, 3);

@@ -34,6 +34,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::{Completion, Disk, Job};
+use storage::store::Interval;
 
 pub use damage::Flip;
 pub use faults::{Chance, Class, Faults, Injection, Lies, NameLoss};
@@ -53,6 +54,18 @@ pub(crate) fn block_bytes(seed: u64) -> u64 {
 /// the journal. By runs of seeds: policies and plots have every third, and are to meet all of these.
 pub(crate) fn join_bytes(seed: u64) -> u64 {
     [u64::MAX, 500, 0][(seed / 14 % 3) as usize]
+}
+
+/// The interval that a node keeps between its flushes, and the records that may wait at it, in the run of a seed: as a rule
+/// neither is set.
+pub(crate) fn group_commit(seed: u64) -> (Option<Interval>, Option<u64>) {
+    let every = |millis, records_max| Some(Interval { period: Duration::from_millis(millis), records_max });
+    match seed % 37 {
+        18 => (every(2, 8000), None),
+        22 => (every(10, 6), Some(20)),
+        24 => (every(types::limits::FLUSH_INTERVAL_MS_MAX, 8000), None),
+        _ => (None, None),
+    }
 }
 
 /// How much removed logs give back in one go, in the run of a seed: a few frames, or all.

@@ -88,7 +88,7 @@ impl Single {
             self.next += 1;
             self.store.request(self.now, id, request, &mut actions);
         }
-        self.store.flush(&mut actions);
+        self.store.flush(self.now, &mut actions);
         let mut replies = self.act(actions);
         let reply = |id| replies.remove(&RequestId(id)).expect("every request is answered");
         (first..self.next).map(reply).collect()
@@ -100,7 +100,7 @@ impl Single {
         self.next += 1;
         let mut actions = Vec::new();
         self.store.request(self.now, id, request, &mut actions);
-        self.store.flush(&mut actions);
+        self.store.flush(self.now, &mut actions);
         self.submit(actions)
     }
 
@@ -109,7 +109,7 @@ impl Single {
         let Some(completion) = self.disk.wait() else { return false };
         let mut actions = Vec::new();
         self.store.complete(self.now, completion, &mut actions);
-        self.store.flush(&mut actions);
+        self.store.flush(self.now, &mut actions);
         self.submit(actions);
         true
     }
@@ -250,7 +250,7 @@ impl Single {
             let Some(completion) = self.disk.wait() else { return answers };
             self.most_open = self.most_open.max(self.disk.open_files());
             self.store.complete(self.now, completion, &mut queue);
-            self.store.flush(&mut queue);
+            self.store.flush(self.now, &mut queue);
         }
         panic!("the store never comes to rest");
     }

@@ -222,7 +222,7 @@ impl World {
         self.store.request(self.now, id, request, &mut out);
         // A burst is some requests; what it gathered flies with the next step of the disk at the latest.
         if !id.0.is_multiple_of(3) {
-            self.store.flush(&mut out);
+            self.store.flush(self.now, &mut out);
         }
         self.act(out)?;
         Ok(id)
@@ -252,7 +252,7 @@ impl World {
             *left -= 1;
         }
         let mut out = Vec::new();
-        self.store.flush(&mut out);
+        self.store.flush(self.now, &mut out);
         self.act(out)?;
         let took = self.disk.step();
         if let Some(took) = took {

@@ -8,6 +8,7 @@ mod fetch;
 mod found;
 mod groups;
 mod history;
+mod interval;
 mod lag;
 mod left_behind;
 mod life;

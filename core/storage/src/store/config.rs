@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use types::limits;
 
+use super::Interval;
 use crate::planted::Bug;
 
 /// Limits and habits of one store. The defaults are those of [`types::limits`].
@@ -21,6 +22,8 @@ pub struct Config {
     pub flush_bytes: u64,
     /// Bytes after which a flight that waits is not joined any more, `flush_bytes` at the most; 0 switches joining off.
     pub join_bytes: u64,
+    /// What appends wait for beside the flush before them; `None` is nothing.
+    pub interval: Option<Interval>,
     /// Every flush is filled up with zeros to a multiple of this, so that a disk can write it in whole blocks; at least 1.
     pub block_bytes: u64,
     /// Least and most bytes of zeros written ahead of a growing log in one go; both 0 switches it off.
@@ -62,6 +65,7 @@ impl Default for Config {
             queue_max: limits::COPY_QUEUE_MAX,
             flush_bytes: limits::FLUSH_BYTES,
             join_bytes: limits::FLUSH_BYTES,
+            interval: None,
             block_bytes: limits::BLOCK_BYTES,
             preallocate_bytes: limits::PREALLOCATE_BYTES,
             preallocate_below_bytes: limits::PREALLOCATE_BELOW_BYTES,

@@ -7,6 +7,7 @@ use types::{Instant, Offset, SegmentId};
 use super::copy::{Mark, ReadOp, Recheck};
 use super::flights::Flights;
 use super::journal::Journal;
+use super::pace::Pace;
 use super::removals::{Cut, Removals};
 use super::resting::Resting;
 use super::spares::{Piece, Recycled, Spares};
@@ -101,6 +102,7 @@ pub(super) struct Desk {
     /// Copies whose `copy.meta` could not be read yet, the next to try first.
     pub(super) unread: VecDeque<SegmentId>,
     pub(super) flights: Flights,
+    pub(super) pace: Pace,
 }
 
 impl Desk {
@@ -139,6 +141,7 @@ impl Desk {
             journaled_last: None,
             unread: VecDeque::new(),
             flights: Flights::default(),
+            pace: Pace::default(),
         }
     }
 

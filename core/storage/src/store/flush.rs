@@ -1,7 +1,8 @@
 //! What goes to the disk together, and by which way.
 //!
 //! Appends are gathered while earlier flushes run, so the running syncs are the batching window and no timer is
-//! needed. While one flight is synced the next waits at the disk ([`flights`](super::flights)), and what comes meanwhile for
+//! needed, unless an operator asks for one ([`pace`](super::pace)).
+//! While one flight is synced the next waits at the disk ([`flights`](super::flights)), and what comes meanwhile for
 //! a file that this one syncs anyway joins it.
 //! A copy that has much to write gets its own write and sync; when many have little, they share the journal.
 
@@ -201,9 +202,16 @@ fn rotate(segments: &mut [SegmentId], last: Option<SegmentId>) {
 }
 
 impl Desk {
-    /// A copy has something to send.
+    /// So much was appended to a copy.
+    pub(super) fn appended(&mut self, segment: SegmentId, records: u64, bytes: u64) {
+        self.dirty.insert(segment);
+        self.pace.gathered(&self.config, records, bytes);
+    }
+
+    /// A copy has something to send that waits for no interval.
     pub(super) fn wants_flush(&mut self, segment: SegmentId) {
         self.dirty.insert(segment);
+        self.pace.hurry();
     }
 
     fn take_dirty(&mut self) -> Vec<SegmentId> {

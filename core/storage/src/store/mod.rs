@@ -15,6 +15,7 @@ mod flights;
 mod flush;
 mod gauges;
 mod journal;
+mod pace;
 mod removals;
 pub(crate) mod replay;
 mod request;
@@ -29,6 +30,7 @@ use types::{Instant, SegmentId};
 
 pub use config::Config;
 pub use gauges::Gauges;
+pub use pace::Interval;
 pub use request::{
     Action, Damage, DamageClass, Error, Extent, FailReason, Notice, Reply, Report, Request, RequestId, State,
     Status,
@@ -72,9 +74,20 @@ impl Store {
     ///
     /// Whoever drives the store calls this after each burst of calls: what is gathered in one burst shares a
     /// sync. Nothing that was appended moves before it.
-    pub fn flush(&mut self, out: &mut Vec<Action>) {
-        self.send_gathered();
+    pub fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
+        if !self.desk.dirty.is_empty() && self.desk.pace.is_due(now) {
+            self.send_gathered();
+            if self.desk.dirty.is_empty() {
+                self.desk.pace.sent(&self.desk.config, now);
+            }
+        }
         out.append(&mut self.desk.actions);
+    }
+
+    /// When [`flush`](Self::flush) has to be called though nothing happens; never without a [`Config::interval`].
+    #[must_use]
+    pub fn next_flush(&self) -> Option<Instant> {
+        self.desk.pace.until().filter(|_| !self.desk.dirty.is_empty())
     }
 
     /// Takes a request. Its reply comes in these actions or in those of a later call, exactly once.

@@ -8,6 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use broker::Sweep;
+use storage::store::Interval;
+use types::limits;
 
 use super::{Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values};
 use super::{cluster, peer, tls, upkeep};
@@ -172,6 +174,8 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         adopts: values.flag("ADOPT_ORPHANED_LOG_DIR"),
         balances: values.flag("SEGMENT_BALANCE"),
         direct: values.flag("LOG_DIRECT_IO"),
+        interval: interval(values),
+        records_waiting_max: values.bound("GROUP_COMMIT_MAX_INFLIGHT"),
         segment_age: values.millis("SEGMENT_MAX_AGE_MS").min(SEGMENT_AGE_MAX),
         orphans: match values.text("RETENTION_ORPHAN_SWEEP") {
             Some("report") => Sweep::Report,
@@ -181,6 +185,20 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         },
         upkeep: upkeep::upkeep(values),
     }
+}
+
+fn interval(values: &mut Values) -> Option<Interval> {
+    const REPLICATED: &str = "REPLICATION_GROUP_COMMIT_INTERVAL_MS";
+    let is_replicated = values.number("LOG_REPLICATION_FACTOR") > 1 && values.bound(REPLICATED).is_some();
+    let name = if is_replicated { REPLICATED } else { "GROUP_COMMIT_INTERVAL_MS" };
+    let (millis, most) = (values.bound(name)?, limits::FLUSH_INTERVAL_MS_MAX);
+    if millis > most {
+        values
+            .warnings
+            .push(format!("MALACHI_{name}: {millis} counts as {most}, or the disk would pass for slow"));
+    }
+    let records_max = values.number("GROUP_COMMIT_FLUSH_MAX_RECORDS");
+    Some(Interval { period: Duration::from_millis(millis.min(most)), records_max })
 }
 
 fn directory(values: &mut Values, environment: Environment, name: &str) -> PathBuf {
@@ -252,6 +270,20 @@ mod tests {
         assert_eq!(config.identity.attempts, Some(Rate { limit: 1000, window: Duration::from_secs(60) }));
         assert!(config.identity.http_login && !config.identity.acl_strict);
         assert!(warnings.is_empty(), "{warnings:?}");
+    }
+
+    #[test]
+    fn flushes_keep_an_interval_only_where_one_is_set() {
+        let period = |pairs: &[(&str, &str)]| {
+            let Loaded { config, warnings } = load(pairs).unwrap();
+            (config.storage.interval.map(|interval| interval.period.as_millis()), warnings.len())
+        };
+        let (plain, replicated) = ("GROUP_COMMIT_INTERVAL_MS", "REPLICATION_GROUP_COMMIT_INTERVAL_MS");
+        assert_eq!(period(&[("GROUP_COMMIT_FLUSH_MAX_RECORDS", "10")]), (None, 0));
+        assert_eq!(period(&[(plain, "50")]), (Some(50), 0));
+        assert_eq!(period(&[(plain, "51")]), (Some(50), 1));
+        assert_eq!(period(&[(plain, "2"), (replicated, "7")]), (Some(7), 0));
+        assert_eq!(period(&[(plain, "2"), (replicated, "7"), ("LOG_REPLICATION_FACTOR", "1")]), (Some(2), 0));
     }
 
     #[test]

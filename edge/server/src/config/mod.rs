@@ -137,7 +137,11 @@ pub(crate) struct Storage {
     pub(crate) balances: bool,
     /// Whether appends pass the page cache.
     pub(crate) direct: bool,
-    /// Age at which it is.
+    /// The least time between two flushes, if there is to be one.
+    pub(crate) interval: Option<storage::store::Interval>,
+    /// Unanswered records beyond which produce is refused, if there are such.
+    pub(crate) records_waiting_max: Option<u64>,
+    /// Age at which an active segment is sealed.
     pub(crate) segment_age: Duration,
     /// What becomes of copies nobody lists.
     pub(crate) orphans: Sweep,

@@ -66,6 +66,7 @@ struct Mix {
     journal_bytes: u64,
     flush_bytes: u64,
     join_bytes: u64,
+    group_commit: (Option<storage::store::Interval>, Option<u64>),
     removal_piece_bytes: u64,
     walk_max: usize,
     /// Least and most that is written ahead of a log's end.
@@ -170,6 +171,7 @@ impl Records {
             // Nothing is drawn for these: seeds of before go on as they were.
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
+            group_commit: crate::disk::group_commit(seed),
             removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
             // With fewer, a pass over hundreds of segments is taken for a node that finds no rest.
             walk_max: crate::disk::walk_max(seed, 16),
@@ -215,6 +217,7 @@ impl Records {
         config.store.journal_bytes = mix.journal_bytes;
         config.store.flush_bytes = mix.flush_bytes;
         config.store.join_bytes = mix.join_bytes;
+        (config.store.interval, config.records_waiting_max) = mix.group_commit;
         config.walk_max = mix.walk_max;
         config.store.removal_piece_bytes = mix.removal_piece_bytes;
         config.store.preallocate_bytes = mix.preallocate_bytes;

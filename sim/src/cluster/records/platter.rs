@@ -169,7 +169,7 @@ impl Look {
     /// Goes on; false when there is nothing to go on with.
     fn turn(&mut self) -> Result<bool, Violation> {
         let mut out = Vec::new();
-        self.store.flush(&mut out);
+        self.store.flush(Instant(0), &mut out);
         self.act(out)?;
         let mut any = self.disk.step().is_some();
         while let Some(completion) = self.disk.ready() {

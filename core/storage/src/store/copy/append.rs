@@ -36,6 +36,7 @@ impl Copy {
         if !follow_on(log.appended.end, &batches) {
             return desk.reply(id, Reply::Failed(Error::OutOfSync { end: log.appended.end }));
         }
+        let before = log.appended;
         for batch in batches {
             let position = log.appended.position;
             let mark = Mark { end: batch.header.end_offset(), position: position + batch.header.frame_len() };
@@ -47,7 +48,7 @@ impl Copy {
             log.held.push_back(Held { header, batch, mark });
         }
         log.unanswered.push_back(Unanswered { request: id, mark: log.appended });
-        desk.wants_flush(segment);
+        desk.appended(segment, log.appended.end.since(before.end), log.appended.position - before.position);
     }
 
     /// Bytes accepted and not yet sent to the disk.
