@@ -1,8 +1,11 @@
 //! What an operator may set about group commit: the least time between flushes, and how many records may wait.
 
-use storage::store::Interval;
+use storage::format::batch::{Batch, Flags, Header, Producer};
+use storage::store::{self, Interval};
+use types::{Epoch, Offset};
 
 use super::*;
+use crate::node::Owner;
 
 const PERIOD: Duration = Duration::from_millis(5);
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -81,6 +84,29 @@ fn a_removal_does_not_wait_for_the_interval() {
     bench.step(Event::Timer);
     bench.settle();
     assert_eq!(bench.node.core.copy(segment), None);
+}
+
+#[test]
+fn what_fills_a_copy_under_a_later_epoch_does_not_wait() {
+    for (epoch, jobs) in [(Epoch(1), 0), (Epoch(2), 1)] {
+        let mut bench = flushed(|_| {});
+        let segment = bench.node.core.store().copies().next().unwrap().0;
+        let header = Header {
+            flags: Flags::packed(types::Compression::None),
+            payload_len: 1,
+            record_count: 1,
+            base_offset: Offset(1),
+            append_time: bench.wall,
+            epoch: Epoch(1),
+            producer: Producer::default(),
+            payload_crc: 0,
+        };
+        let batches = vec![Batch { header, payload: Bytes::from_static(b"x") }];
+        let owner = Owner::Append { segment, from: Offset(1), end: Offset(2) };
+        bench.node.core.ask(owner, store::Request::Append { segment, epoch, batches });
+        bench.step(Event::Timer);
+        assert_eq!(bench.log.jobs.len(), jobs);
+    }
 }
 
 #[test]

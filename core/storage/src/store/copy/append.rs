@@ -49,6 +49,10 @@ impl Copy {
         }
         log.unanswered.push_back(Unanswered { request: id, mark: log.appended });
         desk.appended(segment, log.appended.end.since(before.end), log.appended.position - before.position);
+        // Behind a fence a copy is being filled, a few batches at a time: each round would take an interval.
+        if epoch > Epoch(1) {
+            desk.wants_flush(segment);
+        }
     }
 
     /// Bytes accepted and not yet sent to the disk.
