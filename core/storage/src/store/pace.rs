@@ -3,8 +3,8 @@
 //! Owns whether what was gathered waits; what goes into a flush is `flush`'s. Without an interval nothing ever waits here.
 //!
 //! - An append that comes after a pause goes at once: the interval counts from the last flush, not from its arrival.
-//! - Only appends of primaries wait. What fills a fenced copy, or what a seal, a fence or a removal waits for, goes at
-//!   once and takes them along.
+//! - Only appends to an active segment wait, on each of its copies. What fills a fenced copy, or what a seal, a fence or a
+//!   removal waits for, goes at once and takes them along.
 //! - What is due stays due until all of it is sent, however many flights that takes.
 
 use std::time::Duration;
