@@ -1,4 +1,4 @@
-//! Reading everything back through a store opened anew.
+//! Verifies written data by reading it back through a reopened store.
 
 use std::path::Path;
 
@@ -6,60 +6,71 @@ use anyhow::{Context as _, bail, ensure};
 use storage::store::{Config, Reply, Request};
 use types::Offset;
 
-use crate::copy::Written;
 use crate::engine::Engine;
 use crate::payload::Payloads;
+use crate::replica::BenchReplica;
 
-/// Bytes asked for at a time.
+/// Size of each read.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// What was read back.
+/// The amount of data verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Checked {
+pub(crate) struct Verified {
     pub(crate) batches: u64,
     pub(crate) bytes: u64,
 }
 
-/// Compares every copy in a directory, batch by batch, with what was acknowledged; there may be no others.
+/// Checks that `dir` contains exactly `replicas`, and that each holds exactly its acknowledged batches.
 ///
 /// # Errors
-/// Names the first copy that holds less, more or anything else.
-pub(crate) fn read_back(dir: &Path, payloads: &Payloads, copies: &[Written]) -> anyhow::Result<Checked> {
+///
+/// Names the first replica that differs.
+pub(crate) fn read_back(
+    dir: &Path,
+    payloads: &Payloads,
+    replicas: &[BenchReplica],
+) -> anyhow::Result<Verified> {
     let mut engine = Engine::open(dir, Config::default())?;
-    ensure!(engine.copies() == copies.len(), "{} copies, {} written", engine.copies(), copies.len());
-    let mut checked = Checked::default();
-    for copy in copies {
-        let one = compare(&mut engine, payloads, copy).with_context(|| format!("copy {}", copy.segment))?;
-        checked.batches += one.batches;
-        checked.bytes += one.bytes;
+    ensure!(
+        engine.replicas() == replicas.len(),
+        "found {} replicas, expected {}",
+        engine.replicas(),
+        replicas.len()
+    );
+    let mut verified = Verified::default();
+    for replica in replicas {
+        let result = compare(&mut engine, payloads, replica)
+            .with_context(|| format!("replica {}", replica.segment))?;
+        verified.batches += result.batches;
+        verified.bytes += result.bytes;
     }
-    Ok(checked)
+    Ok(verified)
 }
 
-fn compare(engine: &mut Engine, payloads: &Payloads, copy: &Written) -> anyhow::Result<Checked> {
-    ensure!(copy.asked == copy.acknowledged, "appends without an answer");
-    let segment = copy.segment;
+fn compare(engine: &mut Engine, payloads: &Payloads, replica: &BenchReplica) -> anyhow::Result<Verified> {
+    ensure!(replica.submitted == replica.acknowledged, "some appends were never acknowledged");
+    let segment = replica.segment;
     let reply = engine.call(Request::Inspect { segment })?;
     let Reply::Inspected(extent) = reply else { bail!("inspection: {reply:?}") };
     ensure!(
-        extent.end == Offset(copy.acknowledged),
+        extent.end == Offset(replica.acknowledged),
         "ends at {}, acknowledged {}",
         extent.end,
-        copy.acknowledged
+        replica.acknowledged
     );
-    let mut checked = Checked::default();
-    while checked.batches < copy.acknowledged {
-        let from = Offset(checked.batches);
+    let mut verified = Verified::default();
+    while verified.batches < replica.acknowledged {
+        let from = Offset(verified.batches);
         let reply = engine.call(Request::Read { segment, from, bytes_max: READ_BYTES })?;
         let Reply::Read(batches) = reply else { bail!("read from {from}: {reply:?}") };
         for batch in batches {
-            let due = copy.batch(payloads, checked.batches);
-            ensure!(batch == due, "batch {} is not the one that was written", checked.batches);
-            checked.batches += 1;
-            checked.bytes += batch.header.frame_len();
+            let expected = replica.batch(payloads, verified.batches);
+            ensure!(batch == expected, "batch {} is not the one that was written", verified.batches);
+            verified.batches += 1;
+            verified.bytes += batch.header.frame_len();
         }
     }
-    Ok(checked)
+    Ok(verified)
 }
 
 #[cfg(test)]
@@ -70,43 +81,43 @@ mod tests {
 
     use super::*;
 
-    fn written(dir: &Path, payloads: &Payloads) -> Vec<Written> {
+    fn write_two_replicas(dir: &Path, payloads: &Payloads) -> Vec<BenchReplica> {
         let mut engine = Engine::open(dir, Config::default()).unwrap();
-        let mut copies = vec![Written::new(0, 1024), Written::new(1, 1024)];
-        for copy in &mut copies {
-            copy.create(&mut engine, false).unwrap();
-            copy.fill(&mut engine, payloads, 20).unwrap();
+        let mut replicas = vec![BenchReplica::new(0, 1024), BenchReplica::new(1, 1024)];
+        for replica in &mut replicas {
+            replica.create(&mut engine, false).unwrap();
+            replica.fill(&mut engine, payloads, 20).unwrap();
         }
-        copies
+        replicas
     }
 
     #[test]
-    fn what_was_written_is_found() {
+    fn written_data_verifies() {
         let (dir, payloads) = (tempfile::tempdir().unwrap(), Payloads::new(&[1024]));
-        let copies = written(dir.path(), &payloads);
-        assert_eq!(read_back(dir.path(), &payloads, &copies).unwrap().batches, 40);
+        let replicas = write_two_replicas(dir.path(), &payloads);
+        assert_eq!(read_back(dir.path(), &payloads, &replicas).unwrap().batches, 40);
     }
 
     #[test]
-    fn a_record_too_few_a_copy_too_few_and_other_bytes_are_noticed() {
+    fn extra_replica_missing_record_and_wrong_payload_are_detected() {
         let (dir, payloads) = (tempfile::tempdir().unwrap(), Payloads::new(&[1024]));
-        let copies = written(dir.path(), &payloads);
-        assert!(read_back(dir.path(), &payloads, &copies[..1]).is_err(), "a copy nobody wrote");
-        let mut more = copies.clone();
-        (more[1].asked, more[1].acknowledged) = (21, 21);
+        let replicas = write_two_replicas(dir.path(), &payloads);
+        assert!(read_back(dir.path(), &payloads, &replicas[..1]).is_err(), "an unexpected replica");
+        let mut more = replicas.clone();
+        (more[1].submitted, more[1].acknowledged) = (21, 21);
         assert!(read_back(dir.path(), &payloads, &more).is_err(), "an acknowledged record is missing");
-        let mut other = copies.clone();
+        let mut other = replicas.clone();
         other[1].writer = 7;
-        assert!(read_back(dir.path(), &payloads, &other).is_err(), "another payload");
+        assert!(read_back(dir.path(), &payloads, &other).is_err(), "a wrong payload");
     }
 
     #[test]
-    fn a_flipped_byte_on_the_disk_is_noticed() {
+    fn corrupt_byte_on_disk_is_detected() {
         let (dir, payloads) = (tempfile::tempdir().unwrap(), Payloads::new(&[1024]));
-        let copies = written(dir.path(), &payloads);
-        let log = storage::segment::layout::log(copies[1].segment, Offset::ZERO);
+        let replicas = write_two_replicas(dir.path(), &payloads);
+        let log = storage::segment::layout::log(replicas[1].segment, Offset::ZERO);
         let file = fs::File::options().write(true).open(dir.path().join(log.to_string())).unwrap();
         file.write_all_at(b"?", 10 * 1096 + 500).unwrap();
-        assert!(read_back(dir.path(), &payloads, &copies).is_err());
+        assert!(read_back(dir.path(), &payloads, &replicas).is_err());
     }
 }

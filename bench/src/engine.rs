@@ -1,6 +1,6 @@
-//! A store and its disk, driven by one thread: the server's core thread without the broker.
+//! Drives a store and its disk from one thread, like the server's core thread without the broker.
 //!
-//! As there, completions that wait are taken together before anything new is submitted.
+//! As in the server, all available completions are handled before new jobs are submitted.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use server::disk::{Options, RealDisk, Snapshot};
 use storage::disk::{Completion, Job};
-use storage::store::{Action, Config, Gauges, Notice, Reply, Request, RequestId, Store};
+use storage::store::{Action, Config, Gauges, LogEvent, Reply, Request, RequestId, Store};
 
-/// How often copies that are idle are looked for, as the server does.
+/// The store's tick interval, as in the server.
 const TICK: Duration = Duration::from_millis(250);
-/// How long the store is waited for to do something by itself.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for `tick_until`.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A started store.
 #[derive(Debug)]
@@ -27,10 +27,10 @@ pub(crate) struct Engine {
     jobs: Vec<Job>,
     replies: VecDeque<(RequestId, Reply)>,
     outstanding: usize,
-    copies: Option<usize>,
+    replicas: Option<usize>,
     next_request: u64,
-    opened: Instant,
-    ticked: Instant,
+    opened_at: Instant,
+    ticked_at: Instant,
 }
 
 impl Engine {
@@ -51,30 +51,29 @@ impl Engine {
             jobs: Vec::new(),
             replies: VecDeque::new(),
             outstanding: 0,
-            copies: None,
+            replicas: None,
             next_request: 0,
-            opened: now,
-            ticked: now,
+            opened_at: now,
+            ticked_at: now,
         };
         engine.store.start(&mut engine.actions);
         engine.perform()?;
-        while engine.copies.is_none() {
+        while engine.replicas.is_none() {
             engine.take_completions()?;
         }
         Ok(engine)
     }
 
-    /// Copies found by the start.
-    pub(crate) fn copies(&self) -> usize {
-        self.copies.unwrap_or(0)
+    /// The number of replicas found at startup.
+    pub(crate) fn replicas(&self) -> usize {
+        self.replicas.unwrap_or(0)
     }
 
-    /// What the disk did so far.
     pub(crate) fn counters(&self) -> Snapshot {
         self.disk.counters()
     }
 
-    /// Makes a request; what it needs of the disk is submitted by the next wait.
+    /// Queues a request. Its disk jobs are submitted by the next call that waits.
     pub(crate) fn request(&mut self, request: Request) -> anyhow::Result<RequestId> {
         let id = RequestId(self.next_request);
         self.next_request += 1;
@@ -83,7 +82,7 @@ impl Engine {
         Ok(id)
     }
 
-    /// The next reply; requests are answered in no order.
+    /// Waits for the next reply. Replies may arrive in any order.
     pub(crate) fn reply(&mut self) -> anyhow::Result<(RequestId, Reply)> {
         loop {
             if let Some(reply) = self.replies.pop_front() {
@@ -96,15 +95,15 @@ impl Engine {
     /// Makes a request and waits for its reply, which must be the only one outstanding.
     pub(crate) fn call(&mut self, request: Request) -> anyhow::Result<Reply> {
         let id = self.request(request)?;
-        let (answered, reply) = self.reply()?;
-        if answered != id {
-            bail!("a reply to {answered:?} while {id:?} was outstanding");
+        let (reply_id, reply) = self.reply()?;
+        if reply_id != id {
+            bail!("a reply to {reply_id:?} while {id:?} was outstanding");
         }
         Ok(reply)
     }
 
     /// Waits until the disk has nothing left to do.
-    pub(crate) fn settle(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn wait_idle(&mut self) -> anyhow::Result<()> {
         self.submit()?;
         while self.outstanding > 0 {
             self.take_completions()?;
@@ -113,38 +112,37 @@ impl Engine {
         Ok(())
     }
 
-    /// Lets every copy record its durable end, as it does when it has been idle for a while; what that needs of
-    /// the disk is submitted with whatever comes next.
+    /// Ticks as if the idle timeout had passed, so that replicas checkpoint their durable end. The disk jobs
+    /// go out with the next submission.
     pub(crate) fn tick_idle(&mut self) -> anyhow::Result<()> {
-        let later = self.now().plus(Duration::from_millis(2 * types::limits::IDLE_RECORD_MS));
+        let later = self.now().plus(Duration::from_millis(2 * types::limits::IDLE_CHECKPOINT_MS));
         self.store.tick(later, &mut self.actions);
         self.perform()
     }
 
-    /// Ticks while nothing else happens, until the store's numbers are as wanted.
-    pub(crate) fn tick_until(&mut self, wanted: impl Fn(&Gauges) -> bool) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        while !wanted(&self.store.gauges()) {
+    /// Ticks the idle store until its gauges satisfy `condition`.
+    pub(crate) fn tick_until(&mut self, condition: impl Fn(&Gauges) -> bool) -> anyhow::Result<()> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !condition(&self.store.gauges()) {
             if Instant::now() > deadline {
-                bail!("the store does not come to what was waited for: {:?}", self.store.gauges());
+                bail!("timed out waiting for the store: {:?}", self.store.gauges());
             }
             self.store.tick(self.now(), &mut self.actions);
             self.perform()?;
-            self.settle()?;
+            self.wait_idle()?;
         }
         Ok(())
     }
 
-    /// What the store holds.
     pub(crate) fn gauges(&self) -> Gauges {
         self.store.gauges()
     }
 
     fn now(&self) -> types::Instant {
-        types::Instant::default().plus(self.opened.elapsed())
+        types::Instant::default().plus(self.opened_at.elapsed())
     }
 
-    /// Sends what was gathered to the disk.
+    /// Flushes the store and submits its queued jobs.
     fn submit(&mut self) -> anyhow::Result<()> {
         self.store.flush(self.now(), &mut self.actions);
         self.perform()?;
@@ -153,20 +151,20 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits for one completion and takes all that have come with it.
+    /// Waits for one completion, then handles all that are available.
     fn take_completions(&mut self) -> anyhow::Result<()> {
         self.submit()?;
         if self.outstanding == 0 {
-            bail!("the store waits for a reply and the disk has nothing to do");
+            bail!("deadlock: a reply is pending but no disk job is outstanding");
         }
-        let mut next = Some(self.completions.recv().context("the disk is gone")?);
+        let mut next = Some(self.completions.recv().context("the disk threads have stopped")?);
         while let Some(completion) = next {
             self.outstanding -= 1;
             self.store.complete(self.now(), completion, &mut self.actions);
             next = self.completions.try_recv().ok();
         }
-        if self.ticked.elapsed() >= TICK {
-            self.ticked = Instant::now();
+        if self.ticked_at.elapsed() >= TICK {
+            self.ticked_at = Instant::now();
             self.store.tick(self.now(), &mut self.actions);
         }
         self.perform()
@@ -177,11 +175,11 @@ impl Engine {
             match action {
                 Action::Disk(job) => self.jobs.push(job),
                 Action::Reply(id, reply) => self.replies.push_back((id, reply)),
-                Action::Started { copies, .. } => self.copies = Some(copies),
+                Action::Started { replicas, .. } => self.replicas = Some(replicas),
                 Action::StartFailed(error) => bail!("the store did not start: {error}"),
-                Action::Notice(Notice::IndexRebuilt { .. }) => {}
-                // Nothing here is killed or damaged, so each of these would be a loss.
-                Action::Notice(notice) => bail!("unexpected notice: {notice:?}"),
+                Action::LogEvent(LogEvent::IndexRebuilt { .. }) => {}
+                // The benchmark injects no faults, so any other event indicates data loss.
+                Action::LogEvent(event) => bail!("unexpected log event: {event:?}"),
             }
         }
         Ok(())

@@ -1,11 +1,11 @@
-//! What a number depends on besides the code.
+//! Describes the machine that a benchmark ran on.
 
 use std::fs;
 use std::path::Path;
 
 use serde::Serialize;
 
-/// The machine, as far as it tells.
+/// Hardware and operating system details.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
     /// Processors this process may use.
@@ -18,14 +18,14 @@ pub struct Machine {
     pub memory_bytes: u64,
     /// The file system's type and options, for the directory measured.
     pub file_system: String,
-    /// Processes running or waiting to run, over the last minute, when the run began.
+    /// The one-minute load average at the start of the run.
     pub load: String,
 }
 
 impl Machine {
-    /// What this machine tells about itself and the file system `dir` lies on.
+    /// Reads the details of this machine and of the file system that contains `dir`.
     #[must_use]
-    pub fn look(dir: &Path) -> Self {
+    pub fn detect(dir: &Path) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let value = |text: &str, key: &str| {
             let line = text.lines().find(|line| line.starts_with(key)).unwrap_or_default();

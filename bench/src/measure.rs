@@ -1,17 +1,15 @@
-//! Numbers out of several rounds, and what the process used.
+//! Summary statistics and process resource usage.
 
 use std::fs;
 
 use serde::Serialize;
 
-/// Several measurements of one thing.
+/// A summary of several rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Stat {
-    /// The middle one; the lower of two.
+    /// The lower median for an even count.
     pub median: f64,
-    /// The smallest.
     pub min: f64,
-    /// The largest.
     pub max: f64,
 }
 
@@ -37,7 +35,7 @@ impl Stat {
     }
 }
 
-/// Seconds of processor time all living threads of this process have used.
+/// CPU time used by all live threads of this process, in seconds.
 pub(crate) fn cpu_seconds() -> f64 {
     let Ok(tasks) = fs::read_dir("/proc/self/task") else { return 0.0 };
     let nanos: f64 = tasks
@@ -47,7 +45,7 @@ pub(crate) fn cpu_seconds() -> f64 {
     nanos / 1e9
 }
 
-/// Bytes of memory this process holds.
+/// The resident set size of this process.
 pub(crate) fn resident_bytes() -> f64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -72,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_uses_something() {
+    fn process_usage_is_reported() {
         assert!(cpu_seconds() > 0.0);
         assert!(resident_bytes() > 0.0);
         assert!(descriptors() > 2);

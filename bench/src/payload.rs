@@ -1,19 +1,19 @@
-//! Bytes to write: seeded, incompressible, and known again when they are read back.
+//! Seeded, incompressible payloads that can be regenerated for verification.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// Bytes that all payloads are cut from.
+/// Size of the pool that payloads are sliced from.
 const POOL_BYTES: usize = 32 * 1024 * 1024;
-/// Most different payloads of one length.
+/// Maximum number of distinct payloads per length.
 const SLOTS_MAX: usize = 4096;
 
-/// A pool of random bytes with the plain CRC-32 of every payload cut from it.
+/// A pool of random bytes, with the precomputed CRC-32 of every payload.
 #[derive(Debug)]
 pub(crate) struct Payloads {
     pool: Bytes,
-    plain: BTreeMap<usize, Vec<u32>>,
+    checksums: BTreeMap<usize, Vec<u32>>,
 }
 
 impl Payloads {
@@ -22,7 +22,7 @@ impl Payloads {
         let mut state = 0x6d61_6c61_6368_6921_u64;
         let mut pool = Vec::with_capacity(POOL_BYTES);
         while pool.len() < POOL_BYTES {
-            // xorshift64*: fast, and nothing compresses what it gives.
+            // xorshift64* is fast and its output is incompressible.
             state ^= state >> 12;
             state ^= state << 25;
             state ^= state >> 27;
@@ -31,13 +31,13 @@ impl Payloads {
         let pool = Bytes::from(pool);
         let crcs =
             |len: usize| (0..slots(len)).map(|slot| crc32fast::hash(&pool[slot * len..][..len])).collect();
-        let plain = lengths.iter().map(|len| (*len, crcs(*len))).collect();
-        Self { pool, plain }
+        let checksums = lengths.iter().map(|len| (*len, crcs(*len))).collect();
+        Self { pool, checksums }
     }
 
-    /// Payload number `index` of a writer, with its plain CRC-32. `len` is one of those the pool was made for.
+    /// A writer's payload number `index` and its CRC-32. `len` must be one of the lengths passed to `new`.
     pub(crate) fn get(&self, writer: u64, index: u64, len: usize) -> (Bytes, u32) {
-        let crcs = self.plain.get(&len).expect("the pool was made for this length");
+        let crcs = self.checksums.get(&len).expect("the pool was made for this length");
         let mixed = writer.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(index) % crcs.len() as u64;
         let slot = usize::try_from(mixed).expect("below the number of slots");
         (self.pool.slice(slot * len..(slot + 1) * len), crcs[slot])
@@ -59,6 +59,6 @@ mod tests {
         assert_eq!(crc32fast::hash(&first), crc);
         assert_ne!(first, payloads.get(3, 1, 1024).0, "the next payload of the same writer");
         assert_ne!(first, payloads.get(4, 0, 1024).0, "the same payload of the next writer");
-        assert_eq!(first, payloads.get(3, 0, 1024).0, "asked again");
+        assert_eq!(first, payloads.get(3, 0, 1024).0, "payloads are deterministic");
     }
 }

@@ -1,4 +1,4 @@
-//! What a run found: a table for people, the same as JSON for machines.
+//! Benchmark results, as a table or as JSON.
 
 use std::fmt::{self, Write as _};
 
@@ -8,60 +8,55 @@ use crate::cases::Case;
 use crate::machine::Machine;
 use crate::measure::Stat;
 
-/// One run.
+/// The results of one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Where it ran.
     pub machine: Machine,
-    /// A tiny run, whose numbers mean nothing.
+    /// Whether this was a smoke test, whose results are not meaningful.
     pub quick: bool,
     /// Rounds of each measurement.
     pub rounds: usize,
-    /// The numbers, in the order they were measured.
+    /// In measurement order.
     pub rows: Vec<Row>,
-    /// Batches that were acknowledged and read back as they were written: all of them, or there is no report.
+    /// The number of acknowledged batches, all of which were verified.
     pub verified_batches: u64,
-    /// Bytes of their frames.
+    /// The total size of the verified frames.
     pub verified_bytes: u64,
 }
 
-/// One number.
+/// One measurement.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// The case it belongs to.
     pub case: Case,
-    /// What was done.
     pub name: String,
-    /// What is counted.
     pub unit: &'static str,
-    /// The same by plain system calls.
+    /// The baseline, using plain system calls.
     pub raw: Option<Stat>,
-    /// Ours.
+    /// The storage engine's result.
     pub ours: Stat,
     /// `ours / raw`, round by round.
     pub ratio: Option<Stat>,
-    /// What it should reach.
     pub goal: Option<Goal>,
-    /// Whether it does.
+    /// Whether the goal was met.
     pub met: Option<bool>,
-    /// Syncs of files and directories for each operation of ours.
+    /// File and directory fsyncs per engine operation.
     pub syncs_per_op: Option<f64>,
 }
 
-/// What a row's median should reach.
+/// A target for a row's median.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
-    /// Of the ratio.
+    /// A lower bound on `ours / raw`.
     RatioAtLeast(f64),
-    /// Of ours.
+    /// A lower bound on `ours`.
     AtLeast(f64),
-    /// Of ours.
+    /// An upper bound on `ours`.
     AtMost(f64),
 }
 
 impl Row {
-    /// A row of `ours` alone.
+    /// A row without a baseline.
     #[must_use]
     pub fn new(case: Case, name: impl Into<String>, unit: &'static str, ours: &[f64]) -> Self {
         let ours = Stat::of(ours);
@@ -78,30 +73,30 @@ impl Row {
         }
     }
 
-    /// Adds the raw side, measured in the same rounds.
+    /// Adds the raw baseline, measured in the same rounds.
     #[must_use]
-    pub fn against(mut self, ours: &[f64], raw: &[f64]) -> Self {
+    pub fn with_baseline(mut self, ours: &[f64], raw: &[f64]) -> Self {
         self.raw = Some(Stat::of(raw));
         self.ratio = Some(Stat::of_ratios(ours, raw));
         self
     }
 
-    /// Adds what it should reach.
+    /// Sets and evaluates the goal.
     #[must_use]
     pub fn goal(mut self, goal: Goal) -> Self {
         self.met = Some(match goal {
-            Goal::RatioAtLeast(least) => self.ratio.is_some_and(|ratio| ratio.median >= least),
-            Goal::AtLeast(least) => self.ours.median >= least,
-            Goal::AtMost(most) => self.ours.median <= most,
+            Goal::RatioAtLeast(min) => self.ratio.is_some_and(|ratio| ratio.median >= min),
+            Goal::AtLeast(min) => self.ours.median >= min,
+            Goal::AtMost(max) => self.ours.median <= max,
         });
         self.goal = Some(goal);
         self
     }
 
-    /// Adds how often the disk was synced.
+    /// Records the number of fsyncs per operation.
     #[must_use]
     pub fn syncs(mut self, syncs: u64, operations: u64) -> Self {
-        // Both are far below what an f64 holds exactly.
+        // Both values are small enough to be exact in an f64.
         #[allow(clippy::cast_precision_loss)]
         let per_op = syncs as f64 / operations.max(1) as f64;
         self.syncs_per_op = Some(per_op);
@@ -115,14 +110,9 @@ impl fmt::Display for Report {
         let memory_gib = machine.memory_bytes >> 30;
         writeln!(f, "{} x {}, {memory_gib} GiB, {}", machine.cores, machine.processor, machine.kernel)?;
         writeln!(f, "{}, load {} at the start", machine.file_system, machine.load)?;
-        let quick = if self.quick { ", quick: the numbers mean nothing" } else { "" };
-        writeln!(
-            f,
-            "medians of {} rounds (least to most), in turns with the raw side{quick}\n",
-            self.rounds
-        )?;
-        let head =
-            ["case", "what", "unit", "raw", "ours", "least", "most", "ours/raw", "goal", "", "syncs/op"];
+        let quick = if self.quick { "; quick run, results are not meaningful" } else { "" };
+        writeln!(f, "medians of {} rounds, alternating with the raw baseline{quick}\n", self.rounds)?;
+        let head = ["case", "name", "unit", "raw", "ours", "min", "max", "ours/raw", "goal", "", "syncs/op"];
         let mut table = vec![head.map(str::to_owned)];
         table.extend(self.rows.iter().map(Row::cells));
         let widths: Vec<_> = (0..head.len())
@@ -147,9 +137,9 @@ impl fmt::Display for Report {
 impl Row {
     fn cells(&self) -> [String; 11] {
         let goal = match self.goal {
-            Some(Goal::RatioAtLeast(least)) => format!(">= {} raw", number(least)),
-            Some(Goal::AtLeast(least)) => format!(">= {}", number(least)),
-            Some(Goal::AtMost(most)) => format!("<= {}", number(most)),
+            Some(Goal::RatioAtLeast(min)) => format!(">= {} raw", number(min)),
+            Some(Goal::AtLeast(min)) => format!(">= {}", number(min)),
+            Some(Goal::AtMost(max)) => format!("<= {}", number(max)),
             None => String::new(),
         };
         let met = match self.met {
@@ -173,7 +163,7 @@ impl Row {
     }
 }
 
-/// Three digits or so, whatever the size.
+/// Formats a value with about three significant digits.
 fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
@@ -187,18 +177,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goals_are_judged_by_the_median() {
+    fn goals_are_checked_against_the_median() {
         let row = || Row::new(Case::Append, "x", "1/s", &[9.0, 10.0, 20.0]);
         assert_eq!(row().goal(Goal::AtLeast(10.0)).met, Some(true));
         assert_eq!(row().goal(Goal::AtLeast(10.1)).met, Some(false));
         assert_eq!(row().goal(Goal::AtMost(9.9)).met, Some(false));
-        let slower = row().against(&[9.0, 10.0, 20.0], &[10.0, 12.5, 20.0]);
+        let slower = row().with_baseline(&[9.0, 10.0, 20.0], &[10.0, 12.5, 20.0]);
         assert_eq!(slower.clone().goal(Goal::RatioAtLeast(0.9)).met, Some(true));
         assert_eq!(slower.goal(Goal::RatioAtLeast(0.95)).met, Some(false));
     }
 
     #[test]
-    fn numbers_keep_their_digits() {
+    fn numbers_keep_three_significant_digits() {
         assert_eq!([0.0, 0.5, 2.345, 12.34, 1234.5].map(number), ["0", "0.50", "2.35", "12.3", "1234"]);
     }
 }

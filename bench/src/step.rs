@@ -1,46 +1,47 @@
-//! What a produce request costs the core when it has a processor to itself: `make bench ARGS=--core`.
+//! Measures the core thread's time per produce request: `make bench ARGS=--core`.
 //!
-//! One node over real disks, given bursts of requests of a hundred records as a driver would. Only the time inside
-//! [`Node::step`] and [`Node::flush`] counts: taking the request, the completion of its write, and its answer. No socket is
-//! served meanwhile, so nobody carries the records through the same caches, as happens in a broker on few processors.
+//! Drives one node on real disks with batches of 100-record requests. Only the time inside [`Node::step`] and
+//! [`Node::flush`] counts, which covers the request, its write completion and its reply. No sockets are
+//! served, so unlike in a broker with few CPUs, nothing else competes for the caches.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use broker::{
-    Action, Actions, Config, ConnectionId, Event, Fetch, Form, Node, Permissions, Produce, Reply, Request,
-    RequestId, SeedUser, Session, Volume,
+    Action, Actions, Config, ConnectionId, Event, Fetch, FetchFormat, Node, Permissions, Produce, Reply,
+    Request, RequestId, SeedUser, Session, Volume,
 };
 use bytes::{Bytes, BytesMut};
 use server::disk::{ChannelDisk, Options};
 use storage::disk::Disk;
 use types::record::Record;
-use types::{Compression, NodeId, ProducerEpoch, ProducerId, Stamp, WallTime};
+use types::{Compression, NodeId, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
 use crate::cases::Scratch;
 
 const RECORDS: u32 = 100;
-/// Requests under way: eight of each of eight producers.
-const BURST: u32 = 64;
+/// Requests in flight: eight from each of eight producers.
+const BATCH_REQUESTS: u32 = 64;
 const PRODUCERS: u32 = 8;
 const TOPIC: &str = "t";
 const WALL: WallTime = WallTime(1_700_000_000_000);
 
-/// Microseconds for one request, medians over all bursts.
+/// Microseconds per request, as medians over all batches.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
-    /// In the core.
+    /// Time spent in the core.
     pub core: f64,
-    /// For the checksum of its records, which its connection takes: the baseline.
+    /// The baseline: the time to checksum the request's records, which a connection task does.
     pub checksum: f64,
 }
 
-/// Runs so many bursts in a directory; what is made there is removed again.
+/// Runs `batches` event batches in a temporary directory under `dir`.
 ///
 /// # Errors
-/// When the disk fails, a request is refused, or anything acknowledged is not read back.
-pub fn measure(dir: &Path, bursts: u32) -> anyhow::Result<Cost> {
+///
+/// Fails if the disk fails, a request is refused, or acknowledged data is not read back.
+pub fn measure(dir: &Path, batches: u32) -> anyhow::Result<Cost> {
     let scratch = Scratch::new(dir, "core")?;
     let mut driver = Driver::start(&scratch.dir)?;
     let mut records = BytesMut::new();
@@ -49,33 +50,38 @@ pub fn measure(dir: &Path, bursts: u32) -> anyhow::Result<Cost> {
     (0..RECORDS).for_each(|_| record.encode(&mut records));
     let records = records.freeze();
     let mut times = (Vec::new(), Vec::new());
-    for burst in 0..bursts {
-        let began = Instant::now();
-        let requests: Vec<Request> = (0..BURST).map(|at| produce(&records, burst * BURST + at)).collect();
-        times.1.push(began.elapsed());
+    for batch in 0..batches {
+        let started = Instant::now();
+        let requests: Vec<Request> =
+            (0..BATCH_REQUESTS).map(|at| produce(&records, batch * BATCH_REQUESTS + at)).collect();
+        times.1.push(started.elapsed());
         driver.busy = Duration::ZERO;
-        let replies = driver.ask(requests);
+        let replies = driver.call(requests);
         times.0.push(driver.busy);
-        ensure!(replies == vec![Reply::Stored(RECORDS); BURST as usize], "not stored: {replies:?}");
+        ensure!(replies == vec![Reply::Stored(RECORDS); BATCH_REQUESTS as usize], "not stored: {replies:?}");
     }
     let read = driver.read_back(&records)?;
-    ensure!(read == bursts * BURST, "{read} requests of {} were read back", bursts * BURST);
+    ensure!(
+        read == batches * BATCH_REQUESTS,
+        "{read} requests of {} were read back",
+        batches * BATCH_REQUESTS
+    );
     Ok(Cost { core: median(times.0), checksum: median(times.1) })
 }
 
 fn median(mut times: Vec<Duration>) -> f64 {
     times.sort_unstable();
-    times.get(times.len() / 2).map_or(0.0, |time| time.as_secs_f64() * 1e6 / f64::from(BURST))
+    times.get(times.len() / 2).map_or(0.0, |time| time.as_secs_f64() * 1e6 / f64::from(BATCH_REQUESTS))
 }
 
-/// The request of that number, stamped as the Rust client does.
+/// Builds request `number`, with the producer sequence that the Rust client would use.
 fn produce(records: &Bytes, number: u32) -> Request {
-    let stamp = Stamp {
+    let sequence = ProducerSequence {
         producer: ProducerId(u64::from(number % PRODUCERS) + 1),
         epoch: ProducerEpoch(0),
         first: number / PRODUCERS * RECORDS,
-        settled: number / BURST * (BURST / PRODUCERS) * RECORDS,
-        born: WallTime(WALL.0 + 1),
+        resolved_below: number / BATCH_REQUESTS * (BATCH_REQUESTS / PRODUCERS) * RECORDS,
+        first_sent_at: WallTime(WALL.0 + 1),
         after: None,
     };
     Request::Produce(Produce {
@@ -84,19 +90,19 @@ fn produce(records: &Bytes, number: u32) -> Request {
         compression: Compression::None,
         count: RECORDS,
         crc: crc32fast::hash(records),
-        stamp: Some(stamp),
+        sequence: Some(sequence),
     })
 }
 
-/// A node whose time stands still, so that nothing but requests is worked on.
+/// A node with a frozen clock, so that no background work runs.
 struct Driver {
     node: Node,
-    /// Of records, and of the metadata.
+    /// The data volume and the Raft volume.
     disks: [ChannelDisk; 2],
     session: Session,
     requests: u64,
     actions: Actions,
-    /// Spent in the node.
+    /// Time spent inside the node.
     busy: Duration,
 }
 
@@ -114,13 +120,13 @@ impl Driver {
             actions: Actions::new(),
             busy: Duration::ZERO,
         };
-        driver.run(vec![Event::Wall(WALL), Event::Start]);
-        let made = driver.ask(vec![Request::CreateTopic { topic: Some(TOPIC.into()), keyspace_bits: 0 }]);
-        ensure!(made == [Reply::Created], "the topic is not made: {made:?}");
+        driver.run(vec![Event::WallClock(WALL), Event::Start]);
+        let replies = driver.call(vec![Request::CreateTopic { topic: Some(TOPIC.into()), keyspace_bits: 0 }]);
+        ensure!(replies == [Reply::Created], "cannot create the topic: {replies:?}");
         Ok(driver)
     }
 
-    fn ask(&mut self, requests: Vec<Request>) -> Vec<Reply> {
+    fn call(&mut self, requests: Vec<Request>) -> Vec<Reply> {
         let event = |request| {
             self.requests += 1;
             let id = RequestId { connection: ConnectionId(1), number: self.requests };
@@ -130,14 +136,14 @@ impl Driver {
         self.run(events)
     }
 
-    /// One burst, and those that the disks make of it until they rest.
+    /// Runs one event batch, then the resulting disk completions until the disks are idle.
     fn run(&mut self, mut events: Vec<Event>) -> Vec<Reply> {
         let mut replies = Vec::new();
         while !events.is_empty() {
-            let began = Instant::now();
+            let started = Instant::now();
             events.drain(..).for_each(|event| self.node.step(types::Instant(1), event, &mut self.actions));
             self.node.flush(&mut self.actions);
-            self.busy += began.elapsed();
+            self.busy += started.elapsed();
             for action in self.actions.drain(..) {
                 if let Action::Disk(volume, job) = action {
                     self.disks[usize::from(volume == Volume::Raft)].submit(job);
@@ -152,12 +158,12 @@ impl Driver {
         replies
     }
 
-    /// How many batches the topic has, each of which must be these records.
+    /// Checks that every batch in the topic equals `records`, and returns their number.
     fn read_back(&mut self, records: &Bytes) -> anyhow::Result<u32> {
         let mut fetch = Fetch {
             topic: Some(TOPIC.into()),
             max: 1000,
-            form: Form::Batches,
+            format: FetchFormat::Batches,
             cursor: None,
             group: None,
             member: None,
@@ -166,12 +172,15 @@ impl Driver {
         let mut read = 0;
         loop {
             let reply =
-                self.ask(vec![Request::Fetch(fetch.clone())]).pop().context("a fetch is not answered")?;
-            let Reply::Fetched(page) = reply else { bail!("a fetch is answered {reply:?}") };
+                self.call(vec![Request::Fetch(fetch.clone())]).pop().context("no reply to a fetch")?;
+            let Reply::Fetched(page) = reply else { bail!("unexpected reply to a fetch: {reply:?}") };
             if page.count == 0 {
                 return Ok(read);
             }
-            ensure!(page.runs.iter().all(|run| run.records == records), "other records were read back");
+            ensure!(
+                page.slices.iter().all(|run| run.records == records),
+                "the records read back differ from those written"
+            );
             read += page.count / RECORDS;
             fetch.cursor = Some(page.cursor);
         }

@@ -1,20 +1,15 @@
-//! The deterministic simulator: a second driver of the same core.
+//! The deterministic simulator, which drives the production core with simulated disks, networks and clocks.
 
-#![allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "a judge names what it knows; everything else meets the same verdict"
-)]
-
+pub mod bootstrap;
 pub mod broker;
 pub mod cluster;
 pub mod consensus;
 pub mod disk;
-pub mod forming;
 pub mod invariants;
+pub mod maintenance;
 pub mod membership;
 pub mod outcome;
 pub mod raft;
 pub mod raft_log;
 pub mod scale;
 pub mod store;
-pub mod upkeep;

@@ -1,16 +1,18 @@
-//! Who may see whom.
+//! Enforces the dependency layering of the workspace.
 //!
-//! `types` sees nothing; its siblings see only `types`; `consensus` also sees `storage` and `raft`; the broker sees
-//! the whole core; the server and the simulator drive it; the client sees `types`, `compression` and `wire`; the CLI sees server and
-//! client. Siblings never see each other: the broker carries the message. Nobody in the core reaches a runtime, a socket or the operating
-//! system's randomness, by whatever way.
+//! - `types` depends on no other workspace crate.
+//! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
+//! - `consensus` also depends on `storage` and `raft`, and `broker` on the whole core.
+//! - The server and the simulator drive the core.
+//! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
+//! - No core crate depends, even transitively, on an async runtime, sockets or OS randomness.
 
 use crate::manifests::{Package, cargo, packages};
 
 const SIBLINGS: [&str; 9] =
     ["compression", "wire", "storage", "raft", "metadata", "peer", "placement", "replication", "membership"];
-/// Crates that wait, poll or ask the operating system.
-const WORLDLY: [&str; 14] = [
+/// Crates that block, poll or call the operating system.
+const IO_CRATES: [&str; 14] = [
     "tokio",
     "async-std",
     "async-executor",
@@ -27,21 +29,21 @@ const WORLDLY: [&str; 14] = [
     "tempfile",
 ];
 
-/// What `name` may depend on; `None` when the layout has no such package.
+/// The crates that `name` may depend on, or `None` for an unknown crate.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let core = || ["types"].into_iter().chain(SIBLINGS).chain(["consensus", "broker"]);
     let allowed = match name {
-        "types" | "tidy" => vec![],
+        "types" | "tidy" | "xtask" => vec![],
         "broker" => core().filter(|name| *name != "broker").collect(),
         "server" => core().collect(),
-        // Hosts groups over a log: it carries words from one to the other.
+        // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
-        // The words are everybody's.
+        // Every crate may use `types`.
         "cli" => vec!["types", "server", "client"],
         "sim" => core().chain(["client"]).collect(),
         "bench" => core().chain(["server", "client"]).collect(),
-        // Tells of the machine as the other does.
+        // Reuses the machine description from `bench`.
         "compare" => vec!["types", "client", "bench"],
         "probe" => vec!["types", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],
@@ -50,44 +52,47 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     Some(allowed)
 }
 
-fn complaints(package: &Package) -> Vec<String> {
+fn violations(package: &Package) -> Vec<String> {
     let name = &package.name;
     let Some(allowed) = allowed(name) else {
-        return vec![format!("{name} has no place in the layout")];
+        return vec![format!("{name} is not listed in the layering rules")];
     };
     let is_core = package.dir.starts_with("core/");
     let mut found = Vec::new();
     for dependency in &package.dependencies {
-        // Tests at the edge may look behind the curtain; the core's may not.
+        // Dev-dependencies are unrestricted, except in the core.
         if dependency.dev && (!is_core || dependency.name == *name) {
             continue;
         }
         if !allowed.contains(&dependency.name.as_str()) {
-            found.push(format!("{name} must not see {}", dependency.name));
+            found.push(format!("{name} must not depend on {}", dependency.name));
         }
         let has_tcp =
             dependency.default_features || dependency.features.iter().any(|feature| feature == "tcp");
         if name == "sim" && dependency.name == "client" && has_tcp {
-            found.push("the simulator drives the client without its sockets".to_owned());
+            found.push("sim must depend on client without the tcp feature".to_owned());
         }
     }
     found
 }
 
-/// Lines of `cargo tree`: a name, a version.
-fn worldly(name: &str, tree: &str) -> Vec<String> {
+/// Reports the I/O crates in `tree`, which is `cargo tree` output with one `name version` per line.
+fn io_dependencies(name: &str, tree: &str) -> Vec<String> {
     let names = tree.lines().filter_map(|line| line.split_whitespace().next());
-    names.filter(|found| WORLDLY.contains(found)).map(|found| format!("{name} reaches {found}")).collect()
+    names
+        .filter(|found| IO_CRATES.contains(found))
+        .map(|found| format!("{name} depends on {found}"))
+        .collect()
 }
 
 #[test]
-fn everybody_sees_only_whom_they_may() {
-    let found: Vec<String> = packages().iter().flat_map(complaints).collect();
+fn crates_respect_the_layering() {
+    let found: Vec<String> = packages().iter().flat_map(violations).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
-fn the_core_reaches_no_runtime_and_no_operating_system() {
+fn core_has_no_runtime_or_os_dependencies() {
     let mut found = Vec::new();
     let core: Vec<Package> =
         packages().into_iter().filter(|package| package.dir.starts_with("core/")).collect();
@@ -95,25 +100,25 @@ fn the_core_reaches_no_runtime_and_no_operating_system() {
     for package in core {
         let id = format!("malachi-{}", package.name);
         let mut arguments = vec!["tree", "--locked", "-p", &id, "-e", "normal,build", "--prefix", "none"];
-        // The Raft engine brings a generator that asks the operating system for its seed. Nothing it draws has any
-        // effect (`core/raft/src/engine/mod.rs` says why), so what the engine brings is not looked at.
+        // The Raft engine pulls in an OS-seeded RNG whose output has no effect (see
+        // `core/raft/src/engine/mod.rs`), so its dependencies are skipped.
         let has_engine = package.name == "raft" || package.dependencies.iter().any(|d| d.name == "raft");
         if has_engine {
             arguments.extend(["--prune", "raft"]);
         }
-        // What compiles the C code of Zstandard runs where this is built and is no part of it.
+        // `cc` compiles Zstandard at build time and is not linked in.
         if cargo(&arguments).contains("zstd-sys v") {
             arguments.extend(["--prune", "cc"]);
         }
         let tree = cargo(&arguments);
         assert!(tree.starts_with(&id), "an unexpected tree: {tree}");
-        found.extend(worldly(&package.name, &tree));
+        found.extend(io_dependencies(&package.name, &tree));
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
-fn the_rules_can_fail() {
+fn rules_detect_violations() {
     let dependency = |name: &str, dev| crate::manifests::Dependency {
         name: name.to_owned(),
         dev,
@@ -126,12 +131,12 @@ fn the_rules_can_fail() {
         dependencies,
         ..Package::default()
     };
-    assert_eq!(complaints(&package("raft", "core/raft", vec![dependency("storage", false)])).len(), 1);
-    assert_eq!(complaints(&package("wire", "core/wire", vec![dependency("storage", true)])).len(), 1);
-    assert_eq!(complaints(&package("types", "core/types", vec![dependency("wire", false)])).len(), 1);
-    assert_eq!(complaints(&package("client", "edge/client", vec![dependency("broker", false)])).len(), 1);
-    assert_eq!(complaints(&package("sim", "sim", vec![dependency("client", false)])).len(), 1);
-    assert_eq!(complaints(&package("utilities", "core/utilities", vec![])).len(), 1);
-    assert!(complaints(&package("cli", "edge/cli", vec![dependency("wire", true)])).is_empty());
-    assert_eq!(worldly("x", "malachi-x v0.1.0\nbytes v1.0.0\ntokio v1.2.3 (*)\n").len(), 1);
+    assert_eq!(violations(&package("raft", "core/raft", vec![dependency("storage", false)])).len(), 1);
+    assert_eq!(violations(&package("wire", "core/wire", vec![dependency("storage", true)])).len(), 1);
+    assert_eq!(violations(&package("types", "core/types", vec![dependency("wire", false)])).len(), 1);
+    assert_eq!(violations(&package("client", "edge/client", vec![dependency("broker", false)])).len(), 1);
+    assert_eq!(violations(&package("sim", "sim", vec![dependency("client", false)])).len(), 1);
+    assert_eq!(violations(&package("utilities", "core/utilities", vec![])).len(), 1);
+    assert!(violations(&package("cli", "edge/cli", vec![dependency("wire", true)])).is_empty());
+    assert_eq!(io_dependencies("x", "malachi-x v0.1.0\nbytes v1.0.0\ntokio v1.2.3 (*)\n").len(), 1);
 }

@@ -1,20 +1,20 @@
-//! Documents speak of what is there: paths they name exist, and each bug that can be put back is told of.
+//! Checks that paths mentioned in the documentation exist and that every mutant is documented.
 
 use crate::tree::{files, read, root};
 
-const FOLDERS: [&str; 7] = ["core/", "edge/", "sim/", "docs/", "bench/", "tidy/", ".ci/"];
+const FOLDERS: [&str; 8] = ["core/", "edge/", "sim/", "docs/", "bench/", "tidy/", "xtask/", ".ci/"];
 
-/// Paths of this repository in backticks or as link targets.
+/// The repository paths that appear in backticks or as link targets.
 fn named_paths(text: &str) -> Vec<String> {
     let quoted = text.split('`').skip(1).step_by(2);
     let linked = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let is_path = |word: &&str| FOLDERS.iter().any(|folder| word.starts_with(folder));
-    let is_whole = |word: &&str| !word.contains(['*', '{', ' ', '<', '\n', '…']);
-    let paths = quoted.chain(linked).filter(is_path).filter(is_whole);
+    let is_literal = |word: &&str| !word.contains(['*', '{', ' ', '<', '\n', '…']);
+    let paths = quoted.chain(linked).filter(is_path).filter(is_literal);
     paths.map(|path| path.split('#').next().unwrap_or_default().trim_end_matches('/').to_owned()).collect()
 }
 
-/// Variants of an enum, by its text.
+/// Extracts the variant names of enum `name` from source text.
 fn variants<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
     let body = text.split(&format!("pub enum {name} {{")).nth(1).and_then(|rest| rest.split("\n}").next());
     let lines = body.unwrap_or_default().lines().map(str::trim);
@@ -27,33 +27,39 @@ fn paths_named_in_documents_exist() {
     let documents = files.iter().filter(|file| file.path.ends_with(".md"));
     let mut missing = Vec::new();
     for document in documents {
-        let gone = named_paths(&document.text).into_iter().filter(|path| !root().join(path).exists());
-        missing.extend(gone.map(|path| format!("{}: there is no {path}", document.path)));
+        let broken = named_paths(&document.text).into_iter().filter(|path| !root().join(path).exists());
+        missing.extend(broken.map(|path| format!("{}: {path} does not exist", document.path)));
     }
     assert!(missing.is_empty(), "{}", missing.join("\n"));
 }
 
 #[test]
-fn every_bug_that_can_be_put_back_is_told_of() {
-    let document = read("docs/simulation.md");
-    let planted = files()
+fn every_mutant_is_documented() {
+    let document = read("docs/internals/simulation.md");
+    let mutant_files = files()
         .into_iter()
-        .filter(|file| file.path.starts_with("core/") && file.path.ends_with("/planted.rs"));
+        .filter(|file| file.path.starts_with("core/") && file.path.ends_with("/mutants.rs"));
     let mut count = 0;
-    for file in planted {
-        let bugs = variants(&file.text, "Bug");
-        assert!(!bugs.is_empty(), "{} names no bugs", file.path);
-        for bug in bugs {
-            assert!(document.contains(&format!("`{bug}`")), "docs/simulation.md does not tell of {bug}");
+    for file in mutant_files {
+        let mutants = variants(&file.text, "Mutant");
+        assert!(!mutants.is_empty(), "{} defines no mutants", file.path);
+        for mutant in mutants {
+            assert!(
+                document.contains(&format!("`{mutant}`")),
+                "docs/internals/simulation.md does not mention {mutant}"
+            );
             count += 1;
         }
     }
-    assert!(count > 10, "the bugs were not found");
+    assert!(count > 10, "too few mutants were found");
 }
 
 #[test]
-fn the_rules_can_fail() {
+fn rules_detect_violations() {
     let text = "see `core/gone.rs`, `core/*/src` and [here](docs/gone.md#top), not `cargo run`";
     assert_eq!(named_paths(text), ["core/gone.rs", "docs/gone.md"]);
-    assert_eq!(variants("pub enum Bug {\n    /// One.\n    One,\n    Two,\n}\n", "Bug"), ["One", "Two"]);
+    assert_eq!(
+        variants("pub enum Mutant {\n    /// One.\n    One,\n    Two,\n}\n", "Mutant"),
+        ["One", "Two"]
+    );
 }

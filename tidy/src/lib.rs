@@ -1,21 +1,24 @@
-//! Rules about the source tree that no lint can say, as tests.
+//! Repository checks that lints cannot express, written as tests. Nothing here ships.
 //!
-//! Each module owns one rule or a family of them: a function that takes text or facts and returns complaints, a
-//! test that runs it over this repository, and a test that feeds it something bad, so that a rule that can no
-//! longer fail is noticed. Nothing here is part of the product.
+//! Each module has a function that returns a rule's violations, a test that applies it to this repository,
+//! and a test with bad input that proves the rule can still fail.
 //!
-//! What a lint can say is said by a lint: see `core/clippy.toml` and `[workspace.lints]` in the root manifest.
+//! Prefer a lint where one exists: see `core/clippy.toml` and `[workspace.lints]` in the root manifest.
 
 #![cfg(test)]
 #![allow(clippy::unwrap_used)]
 
+#[path = "../../xtask/src/capabilities.rs"]
+mod capabilities;
 mod code;
 mod commands;
 mod dependencies;
 mod docs;
 mod features;
+mod file_layout;
 mod invariants;
-mod machine;
 mod manifests;
-mod shape;
+mod markdown;
+mod portability;
 mod tree;
+mod vocabulary;

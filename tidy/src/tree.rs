@@ -1,8 +1,8 @@
-//! Access to the source tree: which files there are, and Rust code without its comments and strings.
+//! Lists the repository's files, and strips comments and strings from Rust source.
 
 use std::path::{Path, PathBuf};
 
-/// Folders that hold nothing a person wrote.
+/// Directories with generated content.
 const SKIPPED: [&str; 3] = ["target", "data", ".git"];
 
 /// One text file of the repository.
@@ -32,8 +32,8 @@ pub(crate) fn read(path: &str) -> String {
 pub(crate) fn files() -> Vec<File> {
     let mut found = Vec::new();
     walk(&root(), "", &mut found);
-    found.sort_by(|one, two| one.path.cmp(&two.path));
-    assert!(found.len() > 100, "the tree was not found");
+    found.sort_by(|a, b| a.path.cmp(&b.path));
+    assert!(found.len() > 100, "the repository root was not found");
     found
 }
 
@@ -46,7 +46,7 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<File>) {
         if kind.is_dir() && !SKIPPED.contains(&name.as_str()) {
             walk(&entry.path(), &path, found);
         } else if kind.is_file() {
-            // What is not text is data: golden files.
+            // Skip binary files, such as golden data.
             let text = std::fs::read(entry.path()).map(String::from_utf8);
             if let Ok(Ok(text)) = text {
                 found.push(File { path, text });
@@ -55,16 +55,16 @@ fn walk(dir: &Path, prefix: &str, found: &mut Vec<File>) {
     }
 }
 
-/// Rust code with comments and the insides of strings replaced by spaces; lines stay where they are.
+/// Replaces comments and literals with spaces, preserving line numbers.
 ///
-/// Knows line and nested block comments, strings, raw strings and character literals: enough to tell a call from
-/// somebody speaking of one.
-pub(crate) fn bare(code: &str) -> String {
+/// Handles line comments, nested block comments, strings, raw strings and character literals. That is enough
+/// to tell a macro call from a mention of one.
+pub(crate) fn strip_comments_and_strings(code: &str) -> String {
     let chars: Vec<char> = code.chars().collect();
     let mut out = String::with_capacity(code.len());
     let mut at = 0;
     while at < chars.len() {
-        let end = skipped(&chars, at);
+        let end = non_code_end(&chars, at);
         let blank = |c: &char| if *c == '\n' { '\n' } else { ' ' };
         match end {
             Some(end) => {
@@ -80,8 +80,8 @@ pub(crate) fn bare(code: &str) -> String {
     out
 }
 
-/// Where the comment, string or character that starts here ends, if one does.
-fn skipped(chars: &[char], at: usize) -> Option<usize> {
+/// If a comment or literal starts at `at`, returns its end index, exclusive.
+fn non_code_end(chars: &[char], at: usize) -> Option<usize> {
     let next = chars.get(at + 1).copied();
     let in_word = at > 0 && (chars[at - 1].is_alphanumeric() || chars[at - 1] == '_');
     match (chars[at], next) {
@@ -137,12 +137,12 @@ fn raw_end(chars: &[char], at: usize) -> Option<usize> {
 }
 
 #[test]
-fn code_is_told_from_talk() {
+fn comments_and_literals_are_stripped() {
     let code = "a // todo!()\n/* x /* y */ todo! */ b \"todo!\\\" todo!\" c r#\"todo!\"# d '\"' e 'x f<'a>() br\"todo!\"";
-    let bare = bare(code);
-    assert!(!bare.contains("todo!"), "{bare}");
-    assert_eq!(bare.lines().count(), 2);
+    let stripped = strip_comments_and_strings(code);
+    assert!(!stripped.contains("todo!"), "{stripped}");
+    assert_eq!(stripped.lines().count(), 2);
     for letter in ["a", "b", "c", "d", "e", "f<'a>()"] {
-        assert!(bare.contains(letter), "{letter} in {bare}");
+        assert!(stripped.contains(letter), "{letter} in {stripped}");
     }
 }

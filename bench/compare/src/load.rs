@@ -1,4 +1,4 @@
-//! Load on a server, and reading back what it acknowledged.
+//! Generates load and reads back the acknowledged records.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,43 +9,41 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cell::Shape;
 use crate::logs::{self, Log};
-use crate::payload::{Ledger, Records};
+use crate::payload::{Records, Verifier};
 use crate::session::{Role, Session, Sink};
 use crate::socket::Socket;
+use crate::workload::Shape;
 
-/// Longest latency that is told from longer ones.
+/// Upper bound of the latency histogram.
 const LATENCY_NANOS_MAX: u64 = 120_000_000_000;
-/// Longest wait, after the sending ended, for what is under way.
-pub(crate) const LAST_ANSWERS: Duration = Duration::from_secs(60);
-/// Longest silence of a server that has records to give.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// How long to wait for in-flight requests after sending stops.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a server may make no progress while records are outstanding.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A server that listens, and how one speaks to it.
+/// A running server and its protocol driver.
 pub(crate) trait Target: Sync {
     fn address(&self) -> SocketAddr;
-    /// A session that was not opened yet. `number` is another one for each connection.
+    /// Creates an unopened session. `number` must be unique per connection.
     fn session(&self, role: Role, number: u64) -> Box<dyn Session>;
 }
 
-/// When sending ends.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Until {
-    /// After a warm-up, which is not measured, and a time that is.
+pub(crate) enum StopCondition {
+    /// Stop after the warm-up and the measurement window.
     Time { warm_up: Duration, measured: Duration },
-    /// When each connection has sent so many records.
+    /// Stop when each connection has sent this many records.
     Records(u64),
 }
 
-/// What appending came to.
 #[derive(Debug)]
-pub(crate) struct Appended {
+pub(crate) struct AppendStats {
     /// Records sent by each connection. All of them are acknowledged.
     pub(crate) sent: Vec<u64>,
     /// Records acknowledged in the measured time.
     pub(crate) records: u64,
-    /// Nanoseconds from a batch's sending to its acknowledgement, of those.
+    /// Send-to-acknowledgement latency of each measured batch, in nanoseconds.
     pub(crate) latencies: Histogram<u64>,
 }
 
@@ -59,47 +57,48 @@ pub(crate) async fn connect(target: &dyn Target, shape: Shape, role: Role) -> an
     Ok(sockets)
 }
 
-/// Appends on all connections at once, each sending another batch for each that is acknowledged. Each has sent
-/// `sent` records before.
+/// Runs a closed-loop producer on each connection. `sent` is the number of records each connection has
+/// already sent.
 pub(crate) async fn append(
     sockets: Vec<Socket>,
     shape: Shape,
     sent: u64,
-    until: Until,
-) -> anyhow::Result<Appended> {
+    until: StopCondition,
+) -> anyhow::Result<AppendStats> {
     let begin = Instant::now();
     let (limit, from, end) = match until {
-        Until::Time { warm_up, measured } => (u64::MAX, begin + warm_up, begin + warm_up + measured),
-        Until::Records(records) => (records, begin, begin + LAST_ANSWERS),
+        StopCondition::Time { warm_up, measured } => (u64::MAX, begin + warm_up, begin + warm_up + measured),
+        StopCondition::Records(records) => (records, begin, begin + DRAIN_TIMEOUT),
     };
     let mut tasks = JoinSet::new();
     for (connection, socket) in (0..).zip(sockets) {
-        let books = Books::new(from, end);
-        let appender = Appender { socket, shape, connection, sent, books, limit };
-        tasks.spawn(timeout(end - begin + LAST_ANSWERS, appender.run()));
+        let tracker = LatencyTracker::new(from, end);
+        let appender = Appender { socket, shape, connection, sent, tracker, limit };
+        tasks.spawn(timeout(end - begin + DRAIN_TIMEOUT, appender.run()));
     }
-    let mut all = Appended { sent: vec![0; shape.connections as usize], records: 0, latencies: histogram() };
+    let mut all =
+        AppendStats { sent: vec![0; shape.connections as usize], records: 0, latencies: histogram() };
     while let Some(done) = tasks.join_next().await {
-        let appender = done?.context("what was sent is not acknowledged")??;
+        let appender = done?.context("timed out waiting for acknowledgements")??;
         all.sent[appender.connection as usize] = appender.sent;
-        all.records += appender.books.batches * u64::from(shape.batch_records);
-        all.latencies.add(&appender.books.latencies)?;
+        all.records += appender.tracker.batches * u64::from(shape.batch_records);
+        all.latencies.add(&appender.tracker.latencies)?;
     }
     Ok(all)
 }
 
-/// Writes a batch to each of many logs, since a server may put off making one until then. Gives the records that each
-/// connection has sent.
+/// Writes one batch to each log of a multi-log workload, because a server may create logs lazily. Returns the
+/// records sent per connection.
 pub(crate) async fn prime(target: &dyn Target, shape: Shape) -> anyhow::Result<u64> {
     if shape.logs == 1 {
         return Ok(0);
     }
     let records = u64::from(shape.logs.div_ceil(shape.connections) * shape.batch_records);
-    append(connect(target, shape, Role::Append).await?, shape, 0, Until::Records(records)).await?;
+    append(connect(target, shape, Role::Append).await?, shape, 0, StopCondition::Records(records)).await?;
     Ok(records)
 }
 
-/// For latencies in nanoseconds.
+/// Creates a histogram for latencies in nanoseconds.
 pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1_000, LATENCY_NANOS_MAX, 3).expect("the bounds are far apart")
 }
@@ -110,73 +109,73 @@ struct Appender {
     shape: Shape,
     connection: u32,
     sent: u64,
-    /// Records at which it stops.
+    /// Number of records after which sending stops.
     limit: u64,
-    books: Books,
+    tracker: LatencyTracker,
 }
 
 impl Appender {
     async fn run(mut self) -> anyhow::Result<Self> {
         loop {
             self.send();
-            if self.books.in_flight() == 0 {
+            if self.tracker.in_flight() == 0 {
                 return Ok(self);
             }
-            self.socket.exchange(&mut self.books).await?;
+            self.socket.exchange(&mut self.tracker).await?;
         }
     }
 
     fn send(&mut self) {
         let Shape { in_flight, batch_records: count, record_bytes: bytes, .. } = self.shape;
-        while self.books.in_flight() < in_flight && self.sent < self.limit {
+        while self.tracker.in_flight() < in_flight && self.sent < self.limit {
             let now = Instant::now();
-            if now >= self.books.end {
+            if now >= self.tracker.end {
                 return;
             }
             let records = Records { connection: self.connection, first: self.sent, count, bytes };
-            self.socket.session.append(Log::of(self.shape, self.connection, self.sent), &records);
+            self.socket.session.append(Log::for_record(self.shape, self.connection, self.sent), &records);
             self.sent += u64::from(count);
-            self.books.under_way.push_back(Some(now));
+            self.tracker.send_times.push_back(Some(now));
         }
     }
 }
 
 /// When batches were sent, and how long they took.
 #[derive(Debug)]
-struct Books {
-    /// Of the batches from number `first` on, those without an acknowledgement.
-    under_way: VecDeque<Option<Instant>>,
+struct LatencyTracker {
+    /// Send time of each batch from number `first` onwards; `None` once acknowledged.
+    send_times: VecDeque<Option<Instant>>,
     first: u64,
-    /// Acknowledged though a batch before them is not.
-    early: usize,
+    /// Batches acknowledged while an earlier batch is still in flight.
+    acked_out_of_order: usize,
     from: Instant,
     end: Instant,
-    /// Acknowledged in the measured time.
+    /// Batches acknowledged in the measurement window.
     batches: u64,
     latencies: Histogram<u64>,
 }
 
-impl Books {
-    /// What is acknowledged between the two is measured.
+impl LatencyTracker {
+    /// Measures the acknowledgements that arrive in `from..end`.
     fn new(from: Instant, end: Instant) -> Self {
-        let (under_way, latencies) = (VecDeque::new(), histogram());
-        Self { under_way, first: 0, early: 0, from, end, batches: 0, latencies }
+        let (send_times, latencies) = (VecDeque::new(), histogram());
+        Self { send_times, first: 0, acked_out_of_order: 0, from, end, batches: 0, latencies }
     }
 
     fn in_flight(&self) -> usize {
-        self.under_way.len() - self.early
+        self.send_times.len() - self.acked_out_of_order
     }
 
-    fn acknowledged_at(&mut self, batch: u64, now: Instant) {
+    fn record_ack(&mut self, batch: u64, now: Instant) {
         let index = batch.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
-        let place = index.and_then(|index| self.under_way.get_mut(index));
-        // One that is told of again was counted.
-        let Some(sent) = place.and_then(Option::take) else { return };
-        self.early += 1;
-        while let Some(None) = self.under_way.front() {
-            self.under_way.pop_front();
+        let slot = index.and_then(|index| self.send_times.get_mut(index));
+        // Ignore duplicate acknowledgements.
+        let Some(sent) = slot.and_then(Option::take) else { return };
+        self.acked_out_of_order += 1;
+        while let Some(None) = self.send_times.front() {
+            self.send_times.pop_front();
             self.first += 1;
-            self.early -= 1;
+            self.acked_out_of_order -= 1;
         }
         if (self.from..self.end).contains(&now) {
             let nanos = u64::try_from((now - sent).as_nanos()).unwrap_or(u64::MAX);
@@ -186,56 +185,57 @@ impl Books {
     }
 }
 
-impl Sink for Books {
-    fn acknowledged(&mut self, batch: u64) {
-        self.acknowledged_at(batch, Instant::now());
+impl Sink for LatencyTracker {
+    fn on_ack(&mut self, batch: u64) {
+        self.record_ack(batch, Instant::now());
     }
 
     fn record(&mut self, _value: &[u8]) {}
 }
 
-impl Sink for Ledger {
-    fn acknowledged(&mut self, _batch: u64) {}
+impl Sink for Verifier {
+    fn on_ack(&mut self, _batch: u64) {}
 
     fn record(&mut self, value: &[u8]) {
-        self.see(value);
+        self.observe(value);
     }
 }
 
-/// A connection that reads the logs from their beginning, as often as it is asked to.
-pub(crate) struct Reading {
+/// A connection that can read the logs from the start repeatedly.
+pub(crate) struct LogReader {
     socket: Socket,
 }
 
-impl Reading {
+impl LogReader {
     pub(crate) async fn open(target: &dyn Target, shape: Shape) -> anyhow::Result<Self> {
         let session = target.session(Role::Read(shape.page_records()), u64::from(u32::MAX));
         Ok(Self { socket: Socket::open(target.address(), session).await? })
     }
 
-    /// Reads everything; an error when anything is missing, damaged or there twice. Gives the time it took.
-    pub(crate) async fn read(&mut self, appended: &Appended, shape: Shape) -> anyhow::Result<Duration> {
-        let mut ledger = Ledger::new(&appended.sent, shape.record_bytes);
-        let filled = logs::filled(shape, &appended.sent);
+    /// Reads all logs and returns the elapsed time. Fails if a record is missing, corrupt or duplicated.
+    pub(crate) async fn read(&mut self, appended: &AppendStats, shape: Shape) -> anyhow::Result<Duration> {
+        let mut verifier = Verifier::new(&appended.sent, shape.record_bytes);
+        let counts = logs::record_counts(shape, &appended.sent);
         let begin = Instant::now();
-        for (log, records) in filled {
-            if !self.take(log, records, &mut ledger).await? {
+        for (log, records) in counts {
+            if !self.read_log(log, records, &mut verifier).await? {
                 break;
             }
         }
         let elapsed = begin.elapsed();
-        prove(&ledger)?;
+        verify(&verifier)?;
         Ok(elapsed)
     }
 
-    /// Reads a log; whether it gave so many records. Empty pages are silence too.
-    async fn take(&mut self, log: Log, records: u64, ledger: &mut Ledger) -> anyhow::Result<bool> {
-        let wanted = ledger.taken() + records;
+    /// Reads `records` records from a log. Returns `false` on an idle timeout; empty pages do not count as
+    /// progress.
+    async fn read_log(&mut self, log: Log, records: u64, verifier: &mut Verifier) -> anyhow::Result<bool> {
+        let expected = verifier.received() + records;
         self.socket.session.read(log);
-        while ledger.taken() < wanted {
-            let (taken, end) = (ledger.taken(), Instant::now() + SILENCE_MAX);
-            while ledger.taken() == taken {
-                if !self.socket.exchange_by(end, ledger).await? {
+        while verifier.received() < expected {
+            let (received, end) = (verifier.received(), Instant::now() + IDLE_TIMEOUT);
+            while verifier.received() == received {
+                if !self.socket.exchange_by(end, verifier).await? {
                     return Ok(false);
                 }
             }
@@ -244,10 +244,10 @@ impl Reading {
     }
 }
 
-/// An error when anything is missing, damaged or there twice.
-pub(crate) fn prove(ledger: &Ledger) -> anyhow::Result<()> {
-    let complaint = ledger.complaint();
-    ensure!(complaint.is_none(), "void: {}", complaint.unwrap_or_default());
+/// Fails if a record is missing, corrupt or duplicated.
+pub(crate) fn verify(verifier: &Verifier) -> anyhow::Result<()> {
+    let mismatch = verifier.mismatch();
+    ensure!(mismatch.is_none(), "verification failed: {}", mismatch.unwrap_or_default());
     Ok(())
 }
 
@@ -256,24 +256,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_acknowledged_in_the_measured_time_counts_once() {
+    fn acks_in_measurement_window_count_once() {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
-        let mut books = Books::new(at(10), at(20));
-        books.under_way.extend((0..5).map(|_| Some(at(5))));
-        books.acknowledged_at(1, at(9));
-        assert_eq!((books.in_flight(), books.batches), (4, 0), "that was the warm-up");
-        books.acknowledged_at(2, at(10));
-        books.acknowledged_at(2, at(11));
-        books.acknowledged_at(9, at(11));
-        assert_eq!((books.in_flight(), books.batches, books.first), (3, 1, 0));
-        books.acknowledged_at(0, at(19));
-        assert_eq!((books.in_flight(), books.batches, books.first), (2, 2, 3));
-        books.acknowledged_at(0, at(19));
-        books.acknowledged_at(4, at(20));
-        books.acknowledged_at(3, at(21));
-        assert_eq!((books.in_flight(), books.batches, books.first), (0, 2, 5));
-        let milliseconds = books.latencies.max() / 1_000_000;
-        assert_eq!((books.latencies.len(), milliseconds), (2, 14));
+        let mut tracker = LatencyTracker::new(at(10), at(20));
+        tracker.send_times.extend((0..5).map(|_| Some(at(5))));
+        tracker.record_ack(1, at(9));
+        assert_eq!((tracker.in_flight(), tracker.batches), (4, 0), "that was the warm-up");
+        tracker.record_ack(2, at(10));
+        tracker.record_ack(2, at(11));
+        tracker.record_ack(9, at(11));
+        assert_eq!((tracker.in_flight(), tracker.batches, tracker.first), (3, 1, 0));
+        tracker.record_ack(0, at(19));
+        assert_eq!((tracker.in_flight(), tracker.batches, tracker.first), (2, 2, 3));
+        tracker.record_ack(0, at(19));
+        tracker.record_ack(4, at(20));
+        tracker.record_ack(3, at(21));
+        assert_eq!((tracker.in_flight(), tracker.batches, tracker.first), (0, 2, 5));
+        let milliseconds = tracker.latencies.max() / 1_000_000;
+        assert_eq!((tracker.latencies.len(), milliseconds), (2, 14));
     }
 }

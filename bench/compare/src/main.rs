@@ -1,10 +1,9 @@
-//! `malachi-compare`: puts the broker and others of its kind under the same loads, and writes what came of it.
+//! `malachi-compare`: benchmarks Malachi and other brokers under the same workloads and writes a report.
 //!
-//! Exit statuses: 0 measured; 1 a cell is void, or the machine failed; 2 wrong flags. A server that is not installed
-//! leaves its cells empty, one that does not make the logs of a cell is said not to, and one that is faster than malachi
-//! is a figure like any other.
+//! Exit status: 0 on success, 1 for an invalid measurement or a system error, 2 for invalid flags. A server
+//! that is not installed, cannot create a workload's logs, or outperforms Malachi is reported as such and
+//! does not fail the run.
 
-mod cell;
 mod host;
 mod load;
 mod logs;
@@ -15,6 +14,7 @@ mod report;
 mod session;
 mod socket;
 mod tail;
+mod workload;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -26,50 +26,50 @@ use bench::Machine;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cell::Cell;
 use crate::host::Server;
-use crate::plan::{Found, Plan};
+use crate::plan::{Plan, Results};
 use crate::report::Report;
+use crate::workload::Workload;
 
-/// Puts malachi and others of its kind under the same loads, and writes what came of it.
+/// Benchmarks Malachi and other brokers under the same workloads and writes a report.
 #[derive(Debug, Parser)]
 #[command(name = "malachi-compare", version)]
 struct Cli {
-    /// Malachi's program
+    /// Path to the Malachi binary
     #[arg(long, default_value = "target/release/malachi")]
     malachi: PathBuf,
-    /// Directory on the disk that is measured; what is made there is removed again
+    /// Directory on the disk under test; temporary files are removed afterwards
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// The document; on standard output unless given
+    /// Report file (default: standard output)
     #[arg(long)]
     output: Option<PathBuf>,
-    /// Rounds
+    /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Seconds measured of each cell
+    /// Seconds to measure each workload on each server
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Milliseconds of load before that
+    /// Warm-up before each measurement, in milliseconds
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=60_000))]
     warm_up_ms: u64,
-    /// Seed of the order
+    /// Seed for shuffling the run order
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Only these loads
-    #[arg(long = "cell", value_parser = parse_cell)]
-    cells: Vec<Cell>,
+    /// Run only these workloads
+    #[arg(long = "cell", value_parser = parse_workload)]
+    workloads: Vec<Workload>,
     /// Only these servers
     #[arg(long = "server", value_parser = parse_server)]
     servers: Vec<Server>,
-    /// Be the server that stores nothing, on this port
+    /// Run the echo server on this port
     #[arg(long, hide = true)]
     echo: Option<u16>,
 }
 
-fn parse_cell(text: &str) -> Result<Cell, String> {
-    let names = Cell::ALL.map(Cell::name).join(", ");
-    Cell::ALL.into_iter().find(|cell| cell.name() == text).ok_or(format!("one of {names}"))
+fn parse_workload(text: &str) -> Result<Workload, String> {
+    let names = Workload::ALL.map(Workload::name).join(", ");
+    Workload::ALL.into_iter().find(|workload| workload.name() == text).ok_or(format!("one of {names}"))
 }
 
 fn parse_server(text: &str) -> Result<Server, String> {
@@ -80,26 +80,26 @@ fn parse_server(text: &str) -> Result<Server, String> {
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = Cli::parse();
-    // Whatever ends the run, the servers end with it.
-    let ended = tokio::select! {
-        ended = run(&cli) => ended,
+    // Dropping the `run` future on a signal also kills the servers.
+    let result = tokio::select! {
+        result = run(&cli) => result,
         signal = interrupted() => Err(signal),
     };
-    match ended {
+    match result {
         Ok(status) => status,
         Err(error) => {
-            note(&format!("Error: {error:#}"));
+            print_progress(&format!("Error: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Comes back when somebody wants the run to end.
+/// Resolves on SIGINT or SIGTERM.
 async fn interrupted() -> anyhow::Error {
     let (Ok(mut interrupt), Ok(mut terminate)) =
         (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
-        return anyhow::anyhow!("signals cannot be received");
+        return anyhow::anyhow!("cannot install signal handlers");
     };
     tokio::select! {
         _ = interrupt.recv() => anyhow::anyhow!("interrupted"),
@@ -114,7 +114,7 @@ async fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
     }
     Server::set_malachi(cli.malachi.clone());
     let begin = Instant::now();
-    let machine = Machine::look(&cli.dir);
+    let machine = Machine::detect(&cli.dir);
     let dir = Scratch::new(&cli.dir)?;
     let all = |chosen: &[Server]| if chosen.is_empty() { Server::ALL.to_vec() } else { chosen.to_vec() };
     let plan = Plan {
@@ -123,19 +123,19 @@ async fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
         warm_up: Duration::from_millis(cli.warm_up_ms),
         measured: Duration::from_secs(cli.seconds),
         seed: cli.seed,
-        cells: if cli.cells.is_empty() { Cell::ALL.to_vec() } else { cli.cells.clone() },
+        workloads: if cli.workloads.is_empty() { Workload::ALL.to_vec() } else { cli.workloads.clone() },
         servers: all(&cli.servers),
     };
-    let found = plan::run(&plan, &mut note).await?;
+    let results = plan::run(&plan, &mut print_progress).await?;
     let version =
         |server: &Server| (*server, if *server == Server::Echo { "-".into() } else { server.version() });
     let report = Report {
         machine: &machine,
-        found: &found,
+        results: &results,
         rounds: plan.rounds,
         seconds: [plan.measured.as_secs_f64(), plan.warm_up.as_secs_f64()],
         seed: plan.seed,
-        cells: &plan.cells,
+        workloads: &plan.workloads,
         servers: &plan.servers.iter().map(version).collect::<Vec<_>>(),
         minutes: begin.elapsed().as_secs_f64() / 60.0,
     };
@@ -144,20 +144,20 @@ async fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
         Some(path) => std::fs::write(path, text).with_context(|| path.display().to_string())?,
         None => io::stdout().lock().write_all(text.as_bytes())?,
     }
-    Ok(status(&found))
+    Ok(status(&results))
 }
 
-fn status(found: &Found) -> ExitCode {
-    let void = found.measured.iter().filter(|one| one.figures.is_err()).count();
-    let uncounted = found.counted.iter().filter(|one| one.per_record.is_err()).count();
-    if void + uncounted == 0 {
+fn status(results: &Results) -> ExitCode {
+    let invalid = results.measurements.iter().filter(|entry| entry.metrics.is_err()).count();
+    let uncounted = results.sync_counts.iter().filter(|entry| entry.per_record.is_err()).count();
+    if invalid + uncounted == 0 {
         return ExitCode::SUCCESS;
     }
-    note(&format!("{void} measurements are void, {uncounted} counts of syncs failed"));
+    print_progress(&format!("{invalid} measurements are invalid, {uncounted} fsync counts failed"));
     ExitCode::FAILURE
 }
 
-/// A directory of this run's own.
+/// A temporary directory for this run, removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -175,7 +175,7 @@ impl Drop for Scratch {
     }
 }
 
-/// A line on standard error; a failure to say it is nothing more to say.
-fn note(text: &str) {
+/// Prints a line to standard error, ignoring write errors.
+fn print_progress(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -1,18 +1,18 @@
-//! What the records hold: who wrote them, and bytes that follow from that.
+//! Self-verifying record values.
 //!
 //! ```text
 //! value = connection:u32 sequence:u64 filler
 //! ```
 //!
-//! The filler is cut from a pool of random bytes at a place that follows from the mark, so that every byte of a value
-//! can be compared without having been kept, nothing compresses, and making one costs one copy.
+//! The filler is a slice of a random pool, at an offset derived from the header. Values are therefore
+//! incompressible, cost one copy to generate, and can be verified without being stored.
 
 use std::sync::LazyLock;
 
 use bytes::{BufMut, BytesMut};
 
 /// Bytes in front of the filler.
-pub(crate) const MARK_BYTES: usize = 12;
+pub(crate) const HEADER_BYTES: usize = 12;
 const POOL_BYTES: usize = 1024 * 1024;
 /// Longest value.
 pub(crate) const VALUE_BYTES_MAX: usize = 128 * 1024;
@@ -21,7 +21,7 @@ static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut state = 0x6d61_6c61_6368_6921_u64;
     let mut pool = Vec::with_capacity(POOL_BYTES);
     while pool.len() < POOL_BYTES {
-        state = mixed(state);
+        state = splitmix64(state);
         pool.extend_from_slice(&state.to_le_bytes());
     }
     pool
@@ -31,15 +31,15 @@ static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Records {
     pub(crate) connection: u32,
-    /// Sequence of the first; they count from 0 on each connection.
+    /// Sequence number of the first record. Each connection starts at 0.
     pub(crate) first: u64,
     pub(crate) count: u32,
-    /// Bytes of each value, more than [`MARK_BYTES`].
+    /// Size of each value, greater than [`HEADER_BYTES`].
     pub(crate) bytes: usize,
 }
 
 impl Records {
-    /// Puts the value of record number `index` of these behind `out`.
+    /// Appends the value of record `index` to `out`.
     pub(crate) fn put(&self, index: u32, out: &mut BytesMut) {
         let sequence = self.first + u64::from(index);
         out.put_u32(self.connection);
@@ -48,7 +48,7 @@ impl Records {
     }
 }
 
-/// Connection and sequence of a value of `bytes` bytes; `None` when any byte is another than was written.
+/// Returns a value's connection and sequence number, or `None` if its length or content is wrong.
 pub(crate) fn check(value: &[u8], bytes: usize) -> Option<(u32, u64)> {
     let (connection, rest) = value.split_first_chunk()?;
     let (sequence, rest) = rest.split_first_chunk()?;
@@ -57,56 +57,57 @@ pub(crate) fn check(value: &[u8], bytes: usize) -> Option<(u32, u64)> {
 }
 
 fn filler(connection: u32, sequence: u64, bytes: usize) -> &'static [u8] {
-    let len = bytes.clamp(MARK_BYTES, VALUE_BYTES_MAX) - MARK_BYTES;
-    let at = mixed(u64::from(connection) << 40 ^ sequence) % (POOL_BYTES - VALUE_BYTES_MAX) as u64;
-    let at = usize::try_from(at).expect("it is a place in memory");
+    let len = bytes.clamp(HEADER_BYTES, VALUE_BYTES_MAX) - HEADER_BYTES;
+    let at = splitmix64(u64::from(connection) << 40 ^ sequence) % (POOL_BYTES - VALUE_BYTES_MAX) as u64;
+    let at = usize::try_from(at).expect("the offset fits in usize");
     &POOL[at..at + len]
 }
 
-/// The finisher of splitmix64: neighbours come out far apart.
-fn mixed(state: u64) -> u64 {
+/// The splitmix64 finalizer.
+fn splitmix64(state: u64) -> u64 {
     let state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let state = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let state = (state ^ (state >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     state ^ (state >> 31)
 }
 
-/// What was read back: each record that was written is to be there once.
+/// Checks that every written record is read back exactly once.
 #[derive(Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct Verifier {
     bytes: usize,
     /// Records written, by connection.
     sent: Vec<u64>,
     seen: Vec<Vec<u64>>,
     /// Records seen for the first time.
     pub(crate) found: u64,
-    damaged: u64,
-    repeated: u64,
+    corrupt: u64,
+    duplicates: u64,
 }
 
-impl Ledger {
-    /// For so many records of `bytes` bytes of each connection.
+impl Verifier {
+    /// Expects `sent[i]` records of `bytes` bytes from connection `i`.
     pub(crate) fn new(sent: &[u64], bytes: usize) -> Self {
-        let words = |count: &u64| vec![0; usize::try_from(count / 64 + 1).expect("as many fit memory")];
+        let words =
+            |count: &u64| vec![0; usize::try_from(count / 64 + 1).expect("the bitmap fits in memory")];
         let seen = sent.iter().map(words).collect();
-        Self { bytes, sent: sent.to_vec(), seen, found: 0, damaged: 0, repeated: 0 }
+        Self { bytes, sent: sent.to_vec(), seen, found: 0, corrupt: 0, duplicates: 0 }
     }
 
-    /// Takes a value in; gives its sequence when it is whole and new.
-    pub(crate) fn see(&mut self, value: &[u8]) -> Option<u64> {
-        let mark = check(value, self.bytes);
-        let known = mark.filter(|(connection, sequence)| {
+    /// Checks a value. Returns its sequence number unless it is corrupt or a duplicate.
+    pub(crate) fn observe(&mut self, value: &[u8]) -> Option<u64> {
+        let id = check(value, self.bytes);
+        let known = id.filter(|(connection, sequence)| {
             self.sent.get(*connection as usize).is_some_and(|sent| sequence < sent)
         });
         let Some((connection, sequence)) = known else {
-            self.damaged += 1;
+            self.corrupt += 1;
             return None;
         };
-        let word = usize::try_from(sequence / 64).expect("as many fit memory");
+        let word = usize::try_from(sequence / 64).expect("the bitmap fits in memory");
         let bit = 1 << (sequence % 64);
         let word = &mut self.seen[connection as usize][word];
         if *word & bit != 0 {
-            self.repeated += 1;
+            self.duplicates += 1;
             return None;
         }
         *word |= bit;
@@ -114,22 +115,22 @@ impl Ledger {
         Some(sequence)
     }
 
-    /// All that were written.
-    pub(crate) fn wanted(&self) -> u64 {
+    /// Total records written.
+    pub(crate) fn expected(&self) -> u64 {
         self.sent.iter().sum()
     }
 
-    /// Values taken in, whatever they were.
-    pub(crate) fn taken(&self) -> u64 {
-        self.found + self.damaged + self.repeated
+    /// Total values received, including corrupt ones and duplicates.
+    pub(crate) fn received(&self) -> u64 {
+        self.found + self.corrupt + self.duplicates
     }
 
-    /// What is wrong, when anything is.
-    pub(crate) fn complaint(&self) -> Option<String> {
-        let missing = self.wanted() - self.found;
-        let wrong = missing + self.damaged + self.repeated;
-        let (damaged, repeated) = (self.damaged, self.repeated);
-        (wrong > 0).then(|| format!("{missing} missing, {damaged} damaged, {repeated} repeated"))
+    /// Summarizes the verification errors, if any.
+    pub(crate) fn mismatch(&self) -> Option<String> {
+        let missing = self.expected() - self.found;
+        let wrong = missing + self.corrupt + self.duplicates;
+        let (corrupt, duplicates) = (self.corrupt, self.duplicates);
+        (wrong > 0).then(|| format!("{missing} missing, {corrupt} corrupt, {duplicates} duplicated"))
     }
 }
 
@@ -145,37 +146,37 @@ mod tests {
     }
 
     #[test]
-    fn a_value_says_what_it_is_and_shows_damage() {
-        let mut one = value(3, 1 << 40);
-        assert_eq!((one.len(), check(&one, 100)), (100, Some((3, 1 << 40))));
-        assert_ne!(one[MARK_BYTES..], value(3, (1 << 40) + 1)[MARK_BYTES..]);
-        assert_eq!(check(&one[..99], 100), None);
-        assert_eq!(check(&one[..99], 99), Some((3, 1 << 40)), "a shorter one, whole");
+    fn value_identifies_record_and_detects_corruption() {
+        let mut encoded = value(3, 1 << 40);
+        assert_eq!((encoded.len(), check(&encoded, 100)), (100, Some((3, 1 << 40))));
+        assert_ne!(encoded[HEADER_BYTES..], value(3, (1 << 40) + 1)[HEADER_BYTES..]);
+        assert_eq!(check(&encoded[..99], 100), None);
+        assert_eq!(check(&encoded[..99], 99), Some((3, 1 << 40)), "valid at the shorter length");
         for at in [3, 11, 12, 99] {
-            one[at] ^= 1;
-            assert_eq!(check(&one, 100), None, "byte {at}");
-            one[at] ^= 1;
+            encoded[at] ^= 1;
+            assert_eq!(check(&encoded, 100), None, "byte {at}");
+            encoded[at] ^= 1;
         }
-        for len in 0..MARK_BYTES {
-            assert_eq!(check(&one[..len], len), None, "no room for a mark");
+        for len in 0..HEADER_BYTES {
+            assert_eq!(check(&encoded[..len], len), None, "too short for a header");
         }
     }
 
     #[test]
-    fn each_record_is_wanted_once() {
-        let mut ledger = Ledger::new(&[2, 100], 100);
+    fn each_record_is_expected_once() {
+        let mut verifier = Verifier::new(&[2, 100], 100);
         assert_eq!(
-            (ledger.wanted(), ledger.complaint().unwrap()),
-            (102, "102 missing, 0 damaged, 0 repeated".into())
+            (verifier.expected(), verifier.mismatch().unwrap()),
+            (102, "102 missing, 0 corrupt, 0 duplicated".into())
         );
-        let marks = (0..2).map(|at| (0, at)).chain((0..100).map(|at| (1, at)));
-        marks.for_each(|(connection, at)| assert_eq!(ledger.see(&value(connection, at)), Some(at)));
-        assert_eq!((ledger.found, ledger.complaint()), (102, None));
-        ledger.see(&value(1, 64));
-        ledger.see(&value(1, 100));
-        ledger.see(&value(2, 0));
-        ledger.see(b"short");
-        assert_eq!(ledger.complaint().unwrap(), "0 missing, 3 damaged, 1 repeated");
-        assert_eq!(ledger.taken(), 106);
+        let ids = (0..2).map(|at| (0, at)).chain((0..100).map(|at| (1, at)));
+        ids.for_each(|(connection, at)| assert_eq!(verifier.observe(&value(connection, at)), Some(at)));
+        assert_eq!((verifier.found, verifier.mismatch()), (102, None));
+        verifier.observe(&value(1, 64));
+        verifier.observe(&value(1, 100));
+        verifier.observe(&value(2, 0));
+        verifier.observe(b"short");
+        assert_eq!(verifier.mismatch().unwrap(), "0 missing, 3 corrupt, 1 duplicated");
+        assert_eq!(verifier.received(), 106);
     }
 }

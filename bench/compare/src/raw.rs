@@ -1,4 +1,4 @@
-//! What the disk does without any server: the same measurement in each round.
+//! Measures raw disk performance once per round, as a baseline.
 
 use std::fs::File;
 use std::io;
@@ -11,19 +11,18 @@ const FILE_BYTES: usize = 128 * LARGE_BYTES;
 const SMALL_BYTES: usize = 1024;
 const LARGE_BYTES: usize = 1024 * 1024;
 
-/// One round's.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Raw {
+pub(crate) struct DiskBaseline {
     /// Median of 1,024 B written and synced, milliseconds.
     pub(crate) sync_ms: f64,
-    /// The 99th percentile of the same.
+    /// 99th percentile of a 1,024 B write and fsync, in milliseconds.
     pub(crate) sync_p99_ms: f64,
     /// 10^6 bytes a second, when each MiB is synced.
     pub(crate) mb_per_s: f64,
 }
 
-/// Measures for twice the time in `dir`; removes what it wrote.
-pub(crate) fn measure(dir: &Path, time: Duration) -> io::Result<Raw> {
+/// Measures small and large writes in `dir` for `time` each, then removes the test file.
+pub(crate) fn measure(dir: &Path, time: Duration) -> io::Result<DiskBaseline> {
     let path = dir.join("raw");
     let file = File::options().write(true).create_new(true).open(&path)?;
     let measured = measure_in(&file, time);
@@ -31,36 +30,36 @@ pub(crate) fn measure(dir: &Path, time: Duration) -> io::Result<Raw> {
     measured
 }
 
-fn measure_in(file: &File, time: Duration) -> io::Result<Raw> {
+fn measure_in(file: &File, time: Duration) -> io::Result<DiskBaseline> {
     let block = vec![0xA5; LARGE_BYTES];
     for at in (0..FILE_BYTES).step_by(LARGE_BYTES) {
         file.write_all_at(&block, at as u64)?;
     }
     file.sync_all()?;
-    let mut small = synced(file, &block[..SMALL_BYTES], time)?;
+    let mut small = time_synced_writes(file, &block[..SMALL_BYTES], time)?;
     small.sort_unstable();
     let at = |quantile: usize| small.get(small.len() * quantile / 100).copied().unwrap_or_default();
-    let large = synced(file, &block, time)?;
+    let large = time_synced_writes(file, &block, time)?;
     let seconds = large.iter().sum::<Duration>().as_secs_f64();
-    // Far below what an f64 holds exactly.
+    // The value is small enough to be exact in an f64.
     #[allow(clippy::cast_precision_loss)]
     let mb = (large.len() * LARGE_BYTES) as f64 / 1e6;
-    Ok(Raw {
+    Ok(DiskBaseline {
         sync_ms: at(50).as_secs_f64() * 1e3,
         sync_p99_ms: at(99).as_secs_f64() * 1e3,
         mb_per_s: mb / seconds,
     })
 }
 
-/// Writes and syncs one block after the other; gives how long each took, at least one.
-fn synced(file: &File, block: &[u8], time: Duration) -> io::Result<Vec<Duration>> {
-    let (begin, mut at, mut took) = (Instant::now(), 0, Vec::new());
-    while took.is_empty() || begin.elapsed() < time {
+/// Writes and fsyncs blocks sequentially. Returns each duration, with at least one sample.
+fn time_synced_writes(file: &File, block: &[u8], time: Duration) -> io::Result<Vec<Duration>> {
+    let (begin, mut at, mut durations) = (Instant::now(), 0, Vec::new());
+    while durations.is_empty() || begin.elapsed() < time {
         let start = Instant::now();
         file.write_all_at(block, at as u64)?;
         file.sync_data()?;
-        took.push(start.elapsed());
+        durations.push(start.elapsed());
         at = (at + block.len()) % FILE_BYTES;
     }
-    Ok(took)
+    Ok(durations)
 }

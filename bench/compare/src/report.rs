@@ -1,80 +1,90 @@
-//! What a run found, as the document that people read. Every cell is printed, whoever comes first in it.
+//! Renders the results as Markdown. Every result is printed, whichever server wins.
 
 use std::fmt::Write as _;
 
 use bench::{Machine, Stat};
 
-use crate::cell::Cell;
 use crate::host::Server;
-use crate::plan::{Figures, Found, Latency};
+use crate::plan::{Latency, Metrics, Results};
+use crate::workload::Workload;
 
-/// What a document tells.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     pub(crate) machine: &'a Machine,
-    pub(crate) found: &'a Found,
+    pub(crate) results: &'a Results,
     pub(crate) rounds: usize,
-    /// Seconds measured of each cell, and of warm-up before it.
+    /// Measurement and warm-up durations, in that order.
     pub(crate) seconds: [f64; 2],
     pub(crate) seed: u64,
-    pub(crate) cells: &'a [Cell],
-    /// Each with its version; those without one are not installed.
+    pub(crate) workloads: &'a [Workload],
+    /// Servers and their versions. An empty version means not installed.
     pub(crate) servers: &'a [(Server, String)],
-    /// Of the whole run.
+    /// Duration of the entire run.
     pub(crate) minutes: f64,
 }
 
 impl Report<'_> {
-    /// The document.
     pub(crate) fn markdown(&self) -> String {
         let mut out = String::new();
-        self.head(&mut out);
-        self.setting(&mut out);
-        self.limits(&mut out);
-        for cell in self.cells {
-            self.cell(*cell, &mut out);
+        self.write_method(&mut out);
+        self.write_setup(&mut out);
+        self.write_baseline(&mut out);
+        for workload in self.workloads {
+            self.write_workload(*workload, &mut out);
         }
         out
     }
 
-    fn head(&self, out: &mut String) {
+    fn write_method(&self, out: &mut String) {
         let [seconds, warm_up] = self.seconds;
         let (rounds, seed, minutes) = (self.rounds, self.seed, self.minutes);
         put(out, "# Benchmarks\n");
         put(
             out,
-            "Malachi beside other servers that keep records, on one machine, in one run. Written by `make compare`, which installs the servers, runs all of them and writes this file; nothing here is edited by hand. Code: `bench/compare`.\n",
+            "Malachi compared with other brokers on one machine, in one run. `make bench NAME=compare` installs the \
+             servers, runs them and generates this file; do not edit it by hand. Code: `bench/compare`.\n",
         );
-        put(out, "## How\n");
+        put(out, "## Method\n");
         let times = if rounds == 1 { "round" } else { "rounds" };
         put(
             out,
             &format!(
-                "- {rounds} {times}, {seconds} s measured for each cell after {warm_up} s of warm-up, seed {seed}; {minutes:.0} minutes in all. Figures are medians, with the least and the most beside them; latencies are of the round with the median p99."
+                "- {rounds} {times}, {seconds} s per measurement after {warm_up} s of warm-up, seed \
+                 {seed}; {minutes:.0} minutes in total. Figures are medians with minimum and maximum; \
+                 latencies come from the round with the median p99."
             ),
         );
         if rounds < 3 {
-            put(
-                out,
-                "- **Fewer than three rounds: this run was to try the command, and its figures mean little.**",
-            );
+            put(out, "- **Fewer than three rounds: this is a smoke test, and its figures mean little.**");
         }
         put(
             out,
-            "- In each round the loads come in another order, and the servers of each load too. Each time a server is started anew on an empty directory, on the same disk, once everything written before has reached it.\n\
-             - All servers are spoken to by their own protocols over loopback, by the same loop around the same sockets; except in C1, batches are sent closed loop, as many under way as the load says. Client and server share the machine.\n\
-             - What was acknowledged is read back, each record once and every byte compared; else the cell is void and says so.\n\
-             - P5: the logs are created before the load, one at a time on each of 8 connections. A server that refuses them, or needs more than 10 s, is said to and is not tried again. Each log is given one batch before the warm-up, since a server may put work off until the first write. Batches go to the logs in turn, and every log is read back.\n\
-             - C1 is open loop: a batch is sent when it is due, and a record's latency runs from then until the consumer (long poll, `XREAD BLOCK`, push consumer, `basic.consume`) has compared it. Less than 10,000 records/s means that the last ones came late.\n\
-             - To keep a run short, only C1's consumer waits at the end of a log (in C2 and in reading back, malachi's fetch returns at once, as `XRANGE` does), and servers are killed and their files removed by many threads before the next one starts. No server is used for two cells, however slowly it starts.\n\
-             - C3, R1 and M1 are measured for malachi alone: `docs/speed.md`, `docs/scale.md`.\n\
-             - *Durable* servers acknowledge what was synced. *Relaxed* ones acknowledge before; what the last moments before a power loss held is gone. Malachi knows no such mode: its durable figures stand in those tables for comparison.\n\
-             - *Of malachi* is a server's records a second, divided by malachi's of the same round: below 1 malachi is faster, above 1 slower. *Malachi again* is the same program in the same shuffle: how far it lies from 1 is what to take for noise.\n\
-             - Syncs are counted by the kernel (`perf stat`) in a second of the same load after the first round's, which is not timed: `fsync`, `fdatasync`, `sync_file_range`, `syncfs`, `sync`, `msync`, for each record acknowledged.\n",
+            "- Workloads and servers are shuffled in each round. Each measurement starts a new server on \
+             an empty directory on the same disk, after syncing the file system.\n- One I/O loop drives \
+             all servers over loopback, using their native protocols. Except in C1, load is closed loop \
+             with the stated number of batches in flight. Client and server share the machine.\n- Every \
+             acknowledged record must be read back exactly once and match byte for byte; otherwise the \
+             result is marked invalid.\n- P5 creates its logs in advance, one at a time on each of 8 \
+             connections. A server that refuses or needs more than 10 s is reported and not retried. \
+             Each log gets one batch before the warm-up, because servers may initialize lazily. Batches \
+             are distributed round-robin, and every log is read back.\n- C1 is open loop: latency runs \
+             from a batch's scheduled send time until the consumer (long poll, `XREAD BLOCK`, push \
+             consumer, `basic.consume`) has verified the record. A rate below 10,000 records/s means the \
+             last records arrived late.\n- To keep runs short, only C1's consumer waits at the end of a \
+             log (elsewhere malachi's fetch returns immediately, like `XRANGE`). Servers are killed and \
+             their files removed in parallel before the next one starts. No server process is reused.\n- \
+             C3, R1 and M1 are measured for malachi only: `docs/performance/speed.md`, `docs/performance/scale.md`.\n- *Durable* \
+             servers acknowledge after fsync. *Relaxed* servers acknowledge earlier and can lose recent \
+             writes on power loss. Malachi has no relaxed mode, so those tables show its durable \
+             results.\n- *vs malachi* is a server's throughput divided by malachi's in the same round: \
+             below 1, malachi is faster. *Malachi again* is a second run of the same binary; its \
+             distance from 1 shows the noise.\n- `perf stat` counts `fsync`, `fdatasync`, \
+             `sync_file_range`, `syncfs`, `sync` and `msync` calls per acknowledged record, during an \
+             extra untimed second of load in the first round.\n",
         );
     }
 
-    fn setting(&self, out: &mut String) {
+    fn write_setup(&self, out: &mut String) {
         let machine = self.machine;
         put(out, "## Machine and servers\n");
         put(
@@ -89,87 +99,90 @@ impl Report<'_> {
                 machine.load
             ),
         );
-        put(out, "| server | version | acknowledges | set |\n|---|---|---|---|");
+        put(out, "| server | version | acknowledges | settings |\n|---|---|---|---|");
         for (server, version) in self.servers.iter().filter(|(server, _)| *server != Server::MalachiAgain) {
             let version = match version.as_str() {
-                _ if *server == Server::Echo => "of this run",
+                _ if *server == Server::Echo => "built in",
                 "" => "not installed",
                 version => version,
             };
             let when = if *server == Server::Echo {
-                "what it read"
+                "on receipt"
             } else if server.is_durable() {
-                "what was synced"
+                "after fsync"
             } else {
-                "before a sync"
+                "before fsync"
             };
             put(out, &format!("| {} | {version} | {when} | {} |", server.name(), server.settings()));
         }
         put(out, "");
     }
 
-    fn limits(&self, out: &mut String) {
-        put(out, "## What the machine does without a server\n");
-        put(out, "| in the same run | median | least to most |\n|---|---:|---:|");
-        let rounds = || self.found.raw.iter();
-        let mut row = |what: &str, values: Vec<f64>, unit: &str| {
+    fn write_baseline(&self, out: &mut String) {
+        put(out, "## Hardware baseline\n");
+        put(out, "| in the same run | median | min to max |\n|---|---:|---:|");
+        let rounds = || self.results.raw.iter();
+        let mut row = |label: &str, values: Vec<f64>, unit: &str| {
             let stat = Stat::of(&values);
-            let (median, least, most) = (number(stat.median), number(stat.min), number(stat.max));
-            put(out, &format!("| {what} | {median} {unit} | {least} to {most} |"));
+            let (median, min, max) = (number(stat.median), number(stat.min), number(stat.max));
+            put(out, &format!("| {label} | {median} {unit} | {min} to {max} |"));
         };
         row("1,024 B written and synced, p50", rounds().map(|raw| raw.sync_ms).collect(), "ms");
-        row("the same, p99", rounds().map(|raw| raw.sync_p99_ms).collect(), "ms");
+        row("1,024 B written and synced, p99", rounds().map(|raw| raw.sync_p99_ms).collect(), "ms");
         row("1 MiB at a time written and synced", rounds().map(|raw| raw.mb_per_s).collect(), "MB/s");
         put(
             out,
-            "\nWhat sockets and the load itself allow is the row *echo* of each load: a process that answers each batch by one byte.\n",
+            "\nThe *echo* rows show the limit of the sockets and load generator: that server replies to \
+             each batch with one byte.\n",
         );
     }
 
-    fn cell(&self, cell: Cell, out: &mut String) {
-        put(out, &format!("## {cell}: {}\n", cell.text()));
-        let head = match cell {
-            Cell::CatchUp => {
-                "| server | records/s | least to most | MB/s | of malachi |\n|---|---:|---:|---:|---:|"
+    fn write_workload(&self, workload: Workload, out: &mut String) {
+        put(out, &format!("## {workload}: {}\n", workload.description()));
+        let head = match workload {
+            Workload::CatchUp => {
+                "| server | records/s | min to max | MB/s | vs malachi |\n|---|---:|---:|---:|---:|"
             }
-            Cell::Tail => {
-                "| server | records/s | least to most | MB/s | end to end p50, p99, max ms |\n|---|---:|---:|---:|---:|"
+            Workload::Tail => {
+                "| server | records/s | min to max | MB/s | end to end p50, p99, max ms \
+                 |\n|---|---:|---:|---:|---:|"
             }
-            Cell::Single | Cell::Many | Cell::Batches | Cell::Large | Cell::Spread => {
-                "| server | records/s | least to most | MB/s | p50, p99, max ms | of malachi | syncs a record |\n|---|---:|---:|---:|---:|---:|---:|"
+            Workload::Single | Workload::Many | Workload::Batches | Workload::Large | Workload::Spread => {
+                "| server | records/s | min to max | MB/s | p50, p99, max ms | vs malachi | fsyncs per \
+                 record |\n|---|---:|---:|---:|---:|---:|---:|"
             }
         };
         let all = || self.servers.iter().map(|(server, _)| *server);
         let is_malachi = |server: &Server| matches!(server, Server::Malachi | Server::MalachiAgain);
-        for (title, is_in) in [("Durable", true), ("Relaxed", false)] {
-            let listed = all().filter(|server| is_malachi(server) || server.is_durable() == is_in);
+        for (title, durable) in [("Durable", true), ("Relaxed", false)] {
+            let listed = all().filter(|server| is_malachi(server) || server.is_durable() == durable);
             let listed: Vec<Server> =
-                listed.filter(|server| *server != Server::Echo || !cell.is_of_reading()).collect();
-            // Those of malachi alone stand in the first table.
-            if listed.is_empty() || (listed.iter().all(is_malachi) && !is_in) {
+                listed.filter(|server| *server != Server::Echo || !workload.measures_reads()).collect();
+            // Skip the relaxed table if it would only repeat Malachi's rows.
+            if listed.is_empty() || (listed.iter().all(is_malachi) && !durable) {
                 continue;
             }
             put(out, &format!("{title}:\n\n{head}"));
-            listed.iter().for_each(|server| put(out, &self.row(cell, *server, !is_in)));
+            listed.iter().for_each(|server| put(out, &self.row(workload, *server, !durable)));
             put(out, "");
         }
     }
 
-    fn row(&self, cell: Cell, server: Server, is_beside_relaxed: bool) -> String {
+    fn row(&self, workload: Workload, server: Server, in_relaxed_table: bool) -> String {
         let is_malachi = matches!(server, Server::Malachi | Server::MalachiAgain);
-        let kind = if is_beside_relaxed && is_malachi { " (durable)" } else { "" };
-        let columns = if cell.is_of_reading() { 3 } else { 5 };
+        let kind = if in_relaxed_table && is_malachi { " (durable)" } else { "" };
+        let columns = if workload.measures_reads() { 3 } else { 5 };
         let note = |text: &str| format!("| {}{kind} | {text} |{}", server.name(), " |".repeat(columns));
         if self.servers.iter().any(|(listed, version)| *listed == server && version.is_empty()) {
             return note("not installed");
         }
-        let figures = match self.figures(cell, server) {
-            Ok(figures) if figures.is_empty() => return note("not run"),
-            Ok(figures) => figures,
+        let metrics = match self.metrics(workload, server) {
+            Ok(metrics) if metrics.is_empty() => return note("not run"),
+            Ok(metrics) => metrics,
             Err(error) => return note(&error.replace('|', "/").replace('\n', " ")),
         };
-        let of = |value: fn(&Figures) -> f64| Stat::of(&figures.iter().map(value).collect::<Vec<_>>());
-        let (records, mb) = (of(|figures| figures.records_per_s), of(|figures| figures.mb_per_s));
+        let stat_of = |value: fn(&Metrics) -> f64| Stat::of(&metrics.iter().map(value).collect::<Vec<_>>());
+        let (records, mb) = (stat_of(|metrics| metrics.records_per_s), stat_of(|metrics| metrics.mb_per_s));
         let mut row = format!(
             "| {}{kind} | {} | {} to {} | {}",
             server.name(),
@@ -178,53 +191,54 @@ impl Report<'_> {
             number(records.max),
             number(mb.median)
         );
-        if cell != Cell::CatchUp {
-            let latency = median_latency(&figures)
+        if workload != Workload::CatchUp {
+            let latency = median_latency(&metrics)
                 .map(|latency| [latency.p50_ms, latency.p99_ms, latency.max_ms].map(number).join(", "));
             // Writing to a string does not fail.
             let _ = write!(row, " | {}", latency.unwrap_or_default());
         }
-        if cell != Cell::Tail {
-            let _ = write!(row, " | {}", self.ratio(cell, server, &figures));
+        if workload != Workload::Tail {
+            let _ = write!(row, " | {}", self.ratio(workload, server, &metrics));
         }
-        if !cell.is_of_reading() {
-            let _ = write!(row, " | {}", self.syncs(cell, server));
+        if !workload.measures_reads() {
+            let _ = write!(row, " | {}", self.syncs(workload, server));
         }
         row + " |"
     }
 
-    /// Of every round; or what went wrong, when anything did.
-    fn figures(&self, cell: Cell, server: Server) -> Result<Vec<Figures>, String> {
-        if let Some((round, why)) = self.found.unmade.get(&(cell, server)) {
-            return Err(format!("{why} (round {}, not tried again)", round + 1));
+    /// Returns the metrics of every round, or the first error.
+    fn metrics(&self, workload: Workload, server: Server) -> Result<Vec<Metrics>, String> {
+        if let Some((round, reason)) = self.results.creation_failures.get(&(workload, server)) {
+            return Err(format!("{reason} (round {}, not tried again)", round + 1));
         }
-        let measured = self.found.measured.iter();
-        let mut of = measured.filter(|one| one.cell == cell && one.server == server).collect::<Vec<_>>();
-        of.sort_by_key(|one| one.round);
-        let told = |one: &&crate::plan::Measured| {
-            let round = one.round + 1;
-            one.figures.clone().map_err(|error| format!("void in round {round}: {error}"))
+        let measured = self.results.measurements.iter();
+        let mut matching =
+            measured.filter(|entry| entry.workload == workload && entry.server == server).collect::<Vec<_>>();
+        matching.sort_by_key(|entry| entry.round);
+        let to_metrics = |entry: &&crate::plan::Measurement| {
+            let round = entry.round + 1;
+            entry.metrics.clone().map_err(|error| format!("invalid in round {round}: {error}"))
         };
-        of.iter().map(told).collect()
+        matching.iter().map(to_metrics).collect()
     }
 
-    fn ratio(&self, cell: Cell, server: Server, figures: &[Figures]) -> String {
+    fn ratio(&self, workload: Workload, server: Server, metrics: &[Metrics]) -> String {
         if server == Server::Malachi {
             return "1".to_owned();
         }
-        let Ok(malachi) = self.figures(cell, Server::Malachi) else { return String::new() };
+        let Ok(malachi) = self.metrics(workload, Server::Malachi) else { return String::new() };
         if malachi.is_empty() {
             return String::new();
         }
-        let rates = |figures: &[Figures]| figures.iter().map(|one| one.records_per_s).collect::<Vec<_>>();
-        let ratio = Stat::of_ratios(&rates(figures), &rates(&malachi));
+        let rates = |metrics: &[Metrics]| metrics.iter().map(|entry| entry.records_per_s).collect::<Vec<_>>();
+        let ratio = Stat::of_ratios(&rates(metrics), &rates(&malachi));
         format!("{} ({} to {})", number(ratio.median), number(ratio.min), number(ratio.max))
     }
 
-    fn syncs(&self, cell: Cell, server: Server) -> String {
-        let mut counted = self.found.counted.iter();
-        let of = counted.find(|one| one.cell == cell && one.server == server);
-        match of.map(|one| &one.per_record) {
+    fn syncs(&self, workload: Workload, server: Server) -> String {
+        let mut counted = self.results.sync_counts.iter();
+        let matching = counted.find(|entry| entry.workload == workload && entry.server == server);
+        match matching.map(|entry| &entry.per_record) {
             None => String::new(),
             Some(Ok(per_record)) => number(*per_record),
             Some(Err(error)) => error.replace('|', "/").replace('\n', " "),
@@ -232,10 +246,10 @@ impl Report<'_> {
     }
 }
 
-/// That of the round with the median p99; the lower of two.
-fn median_latency(figures: &[Figures]) -> Option<Latency> {
-    let mut latencies: Vec<Latency> = figures.iter().filter_map(|figures| figures.latency).collect();
-    latencies.sort_by(|one, two| one.p99_ms.total_cmp(&two.p99_ms));
+/// Returns the latency of the round with the (lower) median p99.
+fn median_latency(metrics: &[Metrics]) -> Option<Latency> {
+    let mut latencies: Vec<Latency> = metrics.iter().filter_map(|metrics| metrics.latency).collect();
+    latencies.sort_by(|entry, other| entry.p99_ms.total_cmp(&other.p99_ms));
     latencies.get(latencies.len().saturating_sub(1) / 2).copied()
 }
 
@@ -244,7 +258,7 @@ fn put(out: &mut String, line: &str) {
     out.push('\n');
 }
 
-/// Three digits or more, thousands apart.
+/// Formats a number with thousands separators and a precision suited to its magnitude.
 fn number(value: f64) -> String {
     let text = match value.abs() {
         size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
@@ -253,15 +267,15 @@ fn number(value: f64) -> String {
         size if size >= 0.001 => format!("{value:.4}"),
         _ => format!("{value:.6}"),
     };
-    let whole = text.find('.').unwrap_or(text.len());
-    let mut apart = String::new();
+    let integer_digits = text.find('.').unwrap_or(text.len());
+    let mut grouped = String::new();
     for (at, digit) in text.char_indices() {
-        if at > 0 && at < whole && (whole - at) % 3 == 0 {
-            apart.push(',');
+        if at > 0 && at < integer_digits && (integer_digits - at) % 3 == 0 {
+            grouped.push(',');
         }
-        apart.push(digit);
+        grouped.push(digit);
     }
-    apart
+    grouped
 }
 
 #[cfg(test)]

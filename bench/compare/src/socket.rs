@@ -1,4 +1,4 @@
-//! A session's bytes on their way: the same loop for every server, so that no driver is stronger than another.
+//! The socket I/O loop. All servers share it, so no driver has an advantage.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::session::{Session, Sink};
 
-/// Room made for one read.
+/// Buffer capacity reserved per read.
 const READ_BYTES: usize = 256 * 1024;
 /// Longest wait for a connection to be ready for use.
-const OPEN_MAX: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connected session.
 pub(crate) struct Socket {
@@ -21,17 +21,17 @@ pub(crate) struct Socket {
     pub(crate) session: Box<dyn Session>,
 }
 
-/// While a session opens nothing is to come.
-struct Nothing;
+/// The sink used during the handshake, when no records or acknowledgements are expected.
+struct NullSink;
 
-impl Sink for Nothing {
-    fn acknowledged(&mut self, _batch: u64) {}
+impl Sink for NullSink {
+    fn on_ack(&mut self, _batch: u64) {}
 
     fn record(&mut self, _value: &[u8]) {}
 }
 
 impl Socket {
-    /// Connects, and says what has to be said before the session is of use.
+    /// Connects and completes the handshake.
     pub(crate) async fn open(address: SocketAddr, session: Box<dyn Session>) -> anyhow::Result<Self> {
         let opening = async {
             let stream = TcpStream::connect(address).await?;
@@ -41,24 +41,24 @@ impl Socket {
             socket.ready().await?;
             Ok(socket)
         };
-        timeout(OPEN_MAX, opening).await.context("the server does not let us in")?
+        timeout(OPEN_TIMEOUT, opening).await.context("timed out connecting to the server")?
     }
 
-    /// Goes on until the session is open.
+    /// Drives I/O until the session is open.
     pub(crate) async fn ready(&mut self) -> anyhow::Result<()> {
         while !self.session.is_open() {
-            self.exchange(&mut Nothing).await?;
+            self.exchange(&mut NullSink).await?;
         }
         Ok(())
     }
 
-    /// One exchange; whether there was one before `end`.
+    /// Runs one exchange. Returns whether it completed before `end`.
     pub(crate) async fn exchange_by(&mut self, end: Instant, sink: &mut dyn Sink) -> anyhow::Result<bool> {
         let Ok(exchanged) = timeout_at(end.into(), self.exchange(sink)).await else { return Ok(false) };
         exchanged.map(|()| Instant::now() < end)
     }
 
-    /// Sends some bytes or takes some in, whichever can be done first.
+    /// Performs one read or write, whichever is ready first.
     pub(crate) async fn exchange(&mut self, sink: &mut dyn Sink) -> anyhow::Result<()> {
         let (outgoing, incoming) = self.session.buffers();
         let (mut read, mut write) = self.stream.split();

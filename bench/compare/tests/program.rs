@@ -1,4 +1,4 @@
-//! The program as it is run, with the one server that is always there: its own.
+//! End-to-end tests of the binary against its built-in echo server.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,12 +12,14 @@ fn compare(dir: &Path, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_run_writes_its_document_and_leaves_nothing_behind() {
+fn run_writes_report_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let document = dir.path().join("document.md");
-    let few = ["--rounds", "1", "--seconds", "1", "--warm-up-ms", "0", "--cell", "P2", "--server", "echo"];
-    let few = [&few[..], &["--server", "malachi", "--output", document.to_str().unwrap()]].concat();
-    let output = compare(dir.path(), &few);
+    let arguments =
+        ["--rounds", "1", "--seconds", "1", "--warm-up-ms", "0", "--cell", "P2", "--server", "echo"];
+    let arguments =
+        [&arguments[..], &["--server", "malachi", "--output", document.to_str().unwrap()]].concat();
+    let output = compare(dir.path(), &arguments);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = std::fs::read_to_string(&document).unwrap();
     let row = text.lines().rfind(|line| line.starts_with("| echo |")).unwrap();
@@ -30,9 +32,9 @@ fn a_run_writes_its_document_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn wrong_flags_are_told_what_is_right() {
+fn invalid_flag_lists_valid_values() {
     let dir = tempfile::tempdir().unwrap();
     let output = compare(dir.path(), &["--server", "carrier pigeon"]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.code() == Some(2) && said.contains("nats jetstream"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.code() == Some(2) && stderr.contains("nats jetstream"), "{stderr}");
 }

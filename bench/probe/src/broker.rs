@@ -1,4 +1,4 @@
-//! The broker under test: a process with a directory and ports of its own.
+//! A single broker process under test, with its own data directory and ports.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use client::{Client, Error};
 
-/// Longest wait for a start.
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Broker {
     program: String,
     pub(crate) dir: PathBuf,
-    /// Beside those that every measurement needs.
+    /// Additional environment variables.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
     ports: [u16; 2],
     child: Option<Child>,
@@ -24,17 +23,17 @@ impl Broker {
     pub(crate) fn new(program: &str) -> Self {
         let ports = [0; 2].map(|_| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-            // Held until both are known, so that they differ.
-            (listener.local_addr().expect("it is bound").port(), listener)
+            // Keep the listener open until both ports are chosen, so that they differ.
+            (listener.local_addr().expect("the listener is bound").port(), listener)
         });
         let ports = ports.map(|(port, _)| port);
         let dir = std::env::temp_dir().join(format!("malachi-scale-{}", std::process::id()));
         Self { program: program.to_owned(), dir, ports, child: None, settings: Vec::new() }
     }
 
-    /// Starts it on what is in its directory and waits until it serves.
+    /// Starts the broker on its existing data and waits until it accepts clients.
     pub(crate) async fn start(&mut self) -> Client {
-        std::fs::create_dir_all(&self.dir).expect("the directory can be made");
+        std::fs::create_dir_all(&self.dir).expect("failed to create the data directory");
         let log = std::fs::File::options().create(true).append(true).open(self.dir.join("output"));
         let child = Command::new(&self.program)
             .arg("server")
@@ -47,14 +46,16 @@ impl Broker {
             .env("MALACHI_AUTH_RATE_LIMIT", "100000")
             .envs(self.settings.iter().copied())
             .stdin(Stdio::null())
-            .stderr(log.expect("the broker's output has a place"))
+            .stderr(log.expect("failed to open the broker's log file"))
             .spawn();
-        self.child = Some(child.expect("the program can be started"));
+        self.child = Some(child.expect("failed to start the broker"));
         let started = Instant::now();
         loop {
             match self.client().await {
                 Ok(client) => return client,
-                Err(error) => assert!(started.elapsed() < START_MAX, "it does not serve: {error}"),
+                Err(error) => {
+                    assert!(started.elapsed() < START_TIMEOUT, "the broker did not start serving: {error}")
+                }
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -72,24 +73,25 @@ impl Broker {
         Client::connect(&format!("127.0.0.1:{}", self.ports[0]), "admin", "admin123").await
     }
 
-    /// Seconds that its core thread has worked.
+    /// Total busy time of the broker's core thread.
     pub(crate) fn core_seconds(&self) -> f64 {
-        let mut socket = TcpStream::connect(("127.0.0.1", self.ports[1])).expect("it serves metrics");
+        let mut socket = TcpStream::connect(("127.0.0.1", self.ports[1]))
+            .expect("failed to connect to the metrics endpoint");
         let mut text = String::new();
         let request = "GET /metrics HTTP/1.0\r\nAuthorization: Basic YWRtaW46YWRtaW4xMjM=\r\n\r\n";
         socket
             .write_all(request.as_bytes())
             .and_then(|()| socket.read_to_string(&mut text))
-            .expect("it answers");
+            .expect("failed to fetch the metrics");
         let seconds =
             text.lines().find_map(|line| line.strip_prefix("malachi_core_busy_seconds_total ")?.parse().ok());
-        seconds.expect("it counts them")
+        seconds.expect("the core busy time metric is missing")
     }
 
-    /// Without any warning.
+    /// Kills the broker with SIGKILL.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            child.kill().and_then(|()| child.wait()).expect("it is ours and runs");
+            child.kill().and_then(|()| child.wait()).expect("failed to kill the broker");
         }
     }
 }

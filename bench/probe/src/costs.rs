@@ -1,9 +1,10 @@
-//! What each of many idle things costs one broker: `make costs`. `SCALE` divides the numbers; `ONLY` is a part of
-//! the names of the rows that are wanted.
+//! Measures what idle topics, ranges, groups and connections cost one broker: `make bench NAME=costs`.
 //!
-//! Each kind has a new broker. Memory is what the process has resident beyond what it had when it was empty: as the things
-//! were made, and after a kill and a start for those that outlive one. What is idle must not be paid for by what is not: beside
-//! them, records are appended to another topic one by one, and the core's time for each is taken.
+//! Each kind of object gets a new broker. Memory is the growth in resident size, measured after creation and,
+//! for persistent objects, again after a kill and restart. Idle objects must not slow down other work, so the
+//! benchmark also measures the core thread's time per append to another topic.
+//!
+//! `SCALE` divides the object counts. `ONLY` selects the rows whose name contains it.
 
 use std::time::{Duration, Instant};
 
@@ -11,15 +12,15 @@ use client::{Client, Error, Fetch};
 use tokio::task::JoinSet;
 
 use crate::broker::Broker;
-use crate::probe::{Probe, say};
-use crate::scale::{record, wide};
+use crate::probe::{Probe, print_line};
+use crate::scale::{create_wide_topic, record};
 use crate::setting;
 
-/// Connections that make things.
-const MAKERS: u64 = 32;
-/// How long the broker is left alone, and then watched.
+/// Number of connections that create objects.
+const WORKERS: u64 = 32;
+/// Length of the settling period and of the measurement that follows it.
 const IDLE: Duration = Duration::from_secs(10);
-/// Records appended before the things are made, and beside them.
+/// Number of appends timed before and after the objects are created.
 const APPENDS: u32 = 2_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +28,7 @@ enum Kind {
     Topic,
     Range,
     Segment,
-    Written,
+    ActiveTopic,
     Group,
     Member,
     Connection,
@@ -35,13 +36,14 @@ enum Kind {
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    say(
-        "| idle | so many | bytes each | descriptors | % of a core | µs for an append: before, beside them | start, s | bytes each after it |\n|---|---:|---:|---:|---:|---:|---:|---:|",
+    print_line(
+        "| idle object | count | bytes each | descriptors | % of a core | µs per append: before, after \
+         | restart, s | bytes each after restart |\n|---|---:|---:|---:|---:|---:|---:|---:|",
     );
     for (kind, name, count) in [
         (Kind::Topic, "topic", 100_000),
-        (Kind::Written, "topic with an active segment", 20_000),
-        (Kind::Range, "range, with the one it was split from", 16_000),
+        (Kind::ActiveTopic, "topic with an active segment", 20_000),
+        (Kind::Range, "range, including its parent", 16_000),
         (Kind::Segment, "sealed segment", 20_000),
         (Kind::Group, "group", 60_000),
         (Kind::Member, "group with a member", 20_000),
@@ -57,64 +59,70 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
 
 async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<(), Error> {
     let mut broker = Broker::new(program);
-    // What was freed is given back at once, and in small pages: it is what is kept that is measured.
+    // Release freed memory immediately and disable huge pages, so that only live memory is measured.
     broker.settings = vec![("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
     broker.settings.extend((kind == Kind::Segment).then_some(("MALACHI_SEGMENT_MAX_BYTES", "1")));
     let client = broker.start().await;
     client.create_topic("one", 0).await?;
     client.produce("one", &[record(0, 0)]).await?;
-    // Where every record ends a segment, an append is something else.
+    // Appends are much slower when every record rolls a segment.
     let appends = if kind == Kind::Segment { APPENDS / 20 } else { APPENDS };
     client.create_topic("busy", 0).await?;
-    let alone = append(&broker, appends).await?;
-    let empty = Probe::of(broker.pid());
-    let (kib, descriptors) = (empty.kib(), empty.descriptors());
+    let append_before = append(&broker, appends).await?;
+    let empty = Probe::new(broker.pid());
+    let (kib, descriptors) = (empty.rss_kib(), empty.descriptors());
     let mut streams = Vec::new();
     match kind {
-        Kind::Range => wide(&client, count as usize).await?,
+        Kind::Range => create_wide_topic(&client, count as usize).await?,
         // A stream keeps its connection from timing out.
         Kind::Connection | Kind::Stream => {
-            let sharing = if kind == Kind::Stream { 250 } else { 1 };
-            for _ in 0..count / sharing {
+            let per_connection = if kind == Kind::Stream { 250 } else { 1 };
+            for _ in 0..count / per_connection {
                 let client = broker.client().await?;
-                for _ in 0..sharing {
+                for _ in 0..per_connection {
                     let mut stream = client.subscription("one", b"all").open();
                     stream.next().await?;
                     streams.push(stream);
                 }
             }
         }
-        Kind::Topic | Kind::Segment | Kind::Written | Kind::Group | Kind::Member => {
-            let mut makers = JoinSet::new();
-            for maker in 0..MAKERS {
-                makers.spawn(make(broker.client().await?, kind, maker, count));
+        Kind::Topic | Kind::Segment | Kind::ActiveTopic | Kind::Group | Kind::Member => {
+            let mut workers = JoinSet::new();
+            for worker in 0..WORKERS {
+                workers.spawn(create_objects(broker.client().await?, kind, worker, count));
             }
-            makers.join_all().await.into_iter().collect::<Result<(), Error>>()?;
+            workers.join_all().await.into_iter().collect::<Result<(), Error>>()?;
         }
     }
     tokio::time::sleep(IDLE).await;
-    let probe = Probe::of(broker.pid());
+    let probe = Probe::new(broker.pid());
     tokio::time::sleep(IDLE).await;
-    let each = |probe: &Probe| probe.kib().saturating_sub(kib) * 1024 / count;
-    let (more, busy) =
-        (probe.descriptors().saturating_sub(descriptors), probe.seconds() * 100.0 / IDLE.as_secs_f64());
-    let bytes = each(&probe);
-    let beside = append(&broker, appends).await?;
-    let row = format!("| {name} | {count} | {bytes} | {more} | {busy:.1} | {alone:.0}, {beside:.0} |");
+    let bytes_each = |probe: &Probe| probe.rss_kib().saturating_sub(kib) * 1024 / count;
+    let (extra_descriptors, busy) =
+        (probe.descriptors().saturating_sub(descriptors), probe.cpu_seconds() * 100.0 / IDLE.as_secs_f64());
+    let bytes = bytes_each(&probe);
+    let append_after = append(&broker, appends).await?;
+    let row = format!(
+        "| {name} | {count} | {bytes} | {extra_descriptors} | {busy:.1} | {append_before:.0}, {append_after:.0} |"
+    );
     if matches!(kind, Kind::Member | Kind::Connection | Kind::Stream) {
-        say(&format!("{row} | |"));
+        print_line(&format!("{row} | |"));
         return Ok(());
     }
     let before = broker.client().await?.topics("").await?.len();
     broker.kill();
-    let began = Instant::now();
+    let started = Instant::now();
     let client = broker.start().await;
-    say(&format!("{row} {:.1} | {} |", began.elapsed().as_secs_f64(), each(&Probe::of(broker.pid()))));
+    print_line(&format!(
+        "{row} {:.1} | {} |",
+        started.elapsed().as_secs_f64(),
+        bytes_each(&Probe::new(broker.pid()))
+    ));
     assert_eq!(client.topics("").await?.len(), before);
     Ok(())
 }
 
-/// Microseconds of the core for each of so many records that are appended one after the other.
+/// Appends `count` records one at a time and returns the core thread's microseconds per append.
 async fn append(broker: &Broker, count: u32) -> Result<f64, Error> {
     let (client, before) = (broker.client().await?, broker.core_seconds());
     for number in 0..count.into() {
@@ -123,21 +131,21 @@ async fn append(broker: &Broker, count: u32) -> Result<f64, Error> {
     Ok((broker.core_seconds() - before) * 1e6 / f64::from(count))
 }
 
-/// One maker's share of so many.
-async fn make(client: Client, kind: Kind, maker: u64, count: u64) -> Result<(), Error> {
+/// Creates this worker's portion of `count` objects.
+async fn create_objects(client: Client, kind: Kind, worker: u64, count: u64) -> Result<(), Error> {
     let end = client.seek_time("one", u64::MAX).await?;
-    for number in (maker..count).step_by(MAKERS as usize) {
-        let name = format!("name-{}", if kind == Kind::Segment { maker } else { number });
+    for number in (worker..count).step_by(WORKERS as usize) {
+        let name = format!("name-{}", if kind == Kind::Segment { worker } else { number });
         if kind == Kind::Group {
             client.commit("one", name.as_bytes(), end.clone()).await?;
         } else if kind == Kind::Member {
-            // It stays one for half a minute.
+            // The membership lasts for 30 seconds.
             let (topic, group, member) = (Some("one".into()), Some(name.clone().into()), Some("m".into()));
             client.fetch(Fetch { topic, group, member, max: 1, ..Fetch::default() }).await?;
-        } else if kind != Kind::Segment || number == maker {
+        } else if kind != Kind::Segment || number == worker {
             client.create_topic(&name, 0).await?;
         }
-        if matches!(kind, Kind::Segment | Kind::Written) {
+        if matches!(kind, Kind::Segment | Kind::ActiveTopic) {
             client.produce(&name, &[record(number, number)]).await?;
         }
     }

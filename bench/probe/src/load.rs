@@ -1,20 +1,20 @@
-//! `malachi loadtest`, run and read.
+//! Runs `malachi loadtest` and parses its report.
 
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// What a run said.
+/// The JSON report of one run.
 pub(crate) struct Report(Value);
 
 impl Report {
-    /// The figure at a JSON pointer.
+    /// The number at a JSON pointer. Panics if there is none.
     pub(crate) fn number(&self, path: &str) -> f64 {
         self.0.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {path} in {}", self.0))
     }
 }
 
-/// Puts load on a port for so many seconds. Panics when a request fails, or what was acknowledged is not read back.
+/// Runs a load test against `port`. Panics if a request fails or an acknowledged record is missing.
 pub(crate) fn run(program: &str, port: u16, seconds: u64, arguments: &str) -> Report {
     let out = Command::new(program)
         .args(["loadtest", "--json", "--max-errors", "0", "--port", &port.to_string()])
@@ -23,8 +23,8 @@ pub(crate) fn run(program: &str, port: u16, seconds: u64, arguments: &str) -> Re
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
         .output()
-        .expect("the program can be started");
+        .expect("failed to start the load test");
     let text = String::from_utf8_lossy(&out.stdout);
-    assert!(out.status.success(), "the load failed: {text}");
-    Report(serde_json::from_str(&text).expect("a report in JSON"))
+    assert!(out.status.success(), "the load test failed: {text}");
+    Report(serde_json::from_str(&text).expect("the report is not valid JSON"))
 }

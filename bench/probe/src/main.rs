@@ -1,70 +1,71 @@
-//! Measures brokers that run as processes: one module for each measurement, and a `make` target of the same name.
+//! Benchmarks that run real broker processes. Each has a module and a `make` target.
 //!
-//! `broker` and `cluster` start them, `probe` looks at a process, `load` runs the product's own load test, `disk` says what
-//! the device does alone. Whatever is written is read back, and a measurement that finds something missing fails.
+//! `broker` and `cluster` start the processes, `probe` samples their resource usage, `load` runs
+//! `malachi loadtest`, and `disk` measures raw device baselines. Written records are read back, and a
+//! benchmark fails if any are missing.
 
-mod bare;
-mod beside;
+mod baseline;
 mod broker;
 mod cluster;
-mod copies;
 mod costs;
 mod disk;
 mod failover;
 mod groups;
+mod interference;
 mod load;
 mod metadata;
 mod paced;
 mod probe;
+mod replication;
 mod restart;
 mod scale;
 mod speed;
 
 use clap::{Parser, ValueEnum};
 
-/// As in the product's own client programs: the C library's maps the memory of each large page anew.
+/// The allocator that the CLI uses. The libc allocator would map fresh memory for every large fetch response.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures brokers that run as processes.
+/// Benchmarks real broker processes.
 #[derive(Parser)]
 struct Arguments {
-    /// The `malachi` to be measured.
+    /// Path to the `malachi` binary under test.
     program: String,
-    /// What is measured.
-    what: What,
+    /// The benchmark to run.
+    benchmark: Benchmark,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum What {
+enum Benchmark {
     Speed,
     Costs,
     Scale,
     Restart,
-    Copies,
+    Replication,
     SlowFollower,
     Failover,
     Groups,
     Metadata,
 }
 
-/// A number from the environment, where `make` puts its variables.
+/// Reads a numeric environment variable, which is how `make` passes its variables.
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), client::Error> {
-    let Arguments { program, what } = Arguments::parse();
-    match what {
-        What::Speed => speed::run(&program).await,
-        What::Costs => costs::run(&program).await,
-        What::Scale => scale::run(&program).await,
-        What::Restart => restart::run(&program).await,
-        What::Copies => copies::run(&program, false).await,
-        What::SlowFollower => copies::run(&program, true).await,
-        What::Failover => failover::run(&program).await,
-        What::Groups => groups::run(&program).await,
-        What::Metadata => metadata::run(&program).await,
+    let Arguments { program, benchmark } = Arguments::parse();
+    match benchmark {
+        Benchmark::Speed => speed::run(&program).await,
+        Benchmark::Costs => costs::run(&program).await,
+        Benchmark::Scale => scale::run(&program).await,
+        Benchmark::Restart => restart::run(&program).await,
+        Benchmark::Replication => replication::run(&program, false).await,
+        Benchmark::SlowFollower => replication::run(&program, true).await,
+        Benchmark::Failover => failover::run(&program).await,
+        Benchmark::Groups => groups::run(&program).await,
+        Benchmark::Metadata => metadata::run(&program).await,
     }
 }

@@ -1,7 +1,7 @@
-//! The least that carries records from a producer over a disk to a consumer at a fixed rate: no protocol, no checksum, one
-//! file whose blocks were allocated before.
+//! A minimal fixed-rate pipeline from producer to disk to consumer, as a baseline for end-to-end latency.
 //!
-//! A thread for each of the three. The server takes all that has arrived, writes and syncs it, and sends it on.
+//! It has no protocol or checksums and writes one preallocated file. The producer, server and consumer each
+//! have a thread. The server reads everything that has arrived, writes and fsyncs it, and sends it on.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -11,33 +11,34 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 
-use crate::bare::pairs;
-use crate::disk::Blocks;
+use crate::baseline::socket_pairs;
+use crate::disk::DirectBuffer;
 
-/// Blocks under one sync, at the most.
+/// Maximum number of blocks per fsync.
 const FLUSH_BLOCKS: usize = 32;
 
-/// p99 and p99.9 from when a block was due until the consumer had it, milliseconds.
+/// Returns p99 and p99.9 in milliseconds, from a block's scheduled send time to its arrival at the consumer.
 pub(crate) fn measure(dir: &Path, block_bytes: usize, per_second: u32, seconds: u32) -> io::Result<[f64; 2]> {
     let (path, count) = (dir.join("paced"), per_second * (seconds + 1));
-    let file = Blocks::file(&path)?;
+    let file = DirectBuffer::create_file(&path)?;
     std::fs::remove_file(path)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, u64::from(count) * (block_bytes as u64 + 4096))?;
     file.sync_all()?;
-    let (near, far) = pairs(2)?;
-    // What arrives during a sync must find room. Where so much may not be asked for, the kernel's own tuning gives more.
-    let most = std::fs::read_to_string("/proc/sys/net/core/rmem_max")?;
-    if most.trim().parse().is_ok_and(|most: usize| most >= FLUSH_BLOCKS * block_bytes) {
-        for socket in [&far[0], &near[1]] {
+    let (client_side, server_side) = socket_pairs(2)?;
+    // The receive buffers must hold what arrives during an fsync. If `rmem_max` is too low for that, kernel
+    // autotuning does better than an explicit size.
+    let rmem_max = std::fs::read_to_string("/proc/sys/net/core/rmem_max")?;
+    if rmem_max.trim().parse().is_ok_and(|rmem_max: usize| rmem_max >= FLUSH_BLOCKS * block_bytes) {
+        for socket in [&server_side[0], &client_side[1]] {
             rustix::net::sockopt::set_socket_recv_buffer_size(socket, FLUSH_BLOCKS * block_bytes)?;
         }
     }
-    let (mut producer, mut consumer) = (&near[0], &near[1]);
-    let began = Instant::now() + Duration::from_millis(100);
-    let due = |number: u32| began + Duration::from_secs(1) * number / per_second;
-    let mut times = std::thread::scope(|scope| {
-        // It owns its sockets, so that the other two end when it fails.
-        scope.spawn(move || serve(&far[0], &far[1], &file, block_bytes, count as usize));
+    let (mut producer, mut consumer) = (&client_side[0], &client_side[1]);
+    let started = Instant::now() + Duration::from_millis(100);
+    let due = |number: u32| started + Duration::from_secs(1) * number / per_second;
+    let mut latencies = std::thread::scope(|scope| {
+        // The server owns its sockets, so the other two threads stop if it fails.
+        scope.spawn(move || serve(&server_side[0], &server_side[1], &file, block_bytes, count as usize));
         scope.spawn(move || {
             let block = vec![0xa5; block_bytes];
             (0..count).try_for_each(|number| {
@@ -46,13 +47,13 @@ pub(crate) fn measure(dir: &Path, block_bytes: usize, per_second: u32, seconds: 
             })
         });
         let mut block = vec![0; block_bytes];
-        let take = |number| consumer.read_exact(&mut block).map(|()| due(number).elapsed());
-        (0..count).map(take).collect::<io::Result<Vec<Duration>>>()
+        let receive = |number| consumer.read_exact(&mut block).map(|()| due(number).elapsed());
+        (0..count).map(receive).collect::<io::Result<Vec<Duration>>>()
     })?;
     // The first second is for warming up.
-    times.drain(..per_second as usize);
-    times.sort_unstable();
-    Ok([990, 999].map(|share| times[times.len() * share / 1000].as_secs_f64() * 1e3))
+    latencies.drain(..per_second as usize);
+    latencies.sort_unstable();
+    Ok([990, 999].map(|permille| latencies[latencies.len() * permille / 1000].as_secs_f64() * 1e3))
 }
 
 fn serve(
@@ -62,17 +63,17 @@ fn serve(
     block_bytes: usize,
     count: usize,
 ) -> io::Result<()> {
-    let (blocks, mut buffer, mut left) =
-        (Blocks::new(), vec![0; FLUSH_BLOCKS * block_bytes], count * block_bytes);
-    while left > 0 {
-        let mut whole = 0;
-        while whole == 0 || whole < buffer.len() && rustix::io::ioctl_fionread(from)? > 0 {
-            from.read_exact(&mut buffer[whole..whole + block_bytes])?;
-            whole += block_bytes;
+    let (blocks, mut buffer, mut remaining) =
+        (DirectBuffer::new(), vec![0; FLUSH_BLOCKS * block_bytes], count * block_bytes);
+    while remaining > 0 {
+        let mut filled = 0;
+        while filled == 0 || filled < buffer.len() && rustix::io::ioctl_fionread(from)? > 0 {
+            from.read_exact(&mut buffer[filled..filled + block_bytes])?;
+            filled += block_bytes;
         }
-        blocks.append(file, whole)?;
-        to.write_all(&buffer[..whole])?;
-        left -= whole;
+        blocks.append(file, filled)?;
+        to.write_all(&buffer[..filled])?;
+        remaining -= filled;
     }
     Ok(())
 }

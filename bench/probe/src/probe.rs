@@ -1,13 +1,13 @@
-//! What the broker's process holds and uses.
+//! Samples a broker process's memory, CPU time and file descriptors from `/proc`.
 
 use std::io::Write;
 use std::time::Instant;
 
-/// Ticks of processor time in a second, on every Linux there is.
-const TICKS: f64 = 100.0;
+/// The unit of CPU time in `/proc` (`USER_HZ`).
+const TICKS_PER_SECOND: f64 = 100.0;
 
-pub(crate) fn say(line: &str) {
-    // Nobody is left to tell when standard output is gone.
+pub(crate) fn print_line(line: &str) {
+    // Ignore the error if stdout is closed.
     drop(writeln!(std::io::stdout(), "{line}"));
 }
 
@@ -18,23 +18,21 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn of(pid: impl Into<String>) -> Self {
+    pub(crate) fn new(pid: impl Into<String>) -> Self {
         let mut probe = Self { pid: pid.into(), since: Instant::now(), ticks: 0 };
         probe.ticks = probe.ticks();
         probe
     }
 
-    pub(crate) fn is_now(&mut self, pid: String) {
+    pub(crate) fn set_pid(&mut self, pid: String) {
         self.pid = pid;
     }
 
-    /// Resident memory, KiB.
-    pub(crate) fn kib(&self) -> u64 {
+    pub(crate) fn rss_kib(&self) -> u64 {
         self.status_kib("VmRSS:")
     }
 
-    /// The most that it has ever been.
-    pub(crate) fn peak_kib(&self) -> u64 {
+    pub(crate) fn peak_rss_kib(&self) -> u64 {
         self.status_kib("VmHWM:")
     }
 
@@ -48,18 +46,18 @@ impl Probe {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid)).map_or(0, Iterator::count)
     }
 
-    /// Processor time since the last look.
-    pub(crate) fn seconds(&self) -> f64 {
-        (self.ticks() - self.ticks) as f64 / TICKS
+    /// CPU time since the last report.
+    pub(crate) fn cpu_seconds(&self) -> f64 {
+        (self.ticks() - self.ticks) as f64 / TICKS_PER_SECOND
     }
 
-    /// Time and processor time since the last look, memory and descriptors now.
-    pub(crate) fn look(&mut self, what: &str) {
-        let (kib, open) = (self.kib(), self.descriptors());
+    /// Prints the wall and CPU time since the last report, and the current memory and descriptor usage.
+    pub(crate) fn report(&mut self, label: &str) {
+        let (kib, open) = (self.rss_kib(), self.descriptors());
         let (seconds, ticks) = (self.since.elapsed().as_secs_f64(), self.ticks());
-        let processor = (ticks - self.ticks) as f64 / TICKS;
-        say(&format!(
-            "{what:<42} {seconds:>7.1} s {processor:>7.2} s of processor {:>5} MiB {open:>6} descriptors",
+        let cpu = (ticks - self.ticks) as f64 / TICKS_PER_SECOND;
+        print_line(&format!(
+            "{label:<42} {seconds:>7.1} s {cpu:>7.2} s CPU {:>5} MiB {open:>6} descriptors",
             kib / 1024
         ));
         (self.since, self.ticks) = (Instant::now(), ticks);
@@ -71,7 +69,7 @@ impl Probe {
 
     fn ticks(&self) -> u64 {
         let stat = self.file("stat");
-        // After the name, which is in brackets: state is the first field, the times are the 12th and 13th.
+        // `utime` and `stime` are the 12th and 13th fields after the parenthesized program name.
         let fields = stat.rsplit_once(')').map(|(_, fields)| fields).unwrap_or_default();
         fields.split_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
     }

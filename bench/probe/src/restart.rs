@@ -1,10 +1,8 @@
-//! How long a node of three takes to serve after it was killed: `make restart`.
+//! Measures recovery time after a kill on a three-node cluster: `make bench NAME=restart`.
 //!
-//! Starts that program three times on one machine, as one cluster, and gives it a topic of so many ranges with a record
-//! in each, so that every node holds a copy of as many segments. Then one node is killed and started again, while the
-//! others end the segments it was primary of; then all three. Prints the time from the start of the process until the
-//! node lets a client in, until it stores a record, and until it gives back one of a range that it had. `SEGMENTS` is
-//! how many, 10,000 if it is not set.
+//! The benchmark writes to a topic with `SEGMENTS` ranges (default 10,000), so that every node has about that
+//! many replicas. It kills and restarts one node, while the others seal that node's segments, and then all
+//! three. It prints the time from process start to the first login, produce and fetch.
 
 use std::time::{Duration, Instant};
 
@@ -12,34 +10,34 @@ use bytes::Bytes;
 use client::{Client, Error, Fetch, RangeState, Record};
 
 use crate::cluster::{Cluster, NODES};
-use crate::probe::say;
+use crate::probe::print_line;
 
-/// Splits under way at a time, each on a connection of its own.
+/// Number of concurrent splits, each on its own connection.
 const SPLITTERS: usize = 16;
-/// Longest time for all ranges.
-const SPLIT_MAX: Duration = Duration::from_secs(1200);
-/// Longest wait for a node to serve.
-const SERVE_MAX: Duration = Duration::from_secs(300);
+/// Time allowed for creating all ranges.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(1200);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn record(key: usize) -> Record {
     let key = Some(Bytes::from(key.to_string()));
     Record { key, value: Bytes::from_static(b"of a segment"), timestamp: 0, headers: Vec::new() }
 }
 
-fn tell(what: &str, took: Duration) {
-    say(&format!("{what:<60} {:>9.0} ms", took.as_secs_f64() * 1e3));
+fn print_time(label: &str, elapsed: Duration) {
+    print_line(&format!("{label:<60} {:>9.0} ms", elapsed.as_secs_f64() * 1e3));
 }
 
-/// Splits until the topic has so many ranges. What is refused is tried again in the next round, as the topic is by then.
-async fn wide(cluster: &Cluster, wanted: usize) -> Result<(), Error> {
+/// Splits the topic until it has `target` ranges. Each round rereads the ranges, so refused splits are
+/// retried.
+async fn create_wide_topic(cluster: &Cluster, target: usize) -> Result<(), Error> {
     let leader = cluster.leader().await;
     let mut clients = Vec::new();
     for _ in 0..SPLITTERS {
         clients.push(cluster.client(leader).await?);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        assert!(began.elapsed() < SPLIT_MAX, "the topic does not get its ranges");
+        assert!(started.elapsed() < SPLIT_TIMEOUT, "timed out splitting the topic");
         drop(clients[0].create_topic("wide", 20).await);
         let Ok((_, ranges)) = clients[0].topic("wide").await else {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -50,15 +48,15 @@ async fn wide(cluster: &Cluster, wanted: usize) -> Result<(), Error> {
             .filter(|range| range.state == RangeState::Active)
             .map(|range| range.range)
             .collect();
-        if active.len() >= wanted {
+        if active.len() >= target {
             return Ok(());
         }
-        let due = active.len().min(wanted - active.len());
+        let split_count = active.len().min(target - active.len());
         let mut tasks = Vec::new();
         for (index, client) in clients.iter().enumerate() {
-            let (client, own) = (client.clone(), active[..due].to_vec());
+            let (client, to_split) = (client.clone(), active[..split_count].to_vec());
             tasks.push(tokio::spawn(async move {
-                for range in own.into_iter().skip(index).step_by(SPLITTERS) {
+                for range in to_split.into_iter().skip(index).step_by(SPLITTERS) {
                     drop(client.split_range("wide", range).await);
                 }
             }));
@@ -69,45 +67,45 @@ async fn wide(cluster: &Cluster, wanted: usize) -> Result<(), Error> {
     }
 }
 
-/// Records for so many keys, again until they are stored.
-async fn everywhere(client: &Client, keys: usize) {
+/// Produces one record for each of `keys` keys, retrying until all are stored.
+async fn produce_keys(client: &Client, keys: usize) {
     let records: Vec<Record> = (0..keys).map(record).collect();
-    for part in records.chunks(500) {
-        let began = Instant::now();
-        while let Err(error) = client.produce("wide", part).await {
-            assert!(began.elapsed() < SERVE_MAX, "not stored: {error}");
+    for chunk in records.chunks(500) {
+        let started = Instant::now();
+        while let Err(error) = client.produce("wide", chunk).await {
+            assert!(started.elapsed() < SERVE_TIMEOUT, "produce failed: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-/// What a node that was just started takes until each of these.
-async fn served(cluster: &Cluster, node: usize, began: Instant) {
+/// Prints how long a restarted node takes to serve a login, a produce and a fetch.
+async fn measure_startup(cluster: &Cluster, node: usize, started: Instant) {
     let client = loop {
         match cluster.client(node).await {
             Ok(client) => break client,
-            Err(error) => assert!(began.elapsed() < SERVE_MAX, "nobody is let in: {error}"),
+            Err(error) => assert!(started.elapsed() < SERVE_TIMEOUT, "login failed: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
-    tell(&format!("  node {node}: lets a client in"), began.elapsed());
+    print_time(&format!("  node {node}: first login"), started.elapsed());
     while let Err(error) = client.produce("wide", &[record(1)]).await {
-        assert!(began.elapsed() < SERVE_MAX, "not stored: {error}");
+        assert!(started.elapsed() < SERVE_TIMEOUT, "produce failed: {error}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    tell(&format!("  node {node}: stores a record"), began.elapsed());
+    print_time(&format!("  node {node}: first produce"), started.elapsed());
     let fetch = || Fetch { topic: Some(Bytes::from_static(b"wide")), max: 10, ..Fetch::default() };
     loop {
         match client.fetch(fetch()).await {
             Ok(page) if page.count > 0 => break,
-            Ok(_) => assert!(began.elapsed() < SERVE_MAX, "no records"),
-            Err(error) => assert!(began.elapsed() < SERVE_MAX, "not given: {error}"),
+            Ok(_) => assert!(started.elapsed() < SERVE_TIMEOUT, "no records"),
+            Err(error) => assert!(started.elapsed() < SERVE_TIMEOUT, "fetch failed: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    tell(&format!("  node {node}: gives records"), began.elapsed());
-    let spent = cluster.processor_seconds().get(node).copied().unwrap_or_default();
-    say(&format!("  node {node}: {spent:.1} s of processor time by then"));
+    print_time(&format!("  node {node}: first fetch"), started.elapsed());
+    let cpu = cluster.cpu_seconds().get(node).copied().unwrap_or_default();
+    print_line(&format!("  node {node}: {cpu:.1} s CPU so far"));
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
@@ -115,27 +113,27 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         std::env::var("SEGMENTS").ok().and_then(|count| count.parse().ok()).unwrap_or(10_000);
     let mut cluster = Cluster::new(program, "1");
     cluster.start().await;
-    let began = Instant::now();
-    wide(&cluster, segments).await?;
-    tell(&format!("a topic of {segments} ranges"), began.elapsed());
-    let (began, leader) = (Instant::now(), cluster.leader().await);
+    let started = Instant::now();
+    create_wide_topic(&cluster, segments).await?;
+    print_time(&format!("create a topic with {segments} ranges"), started.elapsed());
+    let (started, leader) = (Instant::now(), cluster.leader().await);
     // Three times as many keys as ranges leave few of them without a record.
-    everywhere(&cluster.client(leader).await?, segments * 3).await;
-    tell("records over all of them, three copies of each segment", began.elapsed());
+    produce_keys(&cluster.client(leader).await?, segments * 3).await;
+    print_time("write to all ranges, three replicas each", started.elapsed());
 
     let node = (leader + 1) % NODES;
     cluster.kill_one(node);
-    let began = Instant::now();
+    let started = Instant::now();
     cluster.start_one(node);
-    say("one node killed and started again");
-    served(&cluster, node, began).await;
+    print_line("one node killed and restarted");
+    measure_startup(&cluster, node, started).await;
 
     cluster.kill();
-    let began = Instant::now();
+    let started = Instant::now();
     cluster.start_all();
-    say("all of them killed and started again");
+    print_line("all nodes killed and restarted");
     for node in 0..NODES {
-        served(&cluster, node, began).await;
+        measure_startup(&cluster, node, started).await;
     }
     Ok(())
 }

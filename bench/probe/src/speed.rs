@@ -1,8 +1,11 @@
-//! The loads of `docs/speed.md`, each beside what limits it on this machine: `make speed`.
+//! Runs the loads in `docs/performance/speed.md` and compares each with this machine's limit:
+//! `make bench NAME=speed`.
 //!
-//! Each load has a new broker, and its limit is measured next to it. Both are short and there are many rounds, because
-//! a shared device is another one a few seconds later. Prints the median of `ROUNDS` rounds of `SECONDS_EACH`, with the
-//! least and the most. `ONLY` is one of `small`, `large`, `tail`, `catch-up`, `replicated` and `beside`.
+//! Each load gets a new broker, and its baseline is measured right next to it. Runs are short and repeated,
+//! because a shared device's performance changes within seconds. The output is the median, minimum and
+//! maximum of `ROUNDS` rounds of `SECONDS_EACH` seconds.
+//!
+//! `ONLY` selects one of `small`, `large`, `tail`, `catch-up`, `replicated` and `interference`.
 
 use std::io::Write;
 use std::time::Instant;
@@ -11,59 +14,62 @@ use client::{Client, Error, Fetch};
 
 use crate::broker::Broker;
 use crate::cluster::Cluster;
-use crate::disk::Pages;
+use crate::disk::PageCache;
 use crate::load::{self, Report};
-use crate::probe::{Probe, say};
-use crate::{bare, beside, copies, disk, paced, setting};
+use crate::probe::{Probe, print_line};
+use crate::{baseline, disk, interference, paced, replication, setting};
 
 const P1: &str = "--connections 1 --record-size 1000";
 const P2: &str = "--connections 64 --record-size 100";
 const P3: &str = "--connections 8 --in-flight 8 --batch 100 --record-size 1000";
 const P4: &str = "--connections 8 --in-flight 8 --batch 4 --record-size 16384";
 const TAIL: &str = "--scenario tail --connections 2 --batch 100 --record-size 1000 --window 10000 --max 1000";
-/// Records of 1,000 bytes that a reader catches up on.
+/// Size of the catch-up backlog, in 1,000-byte records.
 const CATCH_UP_RECORDS: u32 = 2_000_000;
-/// Rounds of that, and of what disturbs a producer, at the most: they are long.
+/// Maximum number of rounds for the slow catch-up and interference benchmarks.
 const LONG_ROUNDS: u64 = 3;
 
-const BARE: &str = "a bare durable server";
-const PACED: &str = "a bare server and consumer at that rate";
-const SYNC: &str = "a write and its sync";
-const STREAMED: &str = "a new file, streamed";
+const MINIMAL_SERVER: &str = "minimal durable server";
+const PACED: &str = "minimal pipeline at the same rate";
+const SYNC: &str = "write + fsync";
+const SEQUENTIAL: &str = "sequential append";
 
 type Settings = &'static [(&'static str, &'static str)];
-/// A log that has reached its retention writes over its own old files.
+/// A retention limit low enough that the log recycles its old segment files.
 const RECYCLING: Settings =
     &[("MALACHI_RETENTION_MAX_BYTES", "268435456"), ("MALACHI_RETENTION_INTERVAL_MS", "200")];
 
-/// Figures by name, in the order in which they came first: of each round, what was reached and its limit.
+/// Results in insertion order: label, baseline name, and each round's measured and baseline values.
 #[derive(Default)]
 pub(crate) struct Table(Vec<(String, &'static str, Vec<[f64; 2]>)>);
 
 impl Table {
-    pub(crate) fn add(&mut self, what: &str, figure: f64, against: &'static str, limit: f64) {
-        // Rounds take minutes.
-        drop(writeln!(std::io::stderr(), "{what}: {figure:.2}; {against}: {limit:.2}"));
-        match self.0.iter_mut().find(|row| row.0 == what && row.1 == against) {
+    pub(crate) fn add(&mut self, label: &str, figure: f64, baseline_name: &'static str, limit: f64) {
+        // Print progress, because a round takes minutes.
+        drop(writeln!(std::io::stderr(), "{label}: {figure:.2}; {baseline_name}: {limit:.2}"));
+        match self.0.iter_mut().find(|row| row.0 == label && row.1 == baseline_name) {
             Some(row) => row.2.push([figure, limit]),
-            None => self.0.push((what.to_owned(), against, vec![[figure, limit]])),
+            None => self.0.push((label.to_owned(), baseline_name, vec![[figure, limit]])),
         }
     }
 
     fn print(&self) {
-        say("| what | median (least to most) | against | which is | ratio |\n|---|---:|---|---:|---:|");
-        for (what, against, rounds) in &self.0 {
-            let spread = |of: fn(&[f64; 2]) -> f64| {
-                let mut all: Vec<f64> = rounds.iter().map(of).collect();
+        print_line(
+            "| measurement | median (min to max) | baseline | baseline value | ratio \
+             |\n|---|---:|---|---:|---:|",
+        );
+        for (label, baseline_name, rounds) in &self.0 {
+            let spread = |select: fn(&[f64; 2]) -> f64| {
+                let mut all: Vec<f64> = rounds.iter().map(select).collect();
                 all.sort_by(f64::total_cmp);
                 [0, all.len() / 2, all.len() - 1]
-                    .map(|at| format!("{:.*}", if all[at] < 100.0 { 2 } else { 0 }, all[at]))
+                    .map(|index| format!("{:.*}", if all[index] < 100.0 { 2 } else { 0 }, all[index]))
             };
-            let [figure, limit] = [spread(|it| it[0]), spread(|it| it[1])]
-                .map(|[least, median, most]| format!("{median} ({least} to {most})"));
-            let [_, ratio, _] = spread(|it| it[0] / it[1]);
-            let ratio = if rounds.iter().any(|it| it[1] == 0.0) { "" } else { &ratio };
-            say(&format!("| {what} | {figure} | {against} | {limit} | {ratio} |"));
+            let [figure, limit] = [spread(|round| round[0]), spread(|round| round[1])]
+                .map(|[min, median, max]| format!("{median} ({min} to {max})"));
+            let [_, ratio, _] = spread(|round| round[0] / round[1]);
+            let ratio = if rounds.iter().any(|round| round[1] == 0.0) { "" } else { &ratio };
+            print_line(&format!("| {label} | {figure} | {baseline_name} | {limit} | {ratio} |"));
         }
     }
 }
@@ -71,25 +77,25 @@ impl Table {
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let mut table = Table::default();
     let only = std::env::var("ONLY").unwrap_or_default();
-    let wants = |part: &str| only.is_empty() || only == part;
+    let is_selected = |part: &str| only.is_empty() || only == part;
     for round in 0..setting("ROUNDS", 7) {
-        if wants("large") {
+        if is_selected("large") {
             large(program, &mut table).await;
         }
-        if wants("tail") {
+        if is_selected("tail") {
             tail(program, &mut table).await?;
         }
-        if wants("replicated") {
+        if is_selected("replicated") {
             replicated(program, &mut table).await;
         }
-        if wants("small") {
+        if is_selected("small") {
             small(program, &mut table).await;
         }
-        if wants("catch-up") && round < LONG_ROUNDS {
+        if is_selected("catch-up") && round < LONG_ROUNDS {
             catch_up(program, &mut table).await?;
         }
-        if wants("beside") && round < LONG_ROUNDS {
-            beside::measure(program, &mut table).await?;
+        if is_selected("interference") && round < LONG_ROUNDS {
+            interference::measure(program, &mut table).await?;
         }
     }
     table.print();
@@ -100,9 +106,8 @@ fn seconds() -> u64 {
     setting("SECONDS_EACH", 1)
 }
 
-/// What some work gives, and for how many milliseconds the processors of this virtual machine wanted to run meanwhile and
-/// were not let (`steal` in `proc_stat(5)`).
-fn withheld<T>(work: impl FnOnce() -> T) -> (T, f64) {
+/// Runs `work` and also returns the CPU steal time during it, in milliseconds (see `proc_stat(5)`).
+fn with_steal_time<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let ticks = || {
         let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
         stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse::<f64>().ok()).unwrap_or(0.0)
@@ -115,140 +120,144 @@ fn with_baseline(load: &str) -> String {
     format!("{load} --baseline-dir {}", std::env::temp_dir().display())
 }
 
-async fn alone(program: &str, settings: Settings, load: &str) -> Report {
+async fn run_standalone(program: &str, settings: Settings, load: &str) -> Report {
     let mut broker = Broker::new(program);
     broker.settings = settings.to_vec();
     broker.start().await;
-    // A topic's first record makes its first segment, and connections take some seconds to come to each.
+    // A topic's first record creates its segment, and it takes a few seconds to reach every topic.
     let warmup = if load.contains("--topics") { 4 } else { 1 };
     load::run(program, broker.port(), seconds(), &format!("{load} --warmup {warmup}"))
 }
 
-fn bare(connections: usize, block_bytes: usize, followers: usize) -> bare::Reached {
-    bare::measure(&std::env::temp_dir(), connections, block_bytes, followers).expect("the volume has room")
+fn minimal_server(connections: usize, block_bytes: usize, followers: usize) -> baseline::Measurement {
+    baseline::measure(&std::env::temp_dir(), connections, block_bytes, followers)
+        .expect("the baseline run failed")
 }
 
-fn synced(block_bytes: usize) -> bare::Reached {
-    bare::synced(&std::env::temp_dir(), block_bytes).expect("the volume has room")
+fn fsync_baseline(block_bytes: usize) -> baseline::Measurement {
+    baseline::measure_fsync(&std::env::temp_dir(), block_bytes).expect("the baseline run failed")
 }
 
-fn streamed() -> [f64; 2] {
-    disk::streamed(&std::env::temp_dir(), 1).expect("the volume has room")
+fn sequential_baseline() -> [f64; 2] {
+    disk::sequential_write(&std::env::temp_dir(), 1).expect("the baseline run failed")
 }
 
 async fn small(program: &str, table: &mut Table) {
-    let (least, sync) = (bare(1, 1000, 0).latency, synced(1000).latency);
-    let told = alone(program, &[], P1).await;
-    for (at, share) in ["p50", "p99"].into_iter().enumerate() {
-        let (what, ms) = (format!("P1 {share}, ms"), told.number(&format!("/latency_ms/{share}")));
-        table.add(&what, ms, SYNC, sync[at]);
-        table.add(&what, ms, BARE, least[at]);
-        table.add(&format!("no broker: {BARE}, {share}, ms"), least[at], SYNC, sync[at]);
+    let (floor, sync) = (minimal_server(1, 1000, 0).latency, fsync_baseline(1000).latency);
+    let report = run_standalone(program, &[], P1).await;
+    for (index, percentile) in ["p50", "p99"].into_iter().enumerate() {
+        let (label, ms) =
+            (format!("P1 {percentile}, ms"), report.number(&format!("/latency_ms/{percentile}")));
+        table.add(&label, ms, SYNC, sync[index]);
+        table.add(&label, ms, MINIMAL_SERVER, floor[index]);
+        table.add(&format!("no broker: {MINIMAL_SERVER}, {percentile}, ms"), floor[index], SYNC, sync[index]);
     }
-    let told = alone(program, &[], &with_baseline(P2)).await;
-    let acks = told.number("/ops_per_s");
-    table.add("P2, acks/s", acks, BARE, bare(64, 100, 0).per_second);
-    table.add("P2, acks/s", acks, "an echo server", told.number("/baseline/loopback_per_s"));
+    let report = run_standalone(program, &[], &with_baseline(P2)).await;
+    let acks = report.number("/ops_per_s");
+    table.add("P2, acks/s", acks, MINIMAL_SERVER, minimal_server(64, 100, 0).per_second);
+    table.add("P2, acks/s", acks, "an echo server", report.number("/baseline/loopback_per_s"));
 }
 
 async fn large(program: &str, table: &mut Table) {
-    let mb_per_s = async |settings, load: &str| alone(program, settings, load).await.number("/mb_per_s");
+    let mb_per_s =
+        async |settings, load: &str| run_standalone(program, settings, load).await.number("/mb_per_s");
     let (mut plain, mut one_file) = (0.0, 0.0);
-    // P3 last: what follows is held against it.
+    // Run P3 last, because it is the baseline for the loads below.
     for (name, load) in [("P4", P4), ("P3", P3)] {
         let recycling = mb_per_s(RECYCLING, &format!("{load} --no-verify")).await;
-        let [grown, written_over] = streamed();
-        let what = format!("{name} at its retention (not read back), MB/s");
-        table.add(&what, recycling, "a file, streamed over", written_over);
-        let told = alone(program, &[], &with_baseline(load)).await;
-        let syncs = told.number("/baseline/disk_mb_per_s");
-        (plain, one_file) = (told.number("/mb_per_s"), grown);
-        table.add(&format!("{name}, MB/s"), plain, STREAMED, grown);
-        table.add(&format!("{name}, MB/s"), plain, "1 MiB syncs, written over", syncs);
+        let [append_rate, overwrite_rate] = sequential_baseline();
+        let label = format!("{name} with file recycling (unverified), MB/s");
+        table.add(&label, recycling, "sequential overwrite", overwrite_rate);
+        let report = run_standalone(program, &[], &with_baseline(load)).await;
+        let syncs = report.number("/baseline/disk_mb_per_s");
+        (plain, one_file) = (report.number("/mb_per_s"), append_rate);
+        table.add(&format!("{name}, MB/s"), plain, SEQUENTIAL, append_rate);
+        table.add(&format!("{name}, MB/s"), plain, "overwrite with an fsync per MiB", syncs);
     }
-    let files = disk::scattered(&std::env::temp_dir(), 1000, 100_000, 1).expect("the volume has room");
-    table.add("no broker: 1,000 files, MB/s", files, STREAMED, one_file);
+    let files =
+        disk::scattered_write(&std::env::temp_dir(), 1000, 100_000, 1).expect("the baseline run failed");
+    table.add("no broker: 1,000 files, MB/s", files, SEQUENTIAL, one_file);
     let topics = mb_per_s(&[], &format!("{P3} --topics 1000")).await;
     table.add("P5, MB/s", topics, "P3", plain);
-    table.add("P5, MB/s", topics, "1,000 files, appended to and synced", files);
+    table.add("P5, MB/s", topics, "append + fsync to 1,000 files", files);
     for codec in ["lz4", "zstd"] {
-        // Packing is the client's work, and more than one thread does.
-        let packed = mb_per_s(&[], &format!("{P3} --threads 2 --compression {codec}")).await;
-        table.add(&format!("P3, {codec}, MB/s"), packed, "P3", plain);
+        // The client compresses, and one thread cannot keep up.
+        let compressed = mb_per_s(&[], &format!("{P3} --threads 2 --compression {codec}")).await;
+        table.add(&format!("P3, {codec}, MB/s"), compressed, "P3", plain);
     }
     let mut broker = Broker::new(program);
     broker.start().await;
     let before = broker.core_seconds();
-    let told = load::run(program, broker.port(), seconds(), &format!("{P3} --no-verify"));
-    let micros = (broker.core_seconds() - before) * 1e6 / told.number("/operations");
-    table.add("P3, core thread, µs a request", micros, "its records", 100.0);
+    let report = load::run(program, broker.port(), seconds(), &format!("{P3} --no-verify"));
+    let micros = (broker.core_seconds() - before) * 1e6 / report.number("/operations");
+    table.add("P3, core thread, µs per request", micros, "records per request", 100.0);
 }
 
 async fn tail(program: &str, table: &mut Table) -> Result<(), Error> {
-    // In requests of 100 KB.
-    let full = (alone(program, &[], P3).await.number("/mb_per_s") * 10.0) as u32;
+    // The maximum rate, in 100 KB requests per second.
+    let full = (run_standalone(program, &[], P3).await.number("/mb_per_s") * 10.0) as u32;
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    // A thousandth of them must be more than one.
+    // Run long enough that p99.9 rests on more than one sample.
     let seconds = seconds().max(2);
     let load = |topic: &str, rate: u32| {
         let arguments = format!("{TAIL} --rate {rate} --warmup 1 --topic {topic}");
         load::run(program, broker.port(), seconds, &arguments)
     };
-    let bare =
-        |rate| paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the volume has room");
-    // Not counted: whoever came first behind P3 met a stall of the device of 0.1 to 0.2 s in every round.
+    let paced_baseline =
+        |rate| paced::measure(&broker.dir, 100_000, rate, seconds as u32).expect("the baseline run failed");
+    // Discard the first run. After P3, it hit a device stall of 0.1 to 0.2 s in every round.
     load("first", full / 2);
     for (name, topic, rate) in [("C1", "half", full / 2), ("C1 at half its rate", "quarter", full / 4)] {
-        let (least, bare_ms) = withheld(|| bare(rate));
-        let (told, ms) = withheld(|| load(topic, rate));
-        table.add(&format!("{name}, ms that the host withheld"), ms, PACED, bare_ms);
-        for ((share, key), least) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(least) {
+        let (floor, baseline_ms) = with_steal_time(|| paced_baseline(rate));
+        let (report, ms) = with_steal_time(|| load(topic, rate));
+        table.add(&format!("{name}, CPU steal, ms"), ms, PACED, baseline_ms);
+        for ((percentile, key), floor) in [("p99", "p99"), ("p99.9", "p999")].into_iter().zip(floor) {
             table.add(
-                &format!("{name}, {share}, ms"),
-                told.number(&format!("/latency_ms/{key}")),
+                &format!("{name}, {percentile}, ms"),
+                report.number(&format!("/latency_ms/{key}")),
                 PACED,
-                least,
+                floor,
             );
         }
     }
-    let probe = Probe::of(broker.pid());
-    let before = probe.kib();
-    // It is never asked for a page, so it acknowledges none.
+    let probe = Probe::new(broker.pid());
+    let before = probe.rss_kib();
+    // This subscription is never polled, so it never acknowledges.
     let _stopped = client.subscription("stopped", b"stopped").window(10_000).open();
-    // Several times what the broker may hold.
+    // Produce several times the broker's memory limit.
     for _ in 0..3 {
         load("stopped", full / 2);
     }
     table.add(
-        "C3, MiB after three times C1 beside a stopped consumer",
-        probe.kib() as f64 / 1024.0,
-        "before it",
+        "C3, MiB after three C1 runs with a stalled consumer",
+        probe.rss_kib() as f64 / 1024.0,
+        "before the runs",
         before as f64 / 1024.0,
     );
-    table.add("C3, MB at the most since its start", probe.peak_kib() as f64 * 1.024e-3, "the limit", 512.0);
-    // Its files go afterwards: that stalls the device.
+    table.add("C3, peak MB", probe.peak_rss_kib() as f64 * 1.024e-3, "the limit", 512.0);
+    // Keep the broker's files until after the next run, because deleting them stalls the device.
     broker.kill();
     tail_at_retention(program, full / 2, seconds, table).await;
     Ok(())
 }
 
-/// The state that a log is in for most of its life: no append changes the length of a file.
+/// Measures the steady state of a log at its retention limit, where appends overwrite recycled files.
 async fn tail_at_retention(program: &str, rate: u32, seconds: u64, table: &mut Table) {
     let mut broker = Broker::new(program);
     broker.settings = RECYCLING.to_vec();
     broker.dir.push("at-retention");
     broker.start().await;
     let load = format!("{TAIL} --rate {rate} --warmup 3 --no-verify");
-    let (told, ms) = withheld(|| load::run(program, broker.port(), seconds, &load));
-    let what = "C1 at its retention (not read back)";
-    table.add(&format!("{what}, ms that the host withheld"), ms, "of", (seconds + 3) as f64 * 1e3);
-    for (share, key, wanted) in [("p99", "p99", 3.0), ("p99.9", "p999", 10.0)] {
+    let (report, ms) = with_steal_time(|| load::run(program, broker.port(), seconds, &load));
+    let label = "C1 with file recycling (unverified)";
+    table.add(&format!("{label}, CPU steal, ms"), ms, "run time", (seconds + 3) as f64 * 1e3);
+    for (percentile, key, target) in [("p99", "p99", 3.0), ("p99.9", "p999", 10.0)] {
         table.add(
-            &format!("{what}, {share}, ms"),
-            told.number(&format!("/latency_ms/{key}")),
-            "wanted",
-            wanted,
+            &format!("{label}, {percentile}, ms"),
+            report.number(&format!("/latency_ms/{key}")),
+            "target",
+            target,
         );
     }
 }
@@ -260,72 +269,78 @@ async fn catch_up(program: &str, table: &mut Table) -> Result<(), Error> {
         "--scenario fetch --topic old --connections 2 --max 1000 --record-size 1000 --prepopulate {CATCH_UP_RECORDS}"
     );
     load::run(program, broker.port(), 1, &load);
-    // Appends leave the page cache.
-    disk::read(&broker.dir, Pages::Kept);
-    let cached = disk::read(&broker.dir, Pages::Kept);
+    // Warm the page cache, which appends do not populate.
+    disk::read(&broker.dir, PageCache::Keep);
+    let cached = disk::read(&broker.dir, PageCache::Keep);
     table.add(
         "C2 cached, one reader with checksums, MB/s",
-        read_through(&client).await?,
-        "its files read",
+        fetch_all(&client).await?,
+        "raw file read",
         cached,
     );
-    let limits = [("its files read", Pages::Kept), ("the same, their pages given back", Pages::GivenBack)];
-    let limits = limits.map(|(against, pages)| {
+    let limits =
+        [("raw file read", PageCache::Keep), ("raw file read with drop-behind", PageCache::DropBehind)];
+    let limits = limits.map(|(baseline_name, pages)| {
         disk::evict(&broker.dir);
-        (against, disk::read(&broker.dir, pages))
+        (baseline_name, disk::read(&broker.dir, pages))
     });
-    for (what, is_pushed) in [("C2 cold, MB/s", false), ("C2 cold, pushed, MB/s", true)] {
-        // A broker that has just read its files would keep them for whoever comes next.
+    for (label, is_pushed) in [("C2 cold, MB/s", false), ("C2 cold, pushed, MB/s", true)] {
+        // Restart the broker, which would otherwise keep recently read files cached for the next reader.
         broker.kill();
         let client = broker.start().await;
         disk::evict(&broker.dir);
-        let rate = if is_pushed { pushed_through(&client).await? } else { read_through(&client).await? };
-        limits.into_iter().for_each(|(against, limit)| table.add(what, rate, against, limit));
+        let rate = if is_pushed { stream_all(&client).await? } else { fetch_all(&client).await? };
+        limits.into_iter().for_each(|(baseline_name, limit)| table.add(label, rate, baseline_name, limit));
     }
     Ok(())
 }
 
-/// MB/s of one reader from the beginning to the end.
-async fn read_through(client: &Client) -> Result<f64, Error> {
+/// Fetches the entire topic with one reader and returns MB/s.
+async fn fetch_all(client: &Client) -> Result<f64, Error> {
     let mut fetch = Fetch { topic: Some("old".into()), max: 1000, ..Fetch::default() };
-    let (began, mut count) = (Instant::now(), 0);
+    let (started, mut count) = (Instant::now(), 0);
     while count < CATCH_UP_RECORDS {
         let page = client.read(fetch.clone()).await?;
-        assert!(page.count > 0, "only {count} records are there");
+        assert!(page.count > 0, "the topic ended after {count} records");
         (count, fetch.cursor) = (count + page.count, Some(page.next_cursor));
     }
-    Ok(f64::from(count) / 1e3 / began.elapsed().as_secs_f64())
+    Ok(f64::from(count) / 1e3 / started.elapsed().as_secs_f64())
 }
 
-/// The same of one subscription: the next page is on its way while it takes one.
-async fn pushed_through(client: &Client) -> Result<f64, Error> {
+/// Reads the entire topic through one push stream, which overlaps transfer and processing, and returns MB/s.
+async fn stream_all(client: &Client) -> Result<f64, Error> {
     let mut subscription = client.subscription("old", b"behind").max(1000).window(10_000).open();
-    // Its login is not measured, so its first page is not counted.
-    let left = CATCH_UP_RECORDS - subscription.next().await?.count;
-    let (began, mut count) = (Instant::now(), 0);
-    while count < left {
+    // Exclude the first page, whose latency includes the login.
+    let remaining = CATCH_UP_RECORDS - subscription.next().await?.count;
+    let (started, mut count) = (Instant::now(), 0);
+    while count < remaining {
         subscription.ack().await?;
         count += subscription.next().await?.count;
     }
-    Ok(f64::from(count) / 1e3 / began.elapsed().as_secs_f64())
+    Ok(f64::from(count) / 1e3 / started.elapsed().as_secs_f64())
 }
 
 async fn replicated(program: &str, table: &mut Table) {
     let mut cluster = Cluster::new(program, "1");
     cluster.start().await;
     let at_primary = async |topic: &str, load: &str| {
-        let port = cluster.client_port(copies::topic(&cluster, topic).await[0]);
+        let port = cluster.client_port(replication::create_replicated_topic(&cluster, topic).await[0]);
         load::run(program, port, seconds(), &format!("{load} --topic {topic} --warmup 1"))
     };
-    let third = streamed()[0] / 3.0;
-    let told = at_primary("large", P3).await;
-    table.add("R1 as P3, MB/s", told.number("/mb_per_s"), "a third of a new file, streamed", third);
-    let told = at_primary("small", &with_baseline(P2)).await;
-    table.add("R1 as P2, acks/s", told.number("/ops_per_s"), BARE, bare(64, 100, 2).per_second);
+    let third = sequential_baseline()[0] / 3.0;
+    let report = at_primary("large", P3).await;
+    table.add("R1 as P3, MB/s", report.number("/mb_per_s"), "one third of sequential append", third);
+    let report = at_primary("small", &with_baseline(P2)).await;
     table.add(
         "R1 as P2, acks/s",
-        told.number("/ops_per_s"),
+        report.number("/ops_per_s"),
+        MINIMAL_SERVER,
+        minimal_server(64, 100, 2).per_second,
+    );
+    table.add(
+        "R1 as P2, acks/s",
+        report.number("/ops_per_s"),
         "an echo server",
-        told.number("/baseline/loopback_per_s"),
+        report.number("/baseline/loopback_per_s"),
     );
 }

@@ -1,4 +1,4 @@
-//! What is measured, and how much of it.
+//! The benchmark cases and their runner.
 
 mod active;
 mod append;
@@ -13,22 +13,22 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use serde::Serialize;
 
-use crate::check::Checked;
+use crate::check::Verified;
 use crate::machine::Machine;
 use crate::payload::Payloads;
 use crate::report::{Report, Row};
 
-/// A part of the run that can be chosen.
+/// A selectable benchmark case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Case {
-    /// What copies cost that nobody uses, sealed or not. First, because freed memory of the others would hide it.
+    /// The cost of idle replicas. Runs first, because memory freed by other cases would hide it.
     Idle,
     /// One durable append at a time.
     Append,
-    /// One appender against many that wait together.
+    /// Group commit: one appender compared with many concurrent ones.
     Group,
-    /// Many segments against one.
+    /// Many segments compared with one.
     Many,
     /// Recovery, verification and reading of cached data.
     Scan,
@@ -38,7 +38,7 @@ impl Case {
     /// Every case, in the order they run.
     pub const ALL: [Self; 5] = [Self::Idle, Self::Append, Self::Group, Self::Many, Self::Scan];
 
-    /// What a person calls it.
+    /// The name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -51,20 +51,18 @@ impl Case {
     }
 }
 
-/// How much of everything.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where to measure; made if missing. What is left there by an earlier run is not touched.
+    /// The working directory, created if missing. Existing contents are left alone.
     pub dir: PathBuf,
-    /// A tiny run, whose numbers mean nothing.
+    /// Runs a smoke test, whose results are not meaningful.
     pub quick: bool,
     /// Rounds of each measurement.
     pub rounds: usize,
-    /// Which cases.
     pub cases: Vec<Case>,
 }
 
-/// What a case needs.
 #[derive(Debug)]
 struct Context<'a> {
     dir: PathBuf,
@@ -74,26 +72,26 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// `full`, or `quick` in a tiny run.
+    /// Picks the workload size for a full or a quick run.
     fn amount(&self, full: u64, quick: u64) -> u64 {
         if self.quick { quick } else { full }
     }
 }
 
-/// What a case gives.
 #[derive(Debug, Default)]
 struct Outcome {
     rows: Vec<Row>,
-    checked: Vec<Checked>,
+    verified: Vec<Verified>,
 }
 
-/// Runs the plan. `said` is told what is being done.
+/// Runs the plan, calling `on_case` with each case's name as it starts.
 ///
 /// # Errors
-/// When the machine fails, and when anything that was acknowledged is not read back as it was written.
-pub fn run(plan: &Plan, said: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
-    std::fs::create_dir_all(&plan.dir).with_context(|| format!("making {}", plan.dir.display()))?;
-    let machine = Machine::look(&plan.dir);
+///
+/// Fails on an I/O error, or if acknowledged data is not read back unchanged.
+pub fn run(plan: &Plan, on_case: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
+    std::fs::create_dir_all(&plan.dir).with_context(|| format!("creating {}", plan.dir.display()))?;
+    let machine = Machine::detect(&plan.dir);
     let mut lengths = vec![group::PAYLOAD_BYTES, many::PAYLOAD_BYTES, sealed::PAYLOAD_BYTES];
     lengths.extend(append::PAYLOADS);
     lengths.extend(scan::PAYLOADS);
@@ -107,7 +105,7 @@ pub fn run(plan: &Plan, said: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         verified_bytes: 0,
     };
     for case in Case::ALL.into_iter().filter(|case| plan.cases.contains(case)) {
-        said(case.name());
+        on_case(case.name());
         let scratch = Scratch::new(&plan.dir, case.name())?;
         let context = Context {
             dir: scratch.dir.clone(),
@@ -124,13 +122,13 @@ pub fn run(plan: &Plan, said: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         };
         let outcome = outcome.with_context(|| format!("case {}", case.name()))?;
         report.rows.extend(outcome.rows);
-        report.verified_batches += outcome.checked.iter().map(|checked| checked.batches).sum::<u64>();
-        report.verified_bytes += outcome.checked.iter().map(|checked| checked.bytes).sum::<u64>();
+        report.verified_batches += outcome.verified.iter().map(|verified| verified.batches).sum::<u64>();
+        report.verified_bytes += outcome.verified.iter().map(|verified| verified.bytes).sum::<u64>();
     }
     Ok(report)
 }
 
-/// A directory of one case; removed when the case ends, however it ends.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     pub(crate) dir: PathBuf,
@@ -139,30 +137,30 @@ pub(crate) struct Scratch {
 impl Scratch {
     pub(crate) fn new(parent: &Path, case: &str) -> anyhow::Result<Self> {
         let dir = parent.join(format!("malachi-bench-{case}-{}", std::process::id()));
-        // Fails when it exists: nothing of somebody else's is measured, or removed at the end.
-        std::fs::create_dir(&dir).with_context(|| format!("making {}", dir.display()))?;
+        // Fails if the directory exists, so that unrelated files are never measured or deleted.
+        std::fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
         Ok(Self { dir })
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What could not be removed is left for a person; the numbers stand.
+        // A failed cleanup does not invalidate the results.
         let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-/// How long something took, and what it gave.
+/// Runs `work` and returns its duration and result.
 fn timed<T>(work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(Duration, T)> {
     let started = Instant::now();
-    let given = work()?;
-    Ok((started.elapsed(), given))
+    let result = work()?;
+    Ok((started.elapsed(), result))
 }
 
-/// Operations in a second.
-fn rate(operations: u64, took: Duration) -> f64 {
-    // Far below what an f64 holds exactly.
+/// Operations per second.
+fn rate(operations: u64, elapsed: Duration) -> f64 {
+    // Small enough to be exact in an f64.
     #[allow(clippy::cast_precision_loss)]
     let operations = operations as f64;
-    operations / took.as_secs_f64()
+    operations / elapsed.as_secs_f64()
 }

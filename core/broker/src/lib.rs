@@ -1,102 +1,70 @@
-//! One node: routes each event to the machine that owns it.
+//! A broker node as a deterministic state machine.
 //!
-//! [`Node::step`] takes an [`Event`] and appends [`Action`]s; a driver performs them and brings back what came
-//! of them as further events. Nothing here reads a clock, opens a file or draws randomness.
+//! [`Node::step`] takes an [`Event`] and appends [`Action`]s. A driver (the server or the simulator) performs
+//! the actions and feeds their results back as new events. This crate does no I/O, reads no clock and uses
+//! only seeded randomness.
 //!
-//! ```text
-//! Request ─▶ produce ─▶ segments ─▶ ending        Request ─▶ fetch ─▶ reading ─▶ cut
-//!                │          │          │                       │         │
-//!              route ───────┴── meta ──┴───────────────────────┴─────────┘
-//!                                 └─▶ core/consensus     store (core/storage)
-//! ```
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`api`] | Events, actions, configuration and statistics. Start here. |
+//! | [`node`] | The step function, which dispatches events to the modules below. |
+//! | [`mod@write`] | Produce: partitioning, offset assignment, replication and sealing. |
+//! | [`read`] | Fetch, long polls, push streams and seek. |
+//! | [`groups`] | Consumer groups: membership, assignment, commits and lag. |
+//! | [`auth`] | Logins, users and ACLs. |
+//! | `admin` | Topic and policy operations, and `explain`. |
+//! | [`maintenance`] | Failover, repair, retention, scrubbing and automatic split/merge. |
+//! | [`control`] | Cluster bootstrap, Raft group membership, the ring and feature flags. |
+//! | `replica` | One interface to local and remote segment replicas. |
+//! | [`metadata`](mod@crate::metadata) | Proposals, read barriers and the local view of the metadata. |
+//! | `runtime` | Peer liveness, randomness and store request tracking. |
 
-pub mod action;
+mod admin;
+pub mod api;
 pub mod auth;
-pub mod config;
-pub mod event;
-mod explain;
-pub mod forming;
+pub mod control;
+pub mod groups;
+pub mod maintenance;
+pub mod metadata;
+pub mod mutants;
 pub mod node;
-
-mod ahead;
-mod behind;
-mod cluster;
-pub mod commit;
-mod control;
-mod copies;
-mod cut;
-mod elsewhere;
-mod ending;
-pub mod fetch;
-mod followers;
-mod gather;
-pub mod gauges;
-mod groups;
-pub mod healing;
-mod holders;
-mod inspect;
-mod lag;
-mod late;
-mod liveness;
-mod login;
-mod loss;
-pub mod meta;
-mod orphans;
-mod outlet;
-mod owner;
-mod peers;
-mod place;
-pub mod planted;
-mod policies;
-pub mod produce;
-mod producers;
-mod progress;
-mod random;
-mod reading;
-mod records;
-mod replace;
-mod requests;
-mod resize;
-mod rests;
-mod retention;
-mod route;
-mod routes;
-mod scrub;
-mod seek;
-mod segments;
-mod skips;
-mod spread;
-mod streams;
-mod successor;
+pub mod read;
+mod replica;
+mod runtime;
+#[cfg(feature = "mutants")]
+pub mod test_hooks;
 #[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#[allow(clippy::unwrap_used)]
 mod tests;
-mod tiles;
-mod topics;
-mod trouble;
-pub mod upkeep;
-mod users;
-mod waiters;
-mod watch;
-#[cfg(feature = "planted")]
-pub mod witness;
+pub mod write;
 
+pub use ::metadata::cluster::{LockoutRules, Policy, Setting};
 pub use ::placement::place::Policy as PlacementPolicy;
-pub use action::{
-    Action, Actions, Cause, Credentials, Effective, Fetched, GroupInfo, MemberInfo, Notice, RangeInfo,
-    RangeState, Reply, Run, Source, Stop, TopicPolicy, TopicSummary, Unlisted, UserInfo,
+pub use api::action::{
+    Action, Actions, Credentials, EffectiveSetting, Fetched, GroupInfo, LogEvent, MemberInfo, RangeInfo,
+    RangeState, RecordSlice, RegistrationConflict, Reply, SealCause, SettingSource, StopReason, TopicPolicy,
+    TopicSummary, UserInfo,
 };
+pub use api::config::{
+    BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
+};
+pub use api::event::{
+    AclGrant, AdminRequest, CallId, ClusterRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Login,
+    Membership, PeerEvent, PolicyRequest, Produce, Request, RequestId, RpcId, StreamAck, Subscribe,
+    UserRequest, Volume,
+};
+pub use api::stats::{ClusterGauges, Gauges, QuorumStats};
 pub use auth::{Operation, Permissions, Role, Session};
-pub use config::{Config, Formation, MinDomains, Own, Placement, Rebalance, SeedUser, Sweep, Timing};
 pub use control::FLAGS;
-pub use event::{
-    Admin, AskId, CallId, Commit, ConnectionId, Event, Fetch, Form, Login, Membership, OfCluster, PeerEvent,
-    Policies, Produce, Request, RequestId, Right, StreamAck, Subscribe, Users, Volume,
-};
-pub use gauges::{ClusterGauges, Gauges, Quorums};
-pub use lag::{GroupLags, LaggingGroup};
-pub use metadata::cluster::{LockoutRules, Policy, Setting};
+pub use groups::lag::{GroupLags, LaggingGroup};
 pub use node::Node;
-pub use producers::Repeats;
-pub use spread::Crowded;
-pub use trouble::Failures;
+pub use replica::disk_health::StorageFailures;
+pub use write::idempotence::DedupStats;
+pub use write::replica_placement::DomainViolations;
+
+/// Whether any core crate contains the deliberate bugs that test the simulator.
+pub const HAS_MUTANTS: bool = cfg!(feature = "mutants")
+    || consensus::HAS_MUTANTS
+    || membership::HAS_MUTANTS
+    || raft::HAS_MUTANTS
+    || storage::HAS_MUTANTS;

@@ -1,139 +1,146 @@
-//! Batches packed and unpacked: bytes to bytes, within bounds.
+//! Bounded compression and decompression of record batches.
 //!
 //! ```text
-//! packed = plain length:u32 data        data = one LZ4 block, or one or more Zstandard frames
+//! compressed = uncompressed length:u32 data        data = one LZ4 block, or one or more Zstandard frames
 //! ```
 //!
-//! Owns that form and the only calls of the libraries behind it. Knows nothing of frames, disks or clients.
+//! This crate defines that format and is the only caller of the codec libraries. It knows nothing about
+//! frames, disks or clients.
 //!
 //! Invariants:
-//! - the plain length is compared with the bound, and with what so many bytes can come to at all, before anything is
-//!   allocated for it, and never is more allocated than it says;
-//! - what unpacks has exactly the length it says, and what was checked holds exactly the records it says.
+//! - Before allocating, the declared length is checked against the caller's limit and the codec's maximum
+//!   ratio. No more than the declared length is ever allocated.
+//! - Decompressed data has exactly the declared length, and a checked batch has exactly the declared record
+//!   count.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::Compression;
 use types::limits;
-use types::record::Walk;
+use types::record::RecordScanner;
 
-/// Bytes in front of the packed data.
-pub const HEAD_BYTES: usize = 4;
-/// How hard Zstandard tries: its own default, which is where more begins to cost much.
+/// Size of the length prefix before the compressed data.
+pub const HEADER_BYTES: usize = 4;
+/// Zstandard's default level. Higher levels cost much more CPU.
 const ZSTD_LEVEL: i32 = 3;
-/// Most bytes that one byte of an LZ4 block stands for.
+/// Maximum output bytes per byte of an LZ4 block.
 const LZ4_RATIO_MAX: usize = 255;
-/// Records that do not pack grow by no more than this part, twice what either library may need,
-const GROWTH_SHARE_MAX: usize = 128;
-/// and so many bytes.
-const GROWTH_BYTES_MAX: usize = 256;
-/// Most bytes that one block of Zstandard comes to, and the fewest that one takes.
+/// Incompressible input may grow by `len / EXPANSION_DIVISOR`, twice what either library needs.
+const EXPANSION_DIVISOR: usize = 128;
+/// Fixed allowance for incompressible input, in addition to the proportional one.
+const EXPANSION_BYTES_MAX: usize = 256;
+/// Maximum decompressed size and minimum encoded size of one Zstandard block.
 const ZSTD_BLOCK: (usize, usize) = (128 * 1024, 4);
 
-/// Why bytes are not packed records.
+/// Why a compressed batch is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// They say that they come to more than is taken.
-    #[error("{bytes} bytes of records where {max} are the most")]
+    /// The declared uncompressed length exceeds the limit.
+    #[error("{bytes} bytes of records exceed the limit of {max}")]
     TooLarge {
-        /// So much, if that is true.
+        /// The declared length, not verified.
         bytes: usize,
-        /// The most.
         max: usize,
     },
-    /// They do not unpack to what they say.
-    #[error("not what {} packs", .0.name())]
+    /// The data is corrupt or does not decompress to the declared length.
+    #[error("invalid {} data", .0.name())]
     Undecodable(Compression),
-    /// They unpack, but not to so many whole records.
-    #[error("not the records they are said to be")]
-    OtherRecords,
-    /// They are larger than any packer makes them: something else travels with the records.
-    #[error("much larger packed than plain")]
+    /// The data decompresses, but not to the declared number of complete records.
+    #[error("the data does not contain the declared number of valid records")]
+    RecordMismatch,
+    /// The data is larger than any compressor would produce, so it contains something other than records.
+    #[error("the compressed data is much larger than its content")]
     Padded,
 }
 
-/// Packs records. `None` when that is no gain, when there are more than [`limits::BATCH_PLAIN_BYTES_MAX`] bytes of them, or
-/// when they are to lie as they are.
+/// Compresses records. Returns `None` if that saves no space, if the input exceeds
+/// [`limits::BATCH_UNCOMPRESSED_BYTES_MAX`], or if the codec is `None`.
 #[must_use]
-pub fn pack(compression: Compression, plain: &[u8]) -> Option<Bytes> {
-    if plain.len() > limits::BATCH_PLAIN_BYTES_MAX {
+pub fn compress(compression: Compression, uncompressed: &[u8]) -> Option<Bytes> {
+    if uncompressed.len() > limits::BATCH_UNCOMPRESSED_BYTES_MAX {
         return None;
     }
-    let room = match compression {
+    let bound = match compression {
         Compression::None => return None,
-        Compression::Lz4 => lz4_flex::block::get_maximum_output_size(plain.len()),
-        Compression::Zstd => zstd_safe::compress_bound(plain.len()),
+        Compression::Lz4 => lz4_flex::block::get_maximum_output_size(uncompressed.len()),
+        Compression::Zstd => zstd_safe::compress_bound(uncompressed.len()),
     };
-    let mut packed = BytesMut::with_capacity(HEAD_BYTES + room);
-    packed.put_u32(u32::try_from(plain.len()).expect("the limit is below 4 GiB"));
-    packed.resize(HEAD_BYTES + room, 0);
-    let data = &mut packed[HEAD_BYTES..];
+    let mut compressed = BytesMut::with_capacity(HEADER_BYTES + bound);
+    compressed.put_u32(u32::try_from(uncompressed.len()).expect("the limit is below 4 GiB"));
+    compressed.resize(HEADER_BYTES + bound, 0);
+    let data = &mut compressed[HEADER_BYTES..];
     let bytes = match compression {
         Compression::None => return None,
-        Compression::Lz4 => lz4_flex::block::compress_into(plain, data).ok()?,
-        Compression::Zstd => zstd_safe::compress(data, plain, ZSTD_LEVEL).ok()?,
+        Compression::Lz4 => lz4_flex::block::compress_into(uncompressed, data).ok()?,
+        Compression::Zstd => zstd_safe::compress(data, uncompressed, ZSTD_LEVEL).ok()?,
     };
-    packed.truncate(HEAD_BYTES + bytes);
-    // Room that was needed for the worst case is not kept for as long as the records are.
-    (packed.len() < plain.len()).then(|| Bytes::copy_from_slice(&packed))
+    compressed.truncate(HEADER_BYTES + bytes);
+    // Copy the result so that the batch does not pin the worst-case allocation.
+    (compressed.len() < uncompressed.len()).then(|| Bytes::copy_from_slice(&compressed))
 }
 
-/// How many bytes of records packed bytes come to, as they say; not more than `max`, and not more than they can.
+/// Returns the declared uncompressed length, after checking it against `max` and the codec's maximum ratio.
 ///
-/// Of records that are not packed it is how many there are, whatever `max` is.
-pub fn plain_len(compression: Compression, records: &[u8], max: usize) -> Result<usize, Error> {
+/// For uncompressed records, returns their length regardless of `max`.
+pub fn uncompressed_len(compression: Compression, records: &[u8], max: usize) -> Result<usize, Error> {
     let undecodable = Error::Undecodable(compression);
     if compression.is_none() {
         return Ok(records.len());
     }
-    let (head, data) = records.split_first_chunk::<HEAD_BYTES>().ok_or(undecodable)?;
-    let bytes = u32::from_be_bytes(*head) as usize;
+    let (header, data) = records.split_first_chunk::<HEADER_BYTES>().ok_or(undecodable)?;
+    let bytes = u32::from_be_bytes(*header) as usize;
     if bytes > max {
         return Err(Error::TooLarge { bytes, max });
     }
-    let possible = match compression {
+    let len_max = match compression {
         Compression::None => usize::MAX,
         Compression::Lz4 => data.len().saturating_mul(LZ4_RATIO_MAX),
         Compression::Zstd => (data.len() / ZSTD_BLOCK.1).saturating_mul(ZSTD_BLOCK.0),
     };
-    if bytes == 0 || bytes > possible { Err(undecodable) } else { Ok(bytes) }
+    if bytes == 0 || bytes > len_max { Err(undecodable) } else { Ok(bytes) }
 }
 
-/// Unpacks records of which it is known that they were packed here, or checked: at most `max` bytes.
+/// Decompresses records to at most `max` bytes. The input must have been compressed locally or passed
+/// [`check`].
 ///
-/// Those that are not packed are given back as they are, whatever `max` is.
-pub fn unpack(compression: Compression, records: &Bytes, max: usize) -> Result<Bytes, Error> {
-    let bytes = plain_len(compression, records, max)?;
-    let mut plain = match compression {
+/// Uncompressed records are returned unchanged regardless of `max`.
+pub fn decompress(compression: Compression, records: &Bytes, max: usize) -> Result<Bytes, Error> {
+    let bytes = uncompressed_len(compression, records, max)?;
+    let mut uncompressed = match compression {
         Compression::None => return Ok(records.clone()),
         Compression::Lz4 | Compression::Zstd => BytesMut::zeroed(bytes),
     };
-    let data = &records[HEAD_BYTES..];
-    let unpacked = match compression {
+    let data = &records[HEADER_BYTES..];
+    let decompressed_len = match compression {
         Compression::None => return Ok(records.clone()),
-        Compression::Lz4 => lz4_flex::block::decompress_into(data, &mut plain).ok(),
-        Compression::Zstd => zstd_safe::decompress(&mut plain[..], data).ok(),
+        Compression::Lz4 => lz4_flex::block::decompress_into(data, &mut uncompressed).ok(),
+        Compression::Zstd => zstd_safe::decompress(&mut uncompressed[..], data).ok(),
     };
-    if unpacked == Some(bytes) { Ok(plain.freeze()) } else { Err(Error::Undecodable(compression)) }
+    if decompressed_len == Some(bytes) {
+        Ok(uncompressed.freeze())
+    } else {
+        Err(Error::Undecodable(compression))
+    }
 }
 
-/// Whether packed bytes unpack to exactly `count` whole records, and at most `max` bytes. What they unpack to is dropped.
+/// Verifies that the data decompresses to exactly `count` complete records and at most `max` bytes. Discards
+/// the output.
 pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) -> Result<(), Error> {
-    let bytes = plain_len(compression, records, max)?;
-    // Every bound counts what they come to, so they must not be much more than that as they lie.
-    if records.len() > bytes + bytes / GROWTH_SHARE_MAX + GROWTH_BYTES_MAX {
+    let bytes = uncompressed_len(compression, records, max)?;
+    // All limits count uncompressed bytes, so the stored size must not be much larger than that.
+    if records.len() > bytes + bytes / EXPANSION_DIVISOR + EXPANSION_BYTES_MAX {
         return Err(Error::Padded);
     }
-    // Nobody has to unpack it to see that.
+    // An impossible count can be rejected without decompressing.
     if bytes / limits::RECORD_BYTES_MIN < count as usize || count == 0 {
-        return Err(Error::OtherRecords);
+        return Err(Error::RecordMismatch);
     }
-    let plain = unpack(compression, records, max)?;
-    let mut walked = 0_u32;
-    for span in Walk::new(&plain) {
-        span.map_err(|_| Error::OtherRecords)?;
-        walked += 1;
+    let uncompressed = decompress(compression, records, max)?;
+    let mut found = 0_u32;
+    for span in RecordScanner::new(&uncompressed) {
+        span.map_err(|_| Error::RecordMismatch)?;
+        found += 1;
     }
-    if walked == count { Ok(()) } else { Err(Error::OtherRecords) }
+    if found == count { Ok(()) } else { Err(Error::RecordMismatch) }
 }
 
 #[cfg(test)]

@@ -1,158 +1,99 @@
-//! What the groups of a node ask for, and tell of.
+//! The output of the Raft host.
 
 use bytes::Bytes;
-use raft::{Entry, Members, ProposalId, ReadId, Refusal, ReplicaId, Role, SnapshotOrder};
+use raft::{Entry, Members, ProposalId, ReadId, Refusal, ReplicaId, Role, SnapshotRequest};
 use storage::disk::Job;
 use storage::raft_log;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-/// Something the caller must do or may want to know, in this order and one at a time: a snapshot is of the machine as
-/// it is when it is asked for.
+/// A request or notification for the caller. Handle actions one at a time and in order, because a snapshot
+/// must capture the state machine exactly as it is when requested.
 #[derive(Debug)]
 pub enum Action {
-    /// Run a job on the log's disk; hand its completion to [`crate::Host::complete`].
+    /// Run a job on the log's disk and pass its completion to [`crate::Host::complete`].
     Disk(Job),
-    /// The log was read: every group this node is a replica of was told of.
-    Listed,
-    /// The node is a replica of the group, which waits for [`crate::Host::begin`]. What the caller has of an earlier
-    /// replica of the group is of no use any more; it need not have been told that it left.
-    Found {
-        /// Which group.
+    /// The log has been read, and every stored replica has been reported.
+    Loaded,
+    /// A local replica is ready and waits for [`crate::Host::start_group`]. Discard the state of any earlier
+    /// replica of the group, even if no `Left` was emitted for it.
+    ReplicaLoaded {
         group: VnodeId,
-        /// The machine to begin with, encoded; `None` for one that nothing was applied to.
+        /// The encoded initial state, or `None` for an empty state machine.
         state: Option<Bytes>,
-        /// Whether nothing was ever decided as far as the log tells: an earlier start may have left what the group
-        /// begins with, and gone no further.
+        /// Whether the log shows no committed entry. An earlier boot may have written the initial membership
+        /// and nothing more.
         is_blank: bool,
     },
-    /// What the replica had stored is damaged or gone. It takes no part any more; the group's leader has to replace
-    /// it by another replica, on this node or elsewhere.
-    Lost {
-        /// Which group.
-        group: VnodeId,
-        /// What this node was in it.
-        replica: ReplicaId,
-    },
-    /// A member of a group that is led here says that what it had stored is gone: it has to be replaced. Told again and
-    /// again as long as it is a member.
-    MemberLost {
-        /// Which group.
-        group: VnodeId,
-        /// Where the member is.
-        node: NodeId,
-    },
-    /// The node is no replica of the group any more, and has forgotten what it had of it.
-    Left {
-        /// Which group.
-        group: VnodeId,
-    },
-    /// Apply a committed entry to the group's machine, now.
+    /// The local replica's data is corrupt or missing, and it no longer participates. The leader must replace
+    /// it with a new replica, on this node or another.
+    ReplicaLost { group: VnodeId, replica: ReplicaId },
+    /// A member of a group led by this node reports that it has lost its data and must be replaced. Repeats
+    /// until the member is removed.
+    MemberLost { group: VnodeId, node: NodeId },
+    /// This node has left the group and deleted its data.
+    Left { group: VnodeId },
+    /// Apply a committed entry to the group's state machine now.
     Apply {
-        /// Which group.
         group: VnodeId,
-        /// The entry, with the data that was proposed.
         entry: Entry,
-        /// The proposal it came from, when it was made here in this process.
+        /// Set if this process proposed the entry.
         proposal: Option<ProposalId>,
     },
-    /// Replace the group's machine.
+    /// Replace the group's state machine with a snapshot.
     Restore {
-        /// Which group.
         group: VnodeId,
-        /// The last entry it covers.
+        /// The last index that the snapshot covers.
         index: RaftIndex,
-        /// The encoded machine.
+        /// The encoded state.
         state: Bytes,
     },
-    /// Encode the group's machine as it is now and hand it to [`crate::Host::save`], or say
-    /// [`crate::Host::not_saved`].
+    /// Encode the group's current state and pass it to [`crate::Host::save_snapshot`], or call
+    /// [`crate::Host::skip_snapshot`].
     TakeSnapshot {
-        /// Which group.
         group: VnodeId,
-        /// Echoed.
-        order: SnapshotOrder,
+        /// Pass this back unchanged.
+        order: SnapshotRequest,
     },
-    /// The group has other members.
+    /// The group's membership changed.
     MembersChanged {
-        /// Which group.
         group: VnodeId,
-        /// The entry that changed them.
+        /// Index of the configuration entry.
         index: RaftIndex,
-        /// The members now.
         members: Members,
-        /// The proposal it came from, when it was made here in this process: it succeeded.
+        /// Set if this process proposed the change.
         proposal: Option<ProposalId>,
     },
-    /// The replica's part in the group changed.
-    RoleChanged {
-        /// Which group.
-        group: VnodeId,
-        /// Its part now.
-        role: Role,
-        /// In which term.
-        term: Term,
-    },
-    /// The proposal certainly did not, and will not, become an entry.
-    Refused {
-        /// Which group.
-        group: VnodeId,
-        /// Which proposal.
-        id: ProposalId,
-        /// Why.
-        reason: Refusal,
-    },
-    /// Nobody here will learn whether the proposal becomes an entry.
-    Unknown {
-        /// Which group.
-        group: VnodeId,
-        /// Which proposal.
-        id: ProposalId,
-    },
-    /// Everything committed when the read was asked for is applied.
-    ReadReady {
-        /// Which group.
-        group: VnodeId,
-        /// Which read.
-        id: ReadId,
-    },
-    /// The read cannot be answered here.
-    ReadRefused {
-        /// Which group.
-        group: VnodeId,
-        /// Which read.
-        id: ReadId,
-        /// Why.
-        reason: Refusal,
-    },
-    /// A replica stopped, because another said what cannot be true if everything that was durable here still is. One
-    /// that lacks what it had is [`Action::Lost`] as well.
-    Contradiction {
-        /// Which group.
-        group: VnodeId,
-        /// What was said.
-        what: raft::Contradiction,
-    },
-    /// The log takes no more writes in this process: every replica stops.
-    Failed {
-        /// For people.
-        detail: String,
-    },
-    /// What was found cannot be used.
+    /// The local replica's role changed.
+    RoleChanged { group: VnodeId, role: Role, term: Term },
+    /// The proposal was not committed and never will be.
+    Refused { group: VnodeId, id: ProposalId, reason: Refusal },
+    /// This node cannot determine whether the proposal will be committed.
+    OutcomeUnknown { group: VnodeId, id: ProposalId },
+    /// All entries committed before the read was requested have been applied.
+    ReadReady { group: VnodeId, id: ReadId },
+    /// This replica cannot serve the read.
+    ReadRefused { group: VnodeId, id: ReadId, reason: Refusal },
+    /// A replica stopped because a peer's message contradicts its durable state. If it has lost entries,
+    /// [`Action::ReplicaLost`] is emitted too.
+    Contradiction { group: VnodeId, contradiction: raft::SafetyViolation },
+    /// The log accepts no more writes until the process restarts. All replicas stop.
+    Failed { detail: String },
+    /// The stored data is unusable.
     Stop(Stop),
-    /// Something an operator would ask about.
-    Notice(raft_log::Notice),
+    /// An event for the operator's log.
+    LogEvent(raft_log::LogEvent),
 }
 
-/// Why what was found cannot be used.
+/// Why the stored data is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
     /// The directory cannot be read.
     #[error("{0}")]
     Unreadable(String),
-    /// A later build wrote it.
+    /// A newer build wrote the data.
     #[error("{0}")]
     LaterFormat(String),
-    /// It does not decode, or contradicts itself.
+    /// The data is malformed or inconsistent.
     #[error("{0}")]
     Damaged(String),
 }

@@ -1,27 +1,30 @@
-//! Every Raft group of one node, over one log and one clock.
+//! Multi-Raft: runs all Raft groups of one node over one shared log and one clock.
 //!
-//! Owns which replicas this node is and was (`registry`), the way between a group's words and the log's
-//! (`host::ledger`), one tick for all groups, and what nodes tell each other about a group beside its own messages
-//! (`letter`). Does not know what an entry says, where nodes are, or how bytes travel.
+//! `registry` records the node's current and former replicas, `host::persistence` connects the groups to the
+//! log, and `envelope` defines the messages between nodes. Entry contents, addressing and transport belong to
+//! the caller.
 //!
 //! Invariants:
-//! - a node is a replica only after its own list, which is in the same log, says so durably; it is never again a
-//!   replica of a number it once was, whatever became of the files;
-//! - what a replica that was replaced had stored is gone before its successor begins;
-//! - a replica that left answers on until a leader says that it may forget;
-//! - a snapshot that replaces a log is durable before anything that was asked for after it is begun.
+//! - A replica starts only after the registry, which is stored in the same log, has recorded it durably. A
+//!   node never reuses a replica id, whatever happens to its files.
+//! - A replaced replica's data is deleted before its successor starts.
+//! - A removed replica keeps responding until a leader confirms that it may delete its state.
+//! - A snapshot that replaces a log is durable before any later storage request starts.
 
 pub mod action;
-pub mod beats;
+pub mod envelope;
+pub mod heartbeat_batch;
 pub mod host;
-pub mod letter;
-#[cfg(feature = "planted")]
-pub mod planted;
+#[cfg(feature = "mutants")]
+pub mod mutants;
 mod registry;
 #[cfg(test)]
 mod tests;
 
 pub use action::{Action, Stop};
-pub use beats::Beat;
+pub use envelope::RaftEnvelope;
+pub use heartbeat_batch::Heartbeat;
 pub use host::{Config, Host};
-pub use letter::Letter;
+
+/// Whether this build contains the deliberate bugs that test the simulator.
+pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

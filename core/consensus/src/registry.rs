@@ -1,14 +1,14 @@
-//! Which replicas this node is and was.
+//! The durable record of this node's current and former Raft replicas.
 //!
-//! Owns the list, its bytes, and what may follow what. The list is kept in the log as a group of its own that nobody
-//! votes on: an entry for each change, a snapshot of the whole now and then. Does not write it (`host::roster`).
+//! The registry is stored in the shared log as a local pseudo-group, with one entry per change and an
+//! occasional snapshot. This module defines its states and encoding, and `host::lifecycle` writes it.
 //!
 //! ```text
-//!            ┌──────────▶ Is ──────────┐
-//!  nothing ──┤            ▲            ├──▶ Was ──▶ (a higher number) Becomes
-//!            └▶ Becomes ──┘            │
-//!                 ▲ what was stored    │
-//!                 │ is removed first   │
+//!            ┌──────────▶ Active ──────┐
+//!  absent ───┤            ▲            ├──▶ Removed ──▶ Joining (with a higher replica id)
+//!            └▶ Joining ──┘            │
+//!                 ▲ the old data is    │
+//!                 │ deleted first      │
 //!                 └────────────────────┘
 //! ```
 
@@ -19,68 +19,66 @@ use raft::ReplicaId;
 use types::codec::{Error, Reader};
 use types::{NodeId, VnodeId, limits};
 
-/// The node's part in a group.
+/// This node's latest replica of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct Registration {
     pub(crate) replica: ReplicaId,
-    pub(crate) standing: Standing,
+    pub(crate) state: ReplicaState,
 }
 
-/// How it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It is the replica; with all founders when it is one of them.
-    Is { founders: Vec<NodeId> },
-    /// It will be, once what an earlier replica had stored is removed.
-    Becomes,
-    /// It was, and what it had stored goes.
-    Was,
+pub(crate) enum ReplicaState {
+    /// The replica exists. `initial_members` is empty unless this node was one of them.
+    Active { initial_members: Vec<NodeId> },
+    /// The replica becomes active once any earlier replica's data has been deleted.
+    Joining,
+    /// The replica has left the group, and its data is to be deleted.
+    Removed,
 }
 
-/// The list.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    parts: BTreeMap<VnodeId, Part>,
+    registrations: BTreeMap<VnodeId, Registration>,
 }
 
-const IS: u8 = 1;
-const BECOMES: u8 = 2;
-const WAS: u8 = 3;
+const ACTIVE: u8 = 1;
+const JOINING: u8 = 2;
+const REMOVED: u8 = 3;
 
 impl Registry {
-    pub(crate) fn part(&self, group: VnodeId) -> Option<&Part> {
-        self.parts.get(&group)
+    pub(crate) fn get(&self, group: VnodeId) -> Option<&Registration> {
+        self.registrations.get(&group)
     }
 
-    pub(crate) fn parts(&self) -> impl Iterator<Item = (VnodeId, &Part)> {
-        self.parts.iter().map(|(group, part)| (*group, part))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (VnodeId, &Registration)> {
+        self.registrations.iter().map(|(group, registration)| (*group, registration))
     }
 
-    pub(crate) fn set(&mut self, group: VnodeId, part: Part) {
-        self.parts.insert(group, part);
+    pub(crate) fn set(&mut self, group: VnodeId, registration: Registration) {
+        self.registrations.insert(group, registration);
     }
 
-    /// Takes an entry of the log.
+    /// Applies one log entry.
     pub(crate) fn apply(&mut self, entry: Bytes) -> Result<(), Error> {
         let mut reader = Reader::new(entry);
-        let (group, part) = decode(&mut reader)?;
+        let (group, registration) = decode(&mut reader)?;
         reader.finish()?;
-        self.set(group, part);
+        self.set(group, registration);
         Ok(())
     }
 
-    /// What stands in the log for one change.
-    pub(crate) fn entry(group: VnodeId, part: &Part) -> Bytes {
+    /// Encodes one change as a log entry.
+    pub(crate) fn encode_entry(group: VnodeId, registration: &Registration) -> Bytes {
         let mut bytes = BytesMut::new();
-        encode(group, part, &mut bytes);
+        encode(group, registration, &mut bytes);
         bytes.freeze()
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
-        bytes.put_u64(self.parts.len() as u64);
-        for (group, part) in &self.parts {
-            encode(*group, part, &mut bytes);
+        bytes.put_u64(self.registrations.len() as u64);
+        for (group, registration) in &self.registrations {
+            encode(*group, registration, &mut bytes);
         }
         bytes.freeze()
     }
@@ -88,48 +86,48 @@ impl Registry {
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let count = reader.u64()?;
-        let mut parts = BTreeMap::new();
+        let mut registrations = BTreeMap::new();
         for _ in 0..count {
-            let (group, part) = decode(&mut reader)?;
-            if parts.insert(group, part).is_some() {
-                return Err(Error::Invalid("a list of replicas"));
+            let (group, registration) = decode(&mut reader)?;
+            if registrations.insert(group, registration).is_some() {
+                return Err(Error::Invalid("replica registry"));
             }
         }
         reader.finish()?;
-        Ok(Self { parts })
+        Ok(Self { registrations })
     }
 }
 
-fn encode(group: VnodeId, part: &Part, bytes: &mut BytesMut) {
+fn encode(group: VnodeId, registration: &Registration, bytes: &mut BytesMut) {
     bytes.put_u64(group.0);
-    bytes.put_u64(part.replica.0);
-    match &part.standing {
-        Standing::Is { founders } => {
-            bytes.put_u8(IS);
-            bytes.put_u8(u8::try_from(founders.len()).expect("a group has few members"));
-            founders.iter().for_each(|node| bytes.put_u128(node.0));
+    bytes.put_u64(registration.replica.0);
+    match &registration.state {
+        ReplicaState::Active { initial_members } => {
+            bytes.put_u8(ACTIVE);
+            bytes.put_u8(u8::try_from(initial_members.len()).expect("the member count fits in a u8"));
+            initial_members.iter().for_each(|node| bytes.put_u128(node.0));
         }
-        Standing::Becomes => bytes.put_u8(BECOMES),
-        Standing::Was => bytes.put_u8(WAS),
+        ReplicaState::Joining => bytes.put_u8(JOINING),
+        ReplicaState::Removed => bytes.put_u8(REMOVED),
     }
 }
 
-fn decode(reader: &mut Reader) -> Result<(VnodeId, Part), Error> {
+fn decode(reader: &mut Reader) -> Result<(VnodeId, Registration), Error> {
     let (group, replica) = (VnodeId(reader.u64()?), ReplicaId(reader.u64()?));
-    let standing = match reader.u8()? {
-        IS => {
+    let state = match reader.u8()? {
+        ACTIVE => {
             let count = usize::from(reader.u8()?);
             if count > limits::RAFT_MEMBERS_MAX {
-                return Err(Error::Invalid("founders"));
+                return Err(Error::Invalid("initial member count"));
             }
-            let founders = (0..count).map(|_| reader.u128().map(NodeId)).collect::<Result<_, _>>()?;
-            Standing::Is { founders }
+            let initial_members = (0..count).map(|_| reader.u128().map(NodeId)).collect::<Result<_, _>>()?;
+            ReplicaState::Active { initial_members }
         }
-        BECOMES => Standing::Becomes,
-        WAS => Standing::Was,
-        _ => return Err(Error::Invalid("a standing")),
+        JOINING => ReplicaState::Joining,
+        REMOVED => ReplicaState::Removed,
+        _ => return Err(Error::Invalid("replica state")),
     };
-    Ok((group, Part { replica, standing }))
+    Ok((group, Registration { replica, state }))
 }
 
 #[cfg(test)]
@@ -138,23 +136,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_and_snapshots_say_the_same() {
-        let founders = vec![NodeId(1), NodeId(2)];
+    fn entries_and_snapshots_round_trip() {
+        let initial_members = vec![NodeId(1), NodeId(2)];
         let changes = [
-            (VnodeId(1), Part { replica: ReplicaId(1), standing: Standing::Is { founders } }),
-            (VnodeId(2), Part { replica: ReplicaId(4), standing: Standing::Becomes }),
-            (VnodeId(1), Part { replica: ReplicaId(1), standing: Standing::Was }),
+            (
+                VnodeId(1),
+                Registration { replica: ReplicaId(1), state: ReplicaState::Active { initial_members } },
+            ),
+            (VnodeId(2), Registration { replica: ReplicaId(4), state: ReplicaState::Joining }),
+            (VnodeId(1), Registration { replica: ReplicaId(1), state: ReplicaState::Removed }),
         ];
         let mut registry = Registry::default();
-        for (group, part) in &changes {
-            registry.apply(Registry::entry(*group, part)).unwrap();
-            assert_eq!(registry.part(*group), Some(part));
+        for (group, registration) in &changes {
+            registry.apply(Registry::encode_entry(*group, registration)).unwrap();
+            assert_eq!(registry.get(*group), Some(registration));
         }
-        let again = Registry::decode(registry.encode()).unwrap();
-        assert!(again.parts().eq(registry.parts()));
-        let cut = registry.encode();
-        for end in 0..cut.len() {
-            assert!(Registry::decode(cut.slice(..end)).is_err());
+        let decoded = Registry::decode(registry.encode()).unwrap();
+        assert!(decoded.iter().eq(registry.iter()));
+        let snapshot = registry.encode();
+        for end in 0..snapshot.len() {
+            assert!(Registry::decode(snapshot.slice(..end)).is_err());
         }
     }
 }

@@ -1,22 +1,22 @@
-//! Where a node says it can be reached.
+//! A node's advertised address.
 
 use std::fmt;
 use std::sync::Arc;
 
 use types::limits;
 
-/// Text that is no address.
+/// The text is not a valid address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an address is 1 to {max} bytes of printable ASCII without spaces", max = limits::NODE_ADDRESS_BYTES_MAX)]
 pub struct InvalidAddress;
 
-/// A host, by name or number, and a port, as text: `name:port`, `1.2.3.4:port`, `[::1]:port`. Opaque here; whoever
-/// sends resolves it, anew each time. Cheap to copy.
+/// A host and port as text: `name:port`, `1.2.3.4:port` or `[::1]:port`. This crate treats it as opaque, and
+/// the caller resolves it on every send. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<str>);
 
 impl Address {
-    /// Checks and takes an address that came from outside.
+    /// Validates an untrusted address.
     pub fn new(text: &[u8]) -> Result<Self, InvalidAddress> {
         let fits = !text.is_empty() && text.len() <= limits::NODE_ADDRESS_BYTES_MAX;
         if !fits || !text.iter().all(u8::is_ascii_graphic) {
@@ -26,7 +26,6 @@ impl Address {
         Ok(Self(text.into()))
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,4 +1,4 @@
-//! What a membership is made with, and the times it goes by.
+//! Membership configuration: identity, packet key and timing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,32 +10,31 @@ use types::{Incarnation, NodeId};
 
 use crate::address::Address;
 
-/// Who this node is, and how it goes about it.
+/// This node's identity and protocol settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node; zero is nobody's.
+    /// This node's id. Zero is reserved.
     pub node: NodeId,
-    /// For people. At most [`types::limits::NODE_NAME_BYTES_MAX`] bytes; what is longer is cut off.
+    /// The display name, truncated to [`types::limits::NODE_NAME_BYTES_MAX`] bytes.
     pub name: Arc<str>,
-    /// Where others reach it.
+    /// The address advertised to other nodes.
     pub address: Address,
-    /// Of this life of it: never used before, see [`crate::incarnation`].
+    /// The initial incarnation, which must never have been used before (see [`crate::incarnation`]).
     pub incarnation: Incarnation,
-    /// Recorded durably; no incarnation above it is used. Not below `incarnation`.
+    /// The highest durably reserved incarnation, inclusive. At least `incarnation`.
     pub ceiling: Incarnation,
-    /// Which cluster it belongs to.
+    /// The cluster id.
     pub control_plane: u128,
-    /// Of the packets.
+    /// The key that authenticates packets.
     pub key: Key,
-    /// Times.
     pub tuning: Tuning,
-    /// A bug to put in.
-    #[cfg(feature = "planted")]
-    pub bug: Option<crate::planted::Bug>,
+    /// The mutant to enable, if any.
+    #[cfg(feature = "mutants")]
+    pub mutant: Option<crate::mutants::Mutant>,
 }
 
 impl Config {
-    /// With the settings of most nodes.
+    /// Creates a configuration with the default tuning.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -54,45 +53,45 @@ impl Config {
             control_plane,
             key,
             tuning: Tuning::default(),
-            #[cfg(feature = "planted")]
-            bug: None,
+            #[cfg(feature = "mutants")]
+            mutant: None,
         }
     }
 }
 
-#[cfg(feature = "planted")]
+#[cfg(feature = "mutants")]
 impl Config {
-    pub(crate) fn has_bug(&self, bug: crate::planted::Bug) -> bool {
-        self.bug == Some(bug)
+    pub(crate) fn has_mutant(&self, mutant: crate::mutants::Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 }
 
-/// How long what takes.
+/// Protocol timing. Use the same values on all nodes.
 ///
-/// Only `suspicion` is worth changing: longer means fewer false deaths on a bad network, and later news of real ones.
-/// All nodes should have the same.
+/// Only `suspicion_timeout` is worth tuning. A longer one gives fewer false positives on a lossy network, but
+/// detects real failures later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// One member is probed in each.
+    /// One member is probed per period.
     pub probe_period: Duration,
-    /// For an answer, before others are asked to try; less than half of the period.
+    /// How long to wait for a direct ack before probing indirectly. At most half of `probe_period`.
     pub probe_timeout: Duration,
-    /// How many are asked to try.
+    /// Number of members asked to probe indirectly.
     pub indirect_count: usize,
-    /// From suspicion to death, in a cluster of up to 15; a quarter more for each doubling above.
-    pub suspicion: Duration,
-    /// Between two times that a suspect is asked itself.
-    pub ask_every: Duration,
-    /// Between two rounds of news, while there are any.
-    pub gossip_every: Duration,
-    /// How often one piece of news is sent.
-    pub news_sent_max: u8,
-    /// Between two times that a member is asked for all it knows.
-    pub exchange_every: Duration,
-    /// Between two times that seeds are asked while no member is known to live.
-    pub join_every: Duration,
-    /// Between two times that one who may be apart is asked: seeds that no member has, dead members.
-    pub reach_every: Duration,
+    /// Time from suspect to down in a cluster of up to 15 nodes. Each doubling of the size adds a quarter.
+    pub suspicion_timeout: Duration,
+    /// Interval between direct messages to a suspect.
+    pub suspect_probe_interval: Duration,
+    /// Interval between gossip rounds while updates are pending.
+    pub gossip_interval: Duration,
+    /// How many times each update is transmitted.
+    pub transmissions_max: u8,
+    /// Interval between requests for a random member's full member list.
+    pub sync_interval: Duration,
+    /// Interval between announcements to the seeds while the node is joining.
+    pub join_interval: Duration,
+    /// Interval between attempts to reach dead members and seeds with no live member.
+    pub reconnect_interval: Duration,
     /// Dead members are forgotten after this.
     pub forget_after: Duration,
 }
@@ -103,46 +102,47 @@ impl Default for Tuning {
             probe_period: Duration::from_millis(1000),
             probe_timeout: Duration::from_millis(500),
             indirect_count: 3,
-            suspicion: Duration::from_millis(3000),
-            ask_every: Duration::from_millis(500),
-            gossip_every: Duration::from_millis(200),
-            news_sent_max: 10,
-            exchange_every: Duration::from_secs(10),
-            join_every: Duration::from_millis(1000),
-            reach_every: Duration::from_secs(5),
+            suspicion_timeout: Duration::from_millis(3000),
+            suspect_probe_interval: Duration::from_millis(500),
+            gossip_interval: Duration::from_millis(200),
+            transmissions_max: 10,
+            sync_interval: Duration::from_secs(10),
+            join_interval: Duration::from_millis(1000),
+            reconnect_interval: Duration::from_secs(5),
             forget_after: Duration::from_secs(24 * 60 * 60),
         }
     }
 }
 
 impl Tuning {
-    /// From suspicion to death in a cluster of that many.
+    /// The suspicion timeout for a cluster of `member_count` nodes.
     #[must_use]
-    pub fn suspicion_of(&self, member_count: usize) -> Duration {
+    pub fn suspicion_timeout_for(&self, member_count: usize) -> Duration {
         let doublings = (member_count.max(8).ilog2()).saturating_sub(3);
-        self.suspicion * (4 + doublings) / 4
+        self.suspicion_timeout * (4 + doublings) / 4
     }
 }
 
-/// The key of the packets' MACs.
+/// The HMAC key for membership packets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// From the cluster's secret.
+    /// Derives the key from the cluster secret.
     #[must_use]
-    pub fn of_secret(secret: &[u8], control_plane: u128) -> Self {
+    pub fn from_secret(secret: &[u8], control_plane: u128) -> Self {
         Self::derive(secret, b"malachi membership packets, secret", control_plane)
     }
 
-    /// Of a cluster without one: it keeps clusters apart and notices damage, and keeps nobody out.
+    /// Derives a key from the cluster id alone. It separates clusters and detects corruption, but does not
+    /// authenticate.
     #[must_use]
     pub fn without_secret(control_plane: u128) -> Self {
         Self::derive(&[], b"malachi membership packets, open", control_plane)
     }
 
-    fn derive(secret: &[u8], use_of_it: &[u8], control_plane: u128) -> Self {
-        let mac = Self::keyed(secret).chain_update(use_of_it).chain_update(control_plane.to_be_bytes());
+    fn derive(secret: &[u8], label: &[u8], control_plane: u128) -> Self {
+        let mac = Self::keyed(secret).chain_update(label).chain_update(control_plane.to_be_bytes());
         Self(mac.finalize().into_bytes().into())
     }
 
@@ -150,7 +150,7 @@ impl Key {
         Hmac::new_from_slice(key).expect("HMAC takes a key of any length")
     }
 
-    /// The MAC over `bytes`, not cut yet.
+    /// The untruncated MAC of `bytes`.
     pub(crate) fn mac(&self, bytes: &[u8]) -> Hmac<Sha256> {
         Self::keyed(&self.0).chain_update(bytes)
     }
@@ -167,9 +167,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suspicion_grows_slowly_with_the_cluster() {
+    fn suspicion_timeout_grows_logarithmically() {
         let tuning = Tuning::default();
-        let millis = |count| tuning.suspicion_of(count).as_millis();
+        let millis = |count| tuning.suspicion_timeout_for(count).as_millis();
         assert_eq!(
             [millis(1), millis(15), millis(16), millis(50), millis(500)],
             [3000, 3000, 3750, 4500, 6750]
@@ -179,14 +179,14 @@ mod tests {
     #[test]
     fn keys_differ_by_secret_and_by_cluster_and_are_not_printed() {
         let keys = [
-            Key::of_secret(b"a", 1),
-            Key::of_secret(b"b", 1),
-            Key::of_secret(b"a", 2),
-            Key::of_secret(b"", 1),
+            Key::from_secret(b"a", 1),
+            Key::from_secret(b"b", 1),
+            Key::from_secret(b"a", 2),
+            Key::from_secret(b"", 1),
             Key::without_secret(1),
         ];
-        for (at, key) in keys.iter().enumerate() {
-            assert!(!keys[..at].contains(key));
+        for (index, key) in keys.iter().enumerate() {
+            assert!(!keys[..index].contains(key));
         }
         assert_eq!(format!("{:?}", keys[0]), "Key");
     }

@@ -1,8 +1,8 @@
-//! The engine: `foca` 2, and, beside `packet` and `machine`, the only place that names its types.
+//! The adapter to `foca` 2. Only this module, `packet` and `machine` use its types.
 //!
-//! Owns our identity as the engine sees it, and the list of what it asks for. Decides only which of two identities of
-//! one node stays. What the engine would do and we do ourselves: deadlines of suspects (it gives one only to those
-//! that it suspected itself), forgetting the dead, coming back after having been declared dead, asking the dead.
+//! It defines node identity, resolves identity conflicts and collects the engine's output. Four things are
+//! handled in `machine` instead of by the engine: suspicion deadlines (foca sets one only for its own
+//! suspicions), forgetting dead members, contacting dead members, and rejoining after being declared dead.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::packet::EngineCodec;
 pub(crate) type Engine = Foca<Identity, EngineCodec, SmallRng, NoBroadcasts>;
 pub(crate) type Timer = foca::Timer<Identity>;
 
-/// One life of a node at one address.
+/// One incarnation of a node at one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
@@ -29,10 +29,10 @@ pub(crate) struct Identity {
 }
 
 impl foca::Identity for Identity {
-    /// A node is its id, wherever it is.
+    /// A node is identified by its id, not by its network address.
     type Addr = NodeId;
 
-    /// Never by itself: a later incarnation may have to be reserved first.
+    /// Disables automatic renewal, because a higher incarnation may have to be persisted first.
     fn renew(&self) -> Option<Self> {
         None
     }
@@ -46,15 +46,15 @@ impl foca::Identity for Identity {
     }
 }
 
-/// What travels along with the engine's packets is put there by us (`crate::digest`).
+/// Disables foca's custom broadcasts. Digests are piggybacked by `crate::digest` instead.
 pub(crate) struct NoBroadcasts;
 
-/// There is none.
+/// The uninhabited broadcast key.
 pub(crate) enum NoKey {}
 
 #[derive(Debug, thiserror::Error)]
-#[error("no broadcasts are taken")]
-pub(crate) struct Unexpected;
+#[error("custom broadcasts are not supported")]
+pub(crate) struct UnexpectedBroadcast;
 
 impl Invalidates for NoKey {
     fn invalidates(&self, _: &Self) -> bool {
@@ -64,25 +64,25 @@ impl Invalidates for NoKey {
 
 impl BroadcastHandler<Identity> for NoBroadcasts {
     type Key = NoKey;
-    type Error = Unexpected;
+    type Error = UnexpectedBroadcast;
 
-    fn receive_item(&mut self, _: &[u8], _: Option<&Identity>) -> Result<Option<NoKey>, Unexpected> {
-        Err(Unexpected)
+    fn receive_item(&mut self, _: &[u8], _: Option<&Identity>) -> Result<Option<NoKey>, UnexpectedBroadcast> {
+        Err(UnexpectedBroadcast)
     }
 }
 
-/// What the engine asked for during one call.
+/// The effects that the engine requested during one call.
 #[derive(Debug, Default)]
-pub(crate) struct Asked {
+pub(crate) struct EngineOutput {
     pub(crate) sends: Vec<(Identity, Bytes)>,
     pub(crate) timers: Vec<(Duration, Timer)>,
-    /// It learned that this node is taken for dead.
+    /// Whether the engine learned that this node was declared dead.
     pub(crate) is_defunct: bool,
 }
 
-impl Runtime<Identity> for Asked {
+impl Runtime<Identity> for EngineOutput {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
-        // Whatever else it tells of is read from its list of members.
+        // Other changes are detected by diffing the engine's member list.
         self.is_defunct |= notification == Notification::Defunct;
     }
 
@@ -95,23 +95,23 @@ impl Runtime<Identity> for Asked {
     }
 }
 
-/// An engine that knows nobody.
-pub(crate) fn engine(own: Identity, tuning: &Tuning, seed: u64) -> Engine {
-    let count = |count: usize| NonZeroUsize::new(count.max(1)).expect("it is at least one");
-    let every = |frequency, members| Some(PeriodicParams { frequency, num_members: count(members) });
+/// Creates an engine with no members.
+pub(crate) fn engine(local: Identity, tuning: &Tuning, seed: u64) -> Engine {
+    let count = |count: usize| NonZeroUsize::new(count.max(1)).expect("the count is at least 1");
+    let periodic = |frequency, members| Some(PeriodicParams { frequency, num_members: count(members) });
     let config = foca::Config {
         probe_period: tuning.probe_period,
         probe_rtt: tuning.probe_timeout,
         num_indirect_probes: count(tuning.indirect_count),
-        max_transmissions: NonZeroU8::new(tuning.news_sent_max.max(1)).expect("it is at least one"),
-        suspect_to_down_after: tuning.suspicion,
+        max_transmissions: NonZeroU8::new(tuning.transmissions_max.max(1)).expect("the count is at least 1"),
+        suspect_to_down_after: tuning.suspicion_timeout,
         remove_down_after: None,
-        max_packet_size: count(limits::MEMBER_NEWS_BYTES_MAX),
+        max_packet_size: count(limits::MEMBER_GOSSIP_BYTES_MAX),
         notify_down_members: true,
-        periodic_announce: every(tuning.exchange_every, 1),
+        periodic_announce: periodic(tuning.sync_interval, 1),
         periodic_announce_to_down_members: None,
-        periodic_gossip: every(tuning.gossip_every, 3),
+        periodic_gossip: periodic(tuning.gossip_interval, 3),
     };
-    let codec = EngineCodec { own: own.clone() };
-    Foca::with_custom_broadcast(own, config, SmallRng::seed_from_u64(seed), codec, NoBroadcasts)
+    let codec = EngineCodec { local: local.clone() };
+    Foca::with_custom_broadcast(local, config, SmallRng::seed_from_u64(seed), codec, NoBroadcasts)
 }

@@ -1,4 +1,4 @@
-//! All that can happen to a node's membership, and all it can ask for.
+//! The inputs and outputs of the membership state machine.
 
 use std::sync::Arc;
 
@@ -8,92 +8,88 @@ use types::{Incarnation, Instant, NodeId};
 use crate::address::Address;
 use crate::digest::Digest;
 
-/// Something that happened.
+/// An input to the state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The node serves: it looks for others. Given once; what is given before it is kept or ignored.
+    /// Starts probing and discovery. Send it once. Earlier events are stored (seeds, digest) or ignored
+    /// (packets).
     Start,
-    /// A datagram, all of it. It is checked before it changes anything. Where it came from does not matter: answers
-    /// go to where its sender says it is.
+    /// A complete datagram, validated before use. Its source address is not needed, because replies go to the
+    /// address that the sender advertises.
     Packet(Bytes),
-    /// The time of the last [`Action::WakeAt`] has come. One that comes early, late or twice does no harm.
+    /// The time of the last [`Action::WakeAt`] has arrived. An early, late or duplicate timer is harmless.
     Timer,
-    /// This node's own digest is another now.
-    SetOwn(Digest),
-    /// Where to look for others; replaces what was given before. More than
-    /// [`types::limits::MEMBER_SEEDS_MAX`] are cut off.
-    Seeds(Vec<Address>),
-    /// The node is not in the list of members any more: forget it once it is dead.
+    /// Updates this node's digest.
+    SetDigest(Digest),
+    /// Replaces the seed addresses. The list is truncated to [`types::limits::MEMBER_SEEDS_MAX`].
+    SetSeeds(Vec<Address>),
+    /// The node was removed from the cluster, so it can be forgotten soon after it is down.
     Forget(NodeId),
-    /// What [`Action::Reserve`] asked for is durable.
+    /// The ceiling requested by [`Action::Reserve`] is now durable.
     Reserved(Incarnation),
-    /// This node stops: others are told, and nothing is sent after that.
+    /// Announces that this node is leaving. Nothing is sent afterwards.
     Leave,
 }
 
-/// Something the caller must do, in this order.
+/// An effect for the caller to perform. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send a datagram. It may be lost, repeated, or overtaken.
+    /// Send a datagram. Loss, duplication and reordering are tolerated.
     Send {
-        /// Where to.
         to: Address,
         /// At most [`types::limits::MEMBER_PACKET_BYTES_MAX`].
         bytes: Bytes,
     },
-    /// Give an [`Event::Timer`] at this time. Replaces the time given before.
+    /// Deliver an [`Event::Timer`] at this time. Replaces any earlier request.
     WakeAt(Instant),
-    /// Something is known of a member that was not before.
+    /// A member was discovered, or its state changed.
     Changed(MemberView),
-    /// The member is known no more.
+    /// The member was removed from the member table.
     Forgotten(NodeId),
-    /// Record this ceiling durably and say so with [`Event::Reserved`]. A node that cannot stops itself.
+    /// Persist this incarnation ceiling, then deliver [`Event::Reserved`]. If that fails, the node must stop.
     Reserve(Incarnation),
-    /// This node lives on as another incarnation: it was taken for dead, or had lost count.
+    /// This node moved to a higher incarnation, because it was declared dead or its peers remembered a higher
+    /// one.
     Renewed(Incarnation),
-    /// Two nodes claim one id. Whoever is refused is told too. Given once for each pair of addresses.
+    /// Two processes claim the same node id. The refused one is notified too. Reported once per pair of
+    /// addresses.
     Duplicate {
-        /// The id.
         node: NodeId,
-        /// Who is kept.
+        /// Address of the process that remains a member.
         kept: Address,
-        /// Who is refused.
+        /// Address of the process that is refused.
         refused: Address,
     },
-    /// A later incarnation of this very node, or the same one, is elsewhere and was there first: this one takes no
-    /// further part. Its process should end and say why.
+    /// Another process has this node id, with a higher incarnation or with the same one and an earlier join.
+    /// This state machine has stopped, and the process should exit with an error.
     Superseded {
-        /// Where the other one is.
+        /// Address of the other process.
         by: Address,
-        /// Its incarnation.
         incarnation: Incarnation,
     },
 }
 
-/// What this node thinks of a member.
+/// A member's status as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// It did not answer somebody, and has not said yet that it lives. Not dead.
+    /// The member missed a probe and has not refuted the suspicion yet. It must not be treated as dead.
     Suspect,
-    /// It had time to say so and did not, or it left.
+    /// The member did not refute a suspicion in time, or it left.
     Down,
 }
 
-/// What is known of a member.
+/// This node's view of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Who.
     pub node: NodeId,
-    /// For people; empty until it is heard.
+    /// The display name; empty until the member's digest arrives.
     pub name: Arc<str>,
-    /// Where.
     pub address: Address,
-    /// Of its present life. Never decreases (C-9).
+    /// The member's current incarnation. Never decreases (C-9).
     pub incarnation: Incarnation,
-    /// Whether it lives.
     pub status: Status,
-    /// As it last said; `None` until it is heard.
+    /// The latest digest of this incarnation, if one has arrived.
     pub digest: Option<Digest>,
 }

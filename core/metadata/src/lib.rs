@@ -1,8 +1,7 @@
-//! Every replicated table, as deterministic machines.
+//! The replicated metadata, as deterministic state machines.
 //!
-//! Owns what a log of commands means: `apply(state, entry) -> reply`. Does not know that it is replicated,
-//! who proposes, which node leads, or what time it is; whatever depends on a choice, a clock or a
-//! configuration travels inside the command.
+//! Each state machine defines `apply(state, entry) -> reply`. It knows nothing about replication, leadership
+//! or time. Any input that depends on a choice, a clock or configuration is carried in the command.
 
 pub mod cluster;
 pub mod machine;

@@ -1,34 +1,34 @@
-//! What all replicated machines share: the envelope of a command, the version gate, the digest of a state.
+//! Shared by all state machines: the command envelope, version gating and the state digest.
 //!
 //! ```text
 //! entry = version:u16  kind:u16  body
 //! ```
 //!
-//! `version` is the machine version that introduced this layout of this kind. A group runs at one *effective*
-//! version; an entry above it is refused the same way on every member, exactly as a build that has never
-//! heard of it would refuse it. Which layouts of which kinds exist is the machine's business.
+//! `version` is the state machine version that introduced this layout of the command. A Raft group runs at
+//! one *effective* version. Every member refuses an entry above that version, exactly as an older build
+//! would. Each state machine defines its own kinds and layouts.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader};
 use xxhash_rust::xxh64::xxh64;
 
-/// Version of the rules all members of a group apply.
+/// The state machine version that all members of a Raft group apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u16);
 
 impl Version {
-    /// What this build can apply. The first release is 1; 0 is no version.
+    /// The highest version this build supports. Versions start at 1.
     pub const BUILD: Self = Self(1);
 }
 
-/// A command as it stands in the log.
+/// A command as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The version that introduced this layout.
     pub version: Version,
-    /// Which command; numbers are never reused.
+    /// The command number. Never reused.
     pub kind: u16,
-    /// Its arguments, in the layout that `version` and `kind` name.
+    /// The arguments, in the layout that `version` and `kind` select.
     pub body: Bytes,
 }
 
@@ -42,15 +42,15 @@ impl Envelope {
         Ok(Self { version, kind, body })
     }
 
-    /// Writes the envelope's fields; the body follows.
-    pub fn open(version: Version, kind: u16, out: &mut BytesMut) {
+    /// Writes the version and kind. The caller appends the body.
+    pub fn write_header(version: Version, kind: u16, out: &mut BytesMut) {
         out.put_u16(version.0);
         out.put_u16(kind);
     }
 }
 
-/// Digest of a canonical encoding, for comparing members at the same applied index. Not a checksum against
-/// malice, and not stored.
+/// Hashes a canonical encoding, to compare members at the same applied index. The digest is not cryptographic
+/// and is never stored.
 #[must_use]
 pub fn digest(canonical: &[u8]) -> u64 {
     xxh64(canonical, 0)

@@ -1,263 +1,297 @@
-//! How a change of the ring is carried out: what to do next, worked out from what the tables say.
+//! Computes the next step of a ring change from the metadata.
 //!
-//! Owns the order of the steps, and nothing else: no state between them, so whoever holds the lease goes on where
-//! the one before stopped, wherever that was. Whoever calls does what it is told, waits for the outcome, and asks
-//! again; forms groups; and takes the members of a vnode that left the ring apart. The vnodes' tables may lag behind,
-//! as long as they never go back while a fence is used: those that have the fence have all that was done before it.
+//! This module keeps no state between steps, so a new lease holder resumes wherever the previous one stopped.
+//! The caller executes the step, waits for its outcome and calls again. It also creates Raft groups and
+//! removes those of vnodes that left the ring.
+//!
+//! The caller's view of a vnode may lag, but must not go backwards while a fence token is in use. A view that
+//! contains the token also contains everything applied before it.
 //!
 //! ```text
-//!          ring      old ─────────────────────────────────────────────────────▶ new, or old again
-//!          gives     covers ──▶ covers no more ─ fence ─ copy ─ remove ─▶ empty
-//!          takes     covers no more, or not yet ────────── insert ─────▶ fences lifted ─▶ covers
+//! ring       old ───────────────────────────────────────────────────────▶ new (old after a rollback)
+//! donor      owner ──▶ not owner ─ fence ─ copy ─ remove ─▶ empty
+//! recipient  not owner ─────────────────── insert ────────▶ unfence ─▶ owner
 //! ```
 //!
-//! A vnode that is added takes a slice from one vnode; a vnode that leaves gives all it has to one vnode. So a
-//! change concerns two vnodes and one slice. Undoing it is the same with the two exchanged.
+//! A new vnode takes a token range from one vnode, and a departing vnode hands its whole range to one vnode.
+//! A change therefore involves two vnodes and one token range. A rollback is the same procedure with the
+//! roles swapped.
 //!
 //! Invariants:
-//! - first of all both vnodes learn the fence: what an earlier holder sent and is still on its way is refused;
-//! - while topics of the slice are on either side, neither vnode takes a command for them, and at no time do both;
-//! - a topic is removed only where the other vnode has the same one: it is on one of the two, or the same on both;
-//! - the change ends when every topic of the slice is where the ring that is to hold says, unfenced, and its vnode
-//!   covers the slice.
+//! - Both vnodes record the fence token first, so in-flight commands from an earlier lease holder are
+//!   refused.
+//! - While topics are being moved, neither vnode accepts commands for them. Both never accept them at once.
+//! - A topic is removed only if the other vnode has an identical copy, so it always exists on at least one of
+//!   them.
+//! - The change finishes when every topic in the token range is unfenced on its final vnode and that vnode
+//!   owns the range.
 //!
-//! One fence serves one change in one direction. A holder that goes on to another change, or turns round, gives the
-//! lease back first and takes it anew: what it sent under its fence may still arrive, and is right only for what it
-//! was sent for.
+//! A fence token is valid for one change in one direction. Before starting another change or a rollback, the
+//! holder releases and reacquires the lease, because commands sent under the old token may still arrive.
 
 use types::keyspace::KeyHash;
-use types::{FenceToken, NodeId, Ring, RingArc, TopicId, VnodeId};
+use types::{FenceToken, NodeId, Ring, TokenRange, TopicId, VnodeId};
 
-use crate::cluster::{ChangeRing, Intent, RingAct, RingChange, Topology};
-use crate::vnode::{Command, Export, Migration, MigrationId, SetArc, Share, Topic, Vnode};
+use crate::cluster::{ChangeRing, Intent, RingAction, RingChange, Topology};
+use crate::vnode::{Command, Export, Migration, MigrationId, Ownership, SetOwnership, Topic, Vnode};
 
-/// Most commands given at a time.
+/// Maximum number of commands in one step.
 const COMMANDS_MAX: usize = 1024;
-/// Topics are copied until they take so much, bytes.
-const COPIED_BYTES: usize = 4 * 1024 * 1024;
+/// A step stops adding topic exports once they total this many bytes.
+const COPIED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Which ring is to hold in the end.
+/// Whether to complete a ring change or undo it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// The new one.
+    /// Move to the new ring.
     Forward,
-    /// The old one. For a change that cannot be done: a topic that is too large to move, a vnode that is full.
-    Back,
+    /// Restore the old ring. Used when the change cannot complete, because a topic is too large to move or a
+    /// vnode is full.
+    Rollback,
 }
 
-/// What to do next.
+/// The next step of a ring change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// Form the vnode's group, or find that it runs.
-    Form {
-        /// Which vnode.
+pub enum NextStep {
+    /// Create the vnode's Raft group, unless it is already running.
+    CreateGroup {
         vnode: VnodeId,
-        /// Its members, the first to lead.
+        /// The members, preferred leader first.
         nodes: Vec<NodeId>,
     },
-    /// Read the vnode: nothing can be said without it.
+    /// Fetch the vnode's state, which is needed to compute the next step.
     Read(VnodeId),
-    /// Have the vnode run these in their order, up to the first that is refused.
-    Run {
-        /// Which vnode.
+    /// Propose the commands to the vnode in order, stopping at the first refusal.
+    Propose {
         vnode: VnodeId,
         /// At least one.
         commands: Vec<Command>,
     },
-    /// Record that the change is done or undone.
-    End(ChangeRing),
-    /// Nothing: both vnodes have the topic, or its name, and not the same. A person must look.
-    Stuck(TopicId),
+    /// Record that the change is complete or rolled back.
+    Finish(ChangeRing),
+    /// The two vnodes have different versions of the topic, or different topics with its name. Needs operator
+    /// action.
+    Conflict(TopicId),
 }
 
-/// The two sides of a change.
-struct Sides {
-    begun: u64,
-    /// The move: one for each direction, never used again.
+/// The transfer of one token range between two vnodes.
+struct Transfer {
+    start_version: u64,
+    /// Unique to this change and direction.
     id: MigrationId,
-    gives: VnodeId,
-    takes: VnodeId,
-    slice: RingArc,
-    /// Shares without the slice.
-    gives_least: Share,
-    takes_least: Share,
-    /// Share with the slice.
-    takes_most: Share,
+    donor: VnodeId,
+    recipient: VnodeId,
+    token_range: TokenRange,
+    /// Each vnode's ownership without the token range.
+    donor_narrowed: Ownership,
+    recipient_narrowed: Ownership,
+    /// The recipient's ownership including the token range.
+    recipient_final: Ownership,
 }
 
-/// What to do next about the change that is under way; `None` when there is none.
+/// Returns the next step of the pending ring change, or `None` if there is no such change.
 ///
-/// `vnode` gives the state of a vnode as it was read, `None` when it could not be.
-pub fn next<'a>(
+/// `vnode` returns the last state read from a vnode, or `None` if it is unavailable.
+pub fn next_step<'a>(
     topology: &Topology,
     fence: FenceToken,
     direction: Direction,
     vnode: impl Fn(VnodeId) -> Option<&'a Vnode>,
-) -> Option<Next> {
+) -> Option<NextStep> {
     let intent = topology.pending.as_ref()?;
-    let sides = Sides::of(topology, intent, direction)?;
-    let (gives, takes) = match (vnode(sides.gives), vnode(sides.takes)) {
-        (Some(gives), Some(takes)) => (gives, takes),
-        (Some(_), None) => return Some(unread(intent, sides.takes)),
-        (None, _) => return Some(unread(intent, sides.gives)),
+    let transfer = Transfer::new(topology, intent, direction)?;
+    let (donor, recipient) = match (vnode(transfer.donor), vnode(transfer.recipient)) {
+        (Some(donor), Some(recipient)) => (donor, recipient),
+        (Some(_), None) => return Some(on_unavailable_vnode(intent, transfer.recipient)),
+        (None, _) => return Some(on_unavailable_vnode(intent, transfer.donor)),
     };
-    let next = stamp(&sides, fence, gives, takes)
-        .or_else(|| settle(&sides, fence, direction, topology.version, gives, takes))
-        .or_else(|| narrow(&sides, fence, gives, takes))
-        .or_else(|| fence_topics(&sides, fence, gives))
-        .unwrap_or_else(|| copy_and_remove(&sides, fence, gives, takes));
+    let next = install_fence_token(&transfer, fence, donor, recipient)
+        .or_else(|| finish(&transfer, fence, direction, topology.version, donor, recipient))
+        .or_else(|| narrow_ownership(&transfer, fence, donor, recipient))
+        .or_else(|| fence_topics(&transfer, fence, donor))
+        .unwrap_or_else(|| copy_and_remove(&transfer, fence, donor, recipient));
     Some(next)
 }
 
-impl Sides {
-    /// `None` for an intent that is not one of this ring, which the table does not let happen.
-    fn of(topology: &Topology, intent: &Intent, direction: Direction) -> Option<Self> {
+impl Transfer {
+    /// Returns `None` if the intent does not match the ring, which the cluster state machine prevents.
+    fn new(topology: &Topology, intent: &Intent, direction: Direction) -> Option<Self> {
         let (old, new) = (&topology.ring, topology.ring_after());
-        let share = |ring: &Ring, vnode| ring.arc(vnode).ok().map(Share::Arc);
-        let (source, target, slice) = match &intent.change {
-            RingChange::Split { vnode, token, .. } => (old.route(*token)?, *vnode, new.arc(*vnode).ok()?),
-            RingChange::Merge { vnode } => (*vnode, old.successor(*vnode)?, old.arc(*vnode).ok()?),
+        let ownership = |ring: &Ring, vnode| ring.token_range(vnode).ok().map(Ownership::Tokens);
+        let (source, target, token_range) = match &intent.change {
+            RingChange::Split { vnode, token, .. } => {
+                (old.route(*token)?, *vnode, new.token_range(*vnode).ok()?)
+            }
+            RingChange::Merge { vnode } => (*vnode, old.successor(*vnode)?, old.token_range(*vnode).ok()?),
         };
-        // What is left of the source, and what the target has before: nothing where it is not on that ring.
-        let source_least = share(&new, source).unwrap_or(Share::Nothing);
-        let target_least = share(old, target).unwrap_or(Share::Nothing);
-        let id = |back: bool| MigrationId(u128::from(intent.begun) * 2 + u128::from(back));
-        let begun = intent.begun;
+        // The source's ownership after the change and the target's before it. A vnode that is not on the ring
+        // owns nothing.
+        let source_narrowed = ownership(&new, source).unwrap_or(Ownership::Nothing);
+        let target_narrowed = ownership(old, target).unwrap_or(Ownership::Nothing);
+        let id = |rollback: bool| MigrationId(u128::from(intent.start_version) * 2 + u128::from(rollback));
+        let start_version = intent.start_version;
         Some(match direction {
             Direction::Forward => Self {
-                begun,
+                start_version,
                 id: id(false),
-                gives: source,
-                takes: target,
-                slice,
-                gives_least: source_least,
-                takes_least: target_least,
-                takes_most: share(&new, target)?,
+                donor: source,
+                recipient: target,
+                token_range,
+                donor_narrowed: source_narrowed,
+                recipient_narrowed: target_narrowed,
+                recipient_final: ownership(&new, target)?,
             },
-            Direction::Back => Self {
-                begun,
+            Direction::Rollback => Self {
+                start_version,
                 id: id(true),
-                gives: target,
-                takes: source,
-                slice,
-                gives_least: target_least,
-                takes_least: source_least,
-                takes_most: share(old, source)?,
+                donor: target,
+                recipient: source,
+                token_range,
+                donor_narrowed: target_narrowed,
+                recipient_narrowed: source_narrowed,
+                recipient_final: ownership(old, source)?,
             },
         })
     }
 
-    fn has(&self, topic: &Topic) -> bool {
-        self.slice.covers(KeyHash::Xxh32.of(topic.name.as_str().as_bytes()))
+    fn contains(&self, topic: &Topic) -> bool {
+        self.token_range.covers(KeyHash::Xxh32.of(topic.name.as_str().as_bytes()))
     }
 
-    /// The topics of the slice that a vnode has, in the order of names.
+    /// The vnode's topics in the token range, sorted by name.
     fn topics<'a>(&'a self, vnode: &'a Vnode) -> impl Iterator<Item = (TopicId, &'a Topic)> {
-        vnode.topics().filter(|(_, topic)| self.has(topic))
+        vnode.topics().filter(|(_, topic)| self.contains(topic))
     }
 
-    fn is_told(&self, vnode: &Vnode, share: Share) -> bool {
-        vnode.arc() == share && vnode.ring_version() >= self.begun
+    fn has_ownership(&self, vnode: &Vnode, ownership: Ownership) -> bool {
+        vnode.ownership() == ownership && vnode.ring_version() >= self.start_version
     }
 
-    fn tell(&self, vnode: VnodeId, state: &Vnode, arc: Share, lease: FenceToken) -> Next {
-        let set = SetArc { ring_version: self.begun, expected: state.arc(), arc, lease };
-        run(vnode, vec![Command::SetArc(set)])
+    fn set_ownership(
+        &self,
+        vnode: VnodeId,
+        state: &Vnode,
+        ownership: Ownership,
+        lease: FenceToken,
+    ) -> NextStep {
+        let set =
+            SetOwnership { ring_version: self.start_version, expected: state.ownership(), ownership, lease };
+        propose(vnode, vec![Command::SetOwnership(set)])
     }
 }
 
-fn run(vnode: VnodeId, commands: Vec<Command>) -> Next {
-    Next::Run { vnode, commands }
+fn propose(vnode: VnodeId, commands: Vec<Command>) -> NextStep {
+    NextStep::Propose { vnode, commands }
 }
 
-/// A vnode that is not there: the new one has to be formed, to undo the change too, because only its own state tells
-/// that it is empty.
-fn unread(intent: &Intent, missing: VnodeId) -> Next {
+/// The step for a vnode whose state is unavailable. A new vnode must be created even for a rollback, because
+/// only its own state can show that it is empty.
+fn on_unavailable_vnode(intent: &Intent, missing: VnodeId) -> NextStep {
     match &intent.change {
         RingChange::Split { vnode, nodes, .. } if *vnode == missing => {
-            Next::Form { vnode: missing, nodes: nodes.clone() }
+            NextStep::CreateGroup { vnode: missing, nodes: nodes.clone() }
         }
-        RingChange::Split { .. } | RingChange::Merge { .. } => Next::Read(missing),
+        RingChange::Split { .. } | RingChange::Merge { .. } => NextStep::Read(missing),
     }
 }
 
-/// Lets both vnodes know the fence, and changes nothing else.
-fn stamp(sides: &Sides, lease: FenceToken, gives: &Vnode, takes: &Vnode) -> Option<Next> {
-    let (vnode, state) =
-        [(sides.gives, gives), (sides.takes, takes)].into_iter().find(|(_, state)| state.lease() < lease)?;
-    let set = SetArc { ring_version: state.ring_version(), expected: state.arc(), arc: state.arc(), lease };
-    Some(run(vnode, vec![Command::SetArc(set)]))
+/// Records the fence token on both vnodes, without changing their ownership.
+fn install_fence_token(
+    transfer: &Transfer,
+    lease: FenceToken,
+    donor: &Vnode,
+    recipient: &Vnode,
+) -> Option<NextStep> {
+    let (vnode, state) = [(transfer.donor, donor), (transfer.recipient, recipient)]
+        .into_iter()
+        .find(|(_, state)| state.lease() < lease)?;
+    let set = SetOwnership {
+        ring_version: state.ring_version(),
+        expected: state.ownership(),
+        ownership: state.ownership(),
+        lease,
+    };
+    Some(propose(vnode, vec![Command::SetOwnership(set)]))
 }
 
-/// Once nothing is left to move: lifts the fences, gives the slice to its vnode, ends the change.
-fn settle(
-    sides: &Sides,
+/// Once all topics have moved: unfences them, assigns the token range to the recipient and finishes the
+/// change.
+fn finish(
+    transfer: &Transfer,
     fence: FenceToken,
     direction: Direction,
     expected: u64,
-    gives: &Vnode,
-    takes: &Vnode,
-) -> Option<Next> {
-    if !sides.is_told(gives, sides.gives_least) || sides.topics(gives).next().is_some() {
+    donor: &Vnode,
+    recipient: &Vnode,
+) -> Option<NextStep> {
+    if !transfer.has_ownership(donor, transfer.donor_narrowed) || transfer.topics(donor).next().is_some() {
         return None;
     }
-    let fenced = takes.migrating().filter(|(id, _)| takes.topic(*id).is_some_and(|topic| sides.has(topic)));
-    let lift = |(topic, id)| Command::EndMigration(Migration { topic, id, lease: fence });
-    let commands: Vec<Command> = fenced.take(COMMANDS_MAX).map(lift).collect();
+    let fenced = recipient
+        .migrating()
+        .filter(|(id, _)| recipient.topic(*id).is_some_and(|topic| transfer.contains(topic)));
+    let unfence = |(topic, id)| Command::EndMigration(Migration { topic, id, lease: fence });
+    let commands: Vec<Command> = fenced.take(COMMANDS_MAX).map(unfence).collect();
     if !commands.is_empty() {
-        return Some(run(sides.takes, commands));
+        return Some(propose(transfer.recipient, commands));
     }
-    if !sides.is_told(takes, sides.takes_most) {
-        return Some(sides.tell(sides.takes, takes, sides.takes_most, fence));
+    if !transfer.has_ownership(recipient, transfer.recipient_final) {
+        return Some(transfer.set_ownership(transfer.recipient, recipient, transfer.recipient_final, fence));
     }
-    let act = match direction {
-        Direction::Forward => RingAct::Advance,
-        Direction::Back => RingAct::Clear,
+    let action = match direction {
+        Direction::Forward => RingAction::Commit,
+        Direction::Rollback => RingAction::Abort,
     };
-    Some(Next::End(ChangeRing { expected, fence, act }))
+    Some(NextStep::Finish(ChangeRing { expected, fence, action }))
 }
 
-/// Takes the slice out of both shares.
-fn narrow(sides: &Sides, fence: FenceToken, gives: &Vnode, takes: &Vnode) -> Option<Next> {
-    if !sides.is_told(gives, sides.gives_least) {
-        return Some(sides.tell(sides.gives, gives, sides.gives_least, fence));
+/// Removes the token range from both vnodes' ownership.
+fn narrow_ownership(
+    transfer: &Transfer,
+    fence: FenceToken,
+    donor: &Vnode,
+    recipient: &Vnode,
+) -> Option<NextStep> {
+    if !transfer.has_ownership(donor, transfer.donor_narrowed) {
+        return Some(transfer.set_ownership(transfer.donor, donor, transfer.donor_narrowed, fence));
     }
-    (!sides.is_told(takes, sides.takes_least))
-        .then(|| sides.tell(sides.takes, takes, sides.takes_least, fence))
+    (!transfer.has_ownership(recipient, transfer.recipient_narrowed))
+        .then(|| transfer.set_ownership(transfer.recipient, recipient, transfer.recipient_narrowed, fence))
 }
 
-/// Fences every topic of the slice for this move; a fence of the other direction is lifted first.
-fn fence_topics(sides: &Sides, lease: FenceToken, gives: &Vnode) -> Option<Next> {
-    let command = |(topic, _): (TopicId, &Topic)| match gives.migration_of(topic) {
-        Some(id) if id == sides.id => None,
+/// Fences every topic in the token range for this migration. A fence left by the opposite direction is
+/// removed first.
+fn fence_topics(transfer: &Transfer, lease: FenceToken, donor: &Vnode) -> Option<NextStep> {
+    let command = |(topic, _): (TopicId, &Topic)| match donor.migration_of(topic) {
+        Some(id) if id == transfer.id => None,
         Some(id) => Some(Command::EndMigration(Migration { topic, id, lease })),
-        None => Some(Command::BeginMigration(Migration { topic, id: sides.id, lease })),
+        None => Some(Command::BeginMigration(Migration { topic, id: transfer.id, lease })),
     };
-    let commands: Vec<Command> = sides.topics(gives).filter_map(command).take(COMMANDS_MAX).collect();
-    (!commands.is_empty()).then(|| run(sides.gives, commands))
+    let commands: Vec<Command> = transfer.topics(donor).filter_map(command).take(COMMANDS_MAX).collect();
+    (!commands.is_empty()).then(|| propose(transfer.donor, commands))
 }
 
-/// Copies what the other vnode does not have, then removes what it has.
-fn copy_and_remove(sides: &Sides, lease: FenceToken, gives: &Vnode, takes: &Vnode) -> Next {
-    let (mut copies, mut bytes, mut removals) = (Vec::new(), 0, Vec::new());
-    for (topic, row) in sides.topics(gives) {
-        let Some(export) = gives.export(topic) else { return Next::Stuck(topic) };
-        match takes.export(topic) {
-            None if takes.topic_by_name(&row.name).is_some() => return Next::Stuck(topic),
+/// Copies the topics that the recipient lacks, then removes the copied ones from the donor.
+fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipient: &Vnode) -> NextStep {
+    let (mut inserts, mut bytes, mut removals) = (Vec::new(), 0, Vec::new());
+    for (topic, row) in transfer.topics(donor) {
+        let Some(export) = donor.export(topic) else { return NextStep::Conflict(topic) };
+        match recipient.export(topic) {
+            None if recipient.topic_by_name(&row.name).is_some() => return NextStep::Conflict(topic),
             None => {
                 bytes += export.encode().len();
-                copies.push(insert(export, lease));
+                inserts.push(insert(export, lease));
             }
-            Some(copy) if !copy.is_same_topic(&export) => return Next::Stuck(topic),
+            Some(existing) if !existing.is_same_topic(&export) => return NextStep::Conflict(topic),
             Some(_) => {
-                removals.push(Command::ExtractTopic(Migration { topic, id: sides.id, lease }));
+                removals.push(Command::ExtractTopic(Migration { topic, id: transfer.id, lease }));
             }
         }
-        if bytes >= COPIED_BYTES || copies.len().max(removals.len()) >= COMMANDS_MAX {
+        if bytes >= COPIED_BYTES_MAX || inserts.len().max(removals.len()) >= COMMANDS_MAX {
             break;
         }
     }
-    if copies.is_empty() { run(sides.gives, removals) } else { run(sides.takes, copies) }
+    if inserts.is_empty() { propose(transfer.donor, removals) } else { propose(transfer.recipient, inserts) }
 }
 
 fn insert(export: Export, lease: FenceToken) -> Command {

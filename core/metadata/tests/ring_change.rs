@@ -1,14 +1,16 @@
-//! Changes of the ring carried out in memory, with everything that can come in between: holders that stop behind any
-//! command, others that go on or turn round, commands of an earlier holder that arrive late or twice, and clients that
-//! create, change and delete topics all the time. C-3, C-4, C-5.
+//! In-memory tests of ring changes (C-3, C-4, C-5). Lease holders stop after any command, their successors
+//! resume or roll back, stale commands arrive late or twice, and clients keep creating, splitting and
+//! deleting topics.
 
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use malachi_metadata::cluster::{self, AcquireLease, AddNode, ChangeRing, Cluster, NodesRevision, RingAct};
-use malachi_metadata::ring_change::{Direction, Next, next};
+use malachi_metadata::cluster::{
+    self, AcquireLease, AddNode, ChangeRing, Cluster, NodesRevision, RingAction,
+};
+use malachi_metadata::ring_change::{Direction, NextStep, next_step};
 use malachi_metadata::vnode::{Command, CreateTopic, Refusal, Reply, Vnode};
 use proptest::prelude::*;
 use types::keyspace::KeyHash;
@@ -17,16 +19,16 @@ use types::{FenceToken, NodeId, TopicId, TopicName, VnodeId, WallTime};
 const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
-/// A holder of the lease, which may have lost it without knowing.
+/// A lease holder, which may have lost the lease without knowing it.
 #[derive(Clone, Copy, Debug)]
 struct Holder {
     fence: FenceToken,
     direction: Direction,
 }
 
-/// Something that was sent.
+/// A command sent to a vnode or to the cluster Raft group.
 #[derive(Clone, Debug)]
-enum Sent {
+enum Proposal {
     Vnode(VnodeId, Command),
     Ring(ChangeRing),
 }
@@ -36,11 +38,11 @@ struct World {
     vnodes: BTreeMap<VnodeId, Vnode>,
     holder: Holder,
     now: u64,
-    turn: usize,
-    drawn: u128,
-    /// What exists as far as clients know, with the number of active ranges.
+    holder_index: usize,
+    last_topic_id: u128,
+    /// The topics that clients know to exist, with their number of active ranges.
     topics: BTreeMap<&'static str, (TopicId, usize)>,
-    sent: Vec<Sent>,
+    history: Vec<Proposal>,
 }
 
 fn apply(vnode: &mut Vnode, command: &Command) -> Reply {
@@ -62,10 +64,10 @@ impl World {
             vnodes: BTreeMap::from([(VnodeId(0), Vnode::default())]),
             holder: Holder { fence: FenceToken::ZERO, direction: Direction::Forward },
             now: 0,
-            turn: 0,
-            drawn: 0,
+            holder_index: 0,
+            last_topic_id: 0,
             topics: BTreeMap::new(),
-            sent: Vec::new(),
+            history: Vec::new(),
         };
         for (node, name) in NODES.into_iter().zip(["one", "two"]) {
             let (name, peer) = (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"h:1"));
@@ -81,77 +83,78 @@ impl World {
         self.cluster.apply(self.cluster.applied().next(), &command.encode())
     }
 
-    /// Another node gets the lease, and sees fit to go on or to turn round.
+    /// Hands the lease to the other node, which resumes the change or rolls it back.
     fn take_over(&mut self, direction: Direction) {
-        (self.now, self.turn) = (self.now + 10, 1 - self.turn);
-        let (candidate, at) = (NODES[self.turn], WallTime(self.now));
-        let over = Some(self.cluster.lease().renewal());
-        let acquire = AcquireLease { candidate, duration_ms: 10, at, over };
+        (self.now, self.holder_index) = (self.now + 10, 1 - self.holder_index);
+        let (candidate, at) = (NODES[self.holder_index], WallTime(self.now));
+        let expired = Some(self.cluster.lease().renewal());
+        let acquire = AcquireLease { candidate, duration_ms: 10, at, expired };
         let reply = self.cluster(&cluster::Command::AcquireLease(acquire));
         let cluster::Reply::LeaseGranted(fence) = reply else { panic!("{reply:?}") };
         self.holder = Holder { fence, direction };
     }
 
-    /// Begins a change when none is under way, under a fence of its own.
-    fn begin(&mut self, act: RingAct) {
+    /// Begins a change under a new fence token, unless one is pending.
+    fn begin(&mut self, action: RingAction) {
         if self.cluster.topology().unwrap().pending.is_none() {
             self.take_over(Direction::Forward);
             let (expected, fence) = (self.cluster.topology().unwrap().version, self.holder.fence);
-            self.cluster(&cluster::Command::ChangeRing(ChangeRing { expected, fence, act }));
+            self.cluster(&cluster::Command::ChangeRing(ChangeRing { expected, fence, action }));
         }
     }
 
-    /// What a holder does next, and whether there is anything.
+    /// Runs a holder's next step. Returns `false` if no change is pending.
     fn step(&mut self, holder: Holder, commands_max: usize) -> bool {
         let topology = self.cluster.topology().unwrap().clone();
-        let Some(next) = next(&topology, holder.fence, holder.direction, |vnode| self.vnodes.get(&vnode))
+        let Some(next) =
+            next_step(&topology, holder.fence, holder.direction, |vnode| self.vnodes.get(&vnode))
         else {
             return false;
         };
         match next {
-            Next::Form { vnode, nodes } => {
+            NextStep::CreateGroup { vnode, nodes } => {
                 assert!(!nodes.is_empty());
                 assert!(self.vnodes.insert(vnode, Vnode::default()).is_none());
             }
-            Next::Run { vnode, commands } => {
+            NextStep::Propose { vnode, commands } => {
                 assert!(!commands.is_empty());
                 for (i, command) in commands.into_iter().enumerate() {
-                    // What it stops in front of is on its way and may arrive at any time, or never.
+                    // Commands past the limit stay in flight and may arrive at any time, or never.
                     if i < commands_max {
-                        self.send(Sent::Vnode(vnode, command), holder.fence == self.holder.fence);
+                        self.send(Proposal::Vnode(vnode, command), holder.fence == self.holder.fence);
                     } else {
-                        self.sent.push(Sent::Vnode(vnode, command));
+                        self.history.push(Proposal::Vnode(vnode, command));
                     }
                 }
             }
-            Next::End(change) => {
+            NextStep::Finish(change) => {
                 if commands_max > 0 {
-                    self.send(Sent::Ring(change), holder.fence == self.holder.fence);
+                    self.send(Proposal::Ring(change), holder.fence == self.holder.fence);
                 } else {
-                    self.sent.push(Sent::Ring(change));
+                    self.history.push(Proposal::Ring(change));
                 }
             }
-            next @ (Next::Read(_) | Next::Stuck(_)) => panic!("{next:?}"),
+            next @ (NextStep::Read(_) | NextStep::Conflict(_)) => panic!("{next:?}"),
         }
         true
     }
 
-    fn send(&mut self, sent: Sent, is_current: bool) {
-        let refused = self.arrive(&sent);
-        assert!(!is_current || !refused, "refused: {sent:?}");
-        self.sent.push(sent);
+    fn send(&mut self, proposal: Proposal, is_current: bool) {
+        let refused = self.deliver(&proposal);
+        assert!(!is_current || !refused, "refused: {proposal:?}");
+        self.history.push(proposal);
     }
 
-    /// Whether it is refused.
-    fn arrive(&mut self, sent: &Sent) -> bool {
-        let refused = match sent {
-            Sent::Vnode(vnode, command) => {
+    /// Applies a proposal and returns whether it was refused.
+    fn deliver(&mut self, proposal: &Proposal) -> bool {
+        let refused = match proposal {
+            Proposal::Vnode(vnode, command) => {
                 let Some(vnode) = self.vnodes.get_mut(vnode) else { return true };
                 matches!(apply(vnode, command), Reply::Refused(_))
             }
-            Sent::Ring(change) => {
+            Proposal::Ring(change) => {
                 let reply = self.cluster(&cluster::Command::ChangeRing(change.clone()));
-                self.dissolve();
+                self.remove_departed_vnodes();
                 matches!(reply, cluster::Reply::Refused(_))
             }
         };
@@ -159,14 +162,14 @@ impl World {
         refused
     }
 
-    /// At rest the group of a vnode that is not on the ring is taken apart; there is nothing in it.
-    fn dissolve(&mut self) {
+    /// Once no change is pending, drops the vnodes that are not on the ring. They must be empty.
+    fn remove_departed_vnodes(&mut self) {
         let topology = self.cluster.topology().unwrap();
         if topology.pending.is_none() {
             self.vnodes.retain(|id, vnode| {
-                let stays = topology.ring.token(*id).is_some();
-                assert!(stays || vnode.topic_count() == 0);
-                stays
+                let on_ring = topology.ring.token(*id).is_some();
+                assert!(on_ring || vnode.topic_count() == 0);
+                on_ring
             });
         }
     }
@@ -176,12 +179,12 @@ impl World {
         self.vnodes.get_mut(&vnode).unwrap()
     }
 
-    /// A client's command goes where the ring leads; while the topic moves it is refused and told to come again.
-    fn client(&mut self, name: &'static str, what: u8) {
-        self.drawn += 1;
-        let id = TopicId(self.drawn);
+    /// Routes a client command by the ring. During a migration it gets a retriable refusal.
+    fn client(&mut self, name: &'static str, operation: u8) {
+        self.last_topic_id += 1;
+        let id = TopicId(self.last_topic_id);
         let known = self.topics.get(name).copied();
-        let command = match (known, what) {
+        let command = match (known, operation) {
             (None, _) => {
                 let name = Bytes::from_static(name.as_bytes());
                 Command::CreateTopic(CreateTopic { name, id, keyspace_bits: 8, key_hash: 1 })
@@ -189,7 +192,7 @@ impl World {
             (Some((topic, _)), 0) => Command::DeleteTopic { topic },
             (Some((topic, _)), _) => {
                 let vnode = self.owner(name);
-                // Gone to the new vnode already: nothing to be seen at the old one.
+                // The topic has already migrated away from this vnode.
                 let Some((range, _)) = vnode.active_ranges_of(topic).next() else { return };
                 Command::SplitRange { range }
             }
@@ -202,63 +205,63 @@ impl World {
         } else if let Reply::RangeSplit { .. } = reply {
             self.topics.get_mut(name).unwrap().1 += 1;
         } else if reply == Reply::Refused(Refusal::NoSuchTopic) {
-            // An id says nothing of where its topic belongs: whoever has the name asks the arc.
+            // A command by id cannot detect a wrong vnode, so the caller checks ownership by name.
             assert!(!self.owner(name).owns(&topic_name(name)));
         } else {
-            let retried = [Refusal::NotOwner, Refusal::Migrating, Refusal::CannotSplit].map(Reply::Refused);
-            assert!(retried.contains(&reply), "{command:?}: {reply:?}");
+            let retriable = [Refusal::NotOwner, Refusal::Migrating, Refusal::CannotSplit].map(Reply::Refused);
+            assert!(retriable.contains(&reply), "{command:?}: {reply:?}");
         }
         self.check();
     }
 
-    /// C-3: every topic is somewhere, in its latest state, and where it is twice it is the same; nothing else is
-    /// anywhere; and at most one vnode takes commands for a name.
+    /// C-3: every known topic exists in its latest state, and no other topic exists. A topic on two vnodes is
+    /// the same on both. At most one vnode accepts commands for a name.
     fn check(&self) {
         for name in NAMES {
             let topic_name = topic_name(name);
-            let homes: Vec<&Vnode> =
+            let hosts: Vec<&Vnode> =
                 self.vnodes.values().filter(|vnode| vnode.topic_by_name(&topic_name).is_some()).collect();
             let known = self.topics.get(name);
-            assert_eq!(known.is_some(), !homes.is_empty(), "{name}");
-            assert!(homes.len() <= 2, "{name}");
-            for home in &homes {
-                let (id, _) = home.topic_by_name(&topic_name).unwrap();
-                assert_eq!(known, Some(&(id, home.active_ranges_of(id).count())), "{name}");
+            assert_eq!(known.is_some(), !hosts.is_empty(), "{name}");
+            assert!(hosts.len() <= 2, "{name}");
+            for host in &hosts {
+                let (id, _) = host.topic_by_name(&topic_name).unwrap();
+                assert_eq!(known, Some(&(id, host.active_ranges_of(id).count())), "{name}");
             }
-            let told =
+            let owners =
                 self.vnodes.values().filter(|vnode| vnode.ring_version() > 0 && vnode.owns(&topic_name));
-            assert!(told.count() <= 1, "{name}");
+            assert!(owners.count() <= 1, "{name}");
         }
     }
 
     /// C-4 and C-5.
-    fn check_at_rest(&self) {
+    fn check_quiescent(&self) {
         let topology = self.cluster.topology().unwrap();
         assert_eq!(topology.pending, None);
         for name in NAMES {
-            let (topic_name, home) = (topic_name(name), topology.ring.route(hash(name)).unwrap());
+            let (topic_name, owner) = (topic_name(name), topology.ring.route(hash(name)).unwrap());
             for (id, vnode) in &self.vnodes {
-                let is_home = *id == home;
+                let is_owner = *id == owner;
                 assert_eq!(
                     vnode.topic_by_name(&topic_name).is_some(),
-                    is_home && self.topics.contains_key(name)
+                    is_owner && self.topics.contains_key(name)
                 );
-                // A vnode that was never told anything may not be on the ring at all.
-                let is_told = topology.version > 0 && (vnode.ring_version() > 0 || is_home);
-                assert!(!is_told || vnode.owns(&topic_name) == is_home, "{name} on {id}");
+                // A vnode that was never assigned a token range may not be on the ring.
+                let is_assigned = topology.version > 0 && (vnode.ring_version() > 0 || is_owner);
+                assert!(!is_assigned || vnode.owns(&topic_name) == is_owner, "{name} on {id}");
                 assert_eq!(vnode.migrating().count(), 0);
             }
         }
     }
 
-    /// Whoever holds the lease finishes what there is.
+    /// Lets the current holder finish the pending change.
     fn finish(&mut self) {
         for _ in 0..500 {
             if !self.step(self.holder, usize::MAX) {
-                return self.check_at_rest();
+                return self.check_quiescent();
             }
         }
-        panic!("the change does not end");
+        panic!("the ring change did not finish");
     }
 }
 
@@ -267,70 +270,70 @@ enum Step {
     Client(usize, u8),
     Split(u32),
     Merge(usize),
-    /// The holder works, and stops behind so many commands of a batch.
-    Work(usize),
-    /// Another node takes over and goes on, or turns round.
+    /// The holder runs one step, delivering at most this many commands.
+    Advance(usize),
+    /// Another node takes the lease. It rolls back if the flag is set.
     TakeOver(bool),
-    /// An earlier holder wakes up.
-    Wake(prop::sample::Index),
-    /// Something that was sent arrives, or arrives once more.
-    Again(prop::sample::Index),
-    /// Of what was sent last, the one so far from the end arrives.
-    Late(usize),
+    /// A former holder runs a step with its old token.
+    StaleHolder(prop::sample::Index),
+    /// Any earlier proposal is delivered, possibly again.
+    Redeliver(prop::sample::Index),
+    /// The n-th most recent proposal is delivered.
+    DeliverRecent(usize),
     Finish,
 }
 
-fn a_step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => (0..NAMES.len(), 0..4_u8).prop_map(|(name, what)| Step::Client(name, what)),
+        8 => (0..NAMES.len(), 0..4_u8).prop_map(|(name, operation)| Step::Client(name, operation)),
         3 => any::<u32>().prop_map(Step::Split),
         3 => (0..6_usize).prop_map(Step::Merge),
-        14 => (0..4_usize).prop_map(Step::Work),
+        14 => (0..4_usize).prop_map(Step::Advance),
         2 => prop::bool::weighted(0.35).prop_map(Step::TakeOver),
-        3 => any::<prop::sample::Index>().prop_map(Step::Wake),
-        4 => any::<prop::sample::Index>().prop_map(Step::Again),
-        4 => (0..4_usize).prop_map(Step::Late),
+        3 => any::<prop::sample::Index>().prop_map(Step::StaleHolder),
+        4 => any::<prop::sample::Index>().prop_map(Step::Redeliver),
+        4 => (0..4_usize).prop_map(Step::DeliverRecent),
         1 => Just(Step::Finish),
     ]
 }
 
-fn live(steps: &[Step]) -> World {
+fn run_history(steps: &[Step]) -> World {
     let mut world = World::new();
-    let mut earlier: Vec<Holder> = Vec::new();
+    let mut stale_holders: Vec<Holder> = Vec::new();
     for step in steps {
         let holder = world.holder;
         match step {
-            Step::Client(name, what) => world.client(NAMES[*name], *what),
+            Step::Client(name, operation) => world.client(NAMES[*name], *operation),
             Step::Split(token) => {
-                world.begin(RingAct::BeginSplit { token: *token, nodes: vec![NODES[1]] });
+                world.begin(RingAction::BeginSplit { token: *token, nodes: vec![NODES[1]] });
             }
             Step::Merge(at) => {
                 let ring = &world.cluster.topology().unwrap().ring;
                 let (vnode, _) = ring.iter().nth(at % ring.len()).unwrap();
-                world.begin(RingAct::BeginMerge { vnode });
+                world.begin(RingAction::BeginMerge { vnode });
             }
-            Step::Work(commands_max) => {
+            Step::Advance(commands_max) => {
                 world.step(world.holder, *commands_max);
             }
-            Step::TakeOver(turns) => {
-                world.take_over(if *turns { Direction::Back } else { Direction::Forward });
+            Step::TakeOver(rolls_back) => {
+                world.take_over(if *rolls_back { Direction::Rollback } else { Direction::Forward });
             }
-            Step::Wake(at) if !earlier.is_empty() => {
-                world.step(earlier[at.index(earlier.len())], 1);
+            Step::StaleHolder(at) if !stale_holders.is_empty() => {
+                world.step(stale_holders[at.index(stale_holders.len())], 1);
             }
-            Step::Again(at) if !world.sent.is_empty() => {
-                let sent = world.sent[at.index(world.sent.len())].clone();
-                world.arrive(&sent);
+            Step::Redeliver(at) if !world.history.is_empty() => {
+                let proposal = world.history[at.index(world.history.len())].clone();
+                world.deliver(&proposal);
             }
-            Step::Late(back) if *back < world.sent.len() => {
-                let sent = world.sent[world.sent.len() - 1 - back].clone();
-                world.arrive(&sent);
+            Step::DeliverRecent(back) if *back < world.history.len() => {
+                let proposal = world.history[world.history.len() - 1 - back].clone();
+                world.deliver(&proposal);
             }
-            Step::Wake(_) | Step::Again(_) | Step::Late(_) => {}
+            Step::StaleHolder(_) | Step::Redeliver(_) | Step::DeliverRecent(_) => {}
             Step::Finish => world.finish(),
         }
         if world.holder.fence != holder.fence {
-            earlier.push(holder);
+            stale_holders.push(holder);
         }
         world.check();
     }
@@ -342,67 +345,69 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_change_may_be_interrupted_anywhere(steps in prop::collection::vec(a_step(), 1..160)) {
-        live(&steps);
+    fn a_change_may_be_interrupted_anywhere(steps in prop::collection::vec(any_step(), 1..160)) {
+        run_history(&steps);
     }
 }
 
-/// Every topic there can be, and a change stopped behind each of its commands in turn, then finished by another
-/// node in either direction.
+/// With all topics present, stops a change after each command in turn. Another node then completes it or
+/// rolls it back.
 #[test]
-fn every_point_of_a_change_is_a_point_to_stop_at() {
+fn change_resumes_or_rolls_back_from_every_step() {
     for merges in [false, true] {
-        for direction in [Direction::Forward, Direction::Back] {
+        for direction in [Direction::Forward, Direction::Rollback] {
             let mut points = 0;
             for stop in 0.. {
                 let mut world = World::new();
                 NAMES.iter().for_each(|name| world.client(name, 1));
                 if merges {
-                    world.begin(RingAct::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
+                    world.begin(RingAction::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
                     world.finish();
-                    world.begin(RingAct::BeginMerge { vnode: VnodeId(0) });
+                    world.begin(RingAction::BeginMerge { vnode: VnodeId(0) });
                 } else {
-                    world.begin(RingAct::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
+                    world.begin(RingAction::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
                 }
                 let before = world.cluster.topology().unwrap().clone();
-                let mut is_over = false;
+                let mut is_finished = false;
                 for _ in 0..stop {
-                    is_over = !world.step(world.holder, 1);
+                    is_finished = !world.step(world.holder, 1);
                 }
                 NAMES.iter().for_each(|name| world.client(name, 1));
                 world.take_over(direction);
                 world.finish();
                 NAMES.iter().for_each(|name| world.client(name, 1));
-                world.check_at_rest();
+                world.check_quiescent();
                 let after = world.cluster.topology().unwrap();
                 let has_advanced = after.ring == before.ring_after();
-                let was_ended = is_over || world.cluster.topology().unwrap().version > before.version;
-                assert!(was_ended && (has_advanced || after.ring == before.ring));
-                assert!(direction == Direction::Back || has_advanced);
-                if is_over {
+                let has_finished = is_finished || world.cluster.topology().unwrap().version > before.version;
+                assert!(has_finished && (has_advanced || after.ring == before.ring));
+                assert!(direction == Direction::Rollback || has_advanced);
+                if is_finished {
                     points = stop;
                     break;
                 }
                 assert!(direction == Direction::Forward || !has_advanced || stop > 5);
             }
-            assert!(points > 10, "{points} points to stop at");
+            assert!(points > 10, "only {points} interruption points");
         }
     }
 }
 
-/// The move of a topic that was deleted behind it does not bring it back.
+/// Replaying a finished migration must not restore a topic that was deleted afterwards.
 #[test]
-fn what_was_deleted_after_the_change_stays_deleted() {
+fn redelivered_commands_do_not_resurrect_deleted_topics() {
     let mut world = World::new();
     NAMES.iter().for_each(|name| world.client(name, 1));
-    world.begin(RingAct::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
+    world.begin(RingAction::BeginSplit { token: 1 << 31, nodes: vec![NODES[1]] });
     world.finish();
     NAMES.iter().for_each(|name| world.client(name, 0));
     assert!(world.topics.is_empty());
-    let sent = world.sent.clone();
-    assert!(sent.iter().any(|sent| matches!(sent, Sent::Vnode(_, Command::InsertTopic { .. }))));
-    for sent in sent {
-        world.arrive(&sent);
+    let history = world.history.clone();
+    assert!(
+        history.iter().any(|proposal| matches!(proposal, Proposal::Vnode(_, Command::InsertTopic { .. })))
+    );
+    for proposal in history {
+        world.deliver(&proposal);
     }
-    world.check_at_rest();
+    world.check_quiescent();
 }

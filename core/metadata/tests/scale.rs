@@ -1,10 +1,10 @@
-//! A vnode as large as one is meant to be: many topics, and one topic of many ranges.
+//! Tests of a vnode at its design size: many topics, and one topic with many ranges.
 
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use malachi_metadata::vnode::{
-    Command, Commit, CreateTopic, RegisterSegment, Reply, SealSegment, Tile, Vnode,
+    Command, Commit, CreateTopic, RegisterSegment, Reply, SealSegment, SpanPosition, Vnode,
 };
 use types::{
     GroupName, NodeId, Offset, Position, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime,
@@ -24,7 +24,7 @@ fn create(vnode: &mut Vnode, id: TopicId, name: &str, keyspace_bits: u8) {
     assert!(matches!(reply, Reply::TopicCreated { .. }), "{reply:?}");
 }
 
-/// A sealed segment and an active one.
+/// Registers one sealed and one active segment.
 fn write(vnode: &mut Vnode, range: RangeId) {
     for (seq, start) in [(0, 0), (1, 100)] {
         let segment = SegmentId { range, seq: SegmentSeq(seq) };
@@ -39,14 +39,14 @@ fn write(vnode: &mut Vnode, range: RangeId) {
                 byte_size: 4096,
                 lost: 0,
                 sealed_at: WallTime(2),
-                goes_over: false,
+                activate_prepared: false,
             };
             assert_eq!(run(vnode, &Command::SealSegment(seal)), Reply::SegmentSealed);
         }
     }
 }
 
-/// 10,000 topics of one range beside one topic whose 10,000 active ranges came from as many splits.
+/// 10,000 single-range topics, plus one topic split into 10,000 active ranges.
 fn large() -> Vnode {
     let mut vnode = Vnode::default();
     create(&mut vnode, WIDE, "wide", 32);
@@ -67,14 +67,14 @@ fn large() -> Vnode {
 }
 
 #[test]
-fn a_large_vnode_is_saved_read_and_told_about() {
+fn large_vnode_round_trips_and_can_be_described() {
     let vnode = large();
     assert_eq!(vnode.leaf_ranges_of(WIDE).count(), RANGES);
     assert_eq!(vnode.segment_ids().count(), (RANGES + usize::try_from(TOPICS).unwrap()) * 2);
     let bytes = vnode.encode_snapshot();
     let decoded = Vnode::decode_snapshot(bytes.clone()).unwrap();
     assert_eq!(decoded, vnode);
-    // A range costs its row and its two segments, whatever its past: all of it together is a few megabytes.
+    // A range's encoded size does not depend on its ancestry, so the snapshot is only a few megabytes.
     let rows = vnode.ranges_of(WIDE).count() + usize::try_from(TOPICS).unwrap();
     assert!(bytes.len() / rows < 300, "{} bytes for {rows} ranges", bytes.len());
     let overview = vnode.overview();
@@ -85,28 +85,28 @@ fn a_large_vnode_is_saved_read_and_told_about() {
 }
 
 #[test]
-fn a_group_stands_in_every_range_and_moves_one_at_a_time() {
+fn group_commits_each_of_many_ranges_separately() {
     let mut vnode = large();
     let group = GroupName::new(b"readers").unwrap();
-    let tiles: Vec<Tile> = vnode
+    let positions: Vec<SpanPosition> = vnode
         .leaf_ranges_of(WIDE)
-        .map(|(id, range)| Tile { range: id.seq, span: range.span, next: Offset(0) })
+        .map(|(id, range)| SpanPosition { range: id.seq, span: range.span, next: Offset(0) })
         .collect();
-    let commit = |vnode: &mut Vnode, tiles: Vec<Tile>| {
+    let commit = |vnode: &mut Vnode, positions: Vec<SpanPosition>| {
         let group = Bytes::copy_from_slice(group.as_bytes());
-        let commits = vec![Commit { topic: WIDE, group, tiles, at: WallTime(1) }];
+        let commits = vec![Commit { topic: WIDE, group, positions, at: WallTime(1) }];
         assert_eq!(
             run(vnode, &Command::CommitPositions { commits }),
             Reply::PositionsCommitted(vec![Ok(())])
         );
     };
-    commit(&mut vnode, tiles.clone());
-    for (number, tile) in (0_u64..).zip(&tiles) {
-        let position = Position(u32::try_from(tile.span.start()).unwrap());
-        let (owner, _) = vnode.active_range_at(WIDE, position).unwrap();
-        assert_eq!(owner.seq, tile.range);
-        commit(&mut vnode, vec![Tile { next: Offset(number), ..*tile }]);
+    commit(&mut vnode, positions.clone());
+    for (number, position) in (0_u64..).zip(&positions) {
+        let key_position = Position(u32::try_from(position.span.start()).unwrap());
+        let (owner, _) = vnode.active_range_at(WIDE, key_position).unwrap();
+        assert_eq!(owner.seq, position.range);
+        commit(&mut vnode, vec![SpanPosition { next: Offset(number), ..*position }]);
     }
-    let stands: Vec<u64> = vnode.positions(WIDE, &group).iter().map(|tile| tile.next.0).collect();
-    assert_eq!(stands, (0..RANGES as u64).collect::<Vec<_>>());
+    let offsets: Vec<u64> = vnode.positions(WIDE, &group).iter().map(|position| position.next.0).collect();
+    assert_eq!(offsets, (0..RANGES as u64).collect::<Vec<_>>());
 }

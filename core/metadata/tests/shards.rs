@@ -1,8 +1,8 @@
-//! Several vnodes on a ring, which is cut finer and finer while topics come and change: P-4 and P-5.
+//! Property tests that keep adding vnodes to a ring while topics are created and split: P-4 and P-5.
 //!
-//! The ring has 32 places, each a 32nd of the hashes. The procedure that adds a vnode is the short form of the
-//! real one: narrow the arc, fence, copy, remove, widen; it may stop behind any of its commands and is then
-//! done again from the start.
+//! The ring has 32 equal slots. Adding a vnode uses a simplified version of the real procedure: narrow the
+//! token range, fence, copy, remove, widen. It may be interrupted after any command, and then restarts from
+//! the beginning.
 
 #![allow(clippy::unwrap_used)]
 
@@ -10,31 +10,31 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use malachi_metadata::vnode::{
-    Command, CreateTopic, Migration, MigrationId, Refusal, Reply, RingArc, SetArc, Share, Vnode,
+    Command, CreateTopic, Migration, MigrationId, Ownership, Refusal, Reply, SetOwnership, TokenRange, Vnode,
 };
 use proptest::prelude::*;
 use types::keyspace::KeyHash;
 use types::{FenceToken, RangeId, TopicId, TopicName};
 
-const PLACES: u32 = 32;
+const SLOTS: u32 = 32;
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const LEASE: FenceToken = FenceToken(1);
 
-/// Place of a name on the ring, from 0.
-fn place(name: &str) -> u32 {
-    KeyHash::Xxh32.of(name.as_bytes()) / (u32::MAX / PLACES + 1)
+/// The zero-based ring slot of a name.
+fn slot(name: &str) -> u32 {
+    KeyHash::Xxh32.of(name.as_bytes()) / (u32::MAX / SLOTS + 1)
 }
 
-/// Last hash of a place.
+/// The last hash in a slot.
 fn end_of(token: u32) -> u32 {
-    (token + 1).wrapping_mul(u32::MAX / PLACES + 1).wrapping_sub(1)
+    (token + 1).wrapping_mul(u32::MAX / SLOTS + 1).wrapping_sub(1)
 }
 
 struct Ring {
     version: u64,
     /// By token.
     vnodes: BTreeMap<u32, Vnode>,
-    drawn: u128,
+    last_topic_id: u128,
 }
 
 fn run(vnode: &mut Vnode, command: &Command) -> Reply {
@@ -43,23 +43,23 @@ fn run(vnode: &mut Vnode, command: &Command) -> Reply {
 
 impl Ring {
     fn new() -> Self {
-        Self { version: 0, vnodes: BTreeMap::from([(0, Vnode::default())]), drawn: 0 }
+        Self { version: 0, vnodes: BTreeMap::from([(0, Vnode::default())]), last_topic_id: 0 }
     }
 
-    /// The token whose vnode owns a place: the first at or behind it, round the end of the ring.
-    fn route(&self, place: u32) -> u32 {
-        let behind = self.vnodes.range(place..).next();
-        *behind.or_else(|| self.vnodes.iter().next()).unwrap().0
+    /// The token of the vnode that owns a slot: the first at or after it, wrapping around.
+    fn route(&self, slot: u32) -> u32 {
+        let successor = self.vnodes.range(slot..).next();
+        *successor.or_else(|| self.vnodes.iter().next()).unwrap().0
     }
 
     fn owner(&mut self, name: &str) -> &mut Vnode {
-        let token = self.route(place(name));
+        let token = self.route(slot(name));
         self.vnodes.get_mut(&token).unwrap()
     }
 
     fn create(&mut self, name: &'static str) -> Reply {
-        self.drawn += 1;
-        let id = TopicId(self.drawn);
+        self.last_topic_id += 1;
+        let id = TopicId(self.last_topic_id);
         let name_bytes = Bytes::from_static(name.as_bytes());
         let create = CreateTopic { name: name_bytes, id, keyspace_bits: 4, key_hash: 1 };
         run(self.owner(name), &Command::CreateTopic(create))
@@ -73,32 +73,43 @@ impl Ring {
         Some(run(vnode, &Command::SplitRange { range }))
     }
 
-    /// Adds a vnode. Behind each command of the procedure `interrupted` is asked whether it stops there; then
-    /// `meanwhile` looks at the two vnodes before it begins anew.
-    fn add(&mut self, token: u32, mut interrupted: impl FnMut() -> bool, meanwhile: impl Fn(&Vnode, &Vnode)) {
+    /// Adds a vnode. The procedure restarts whenever `interrupted` returns true after a command. `inspect`
+    /// checks the two vnodes between commands.
+    fn add(&mut self, token: u32, mut interrupted: impl FnMut() -> bool, inspect: impl Fn(&Vnode, &Vnode)) {
         if self.vnodes.contains_key(&token) {
             return;
         }
         let owner = self.route(token);
-        let before = self.vnodes.range(..token).next_back().or_else(|| self.vnodes.iter().next_back());
-        let before = *before.unwrap().0;
+        let predecessor = self.vnodes.range(..token).next_back().or_else(|| self.vnodes.iter().next_back());
+        let predecessor = *predecessor.unwrap().0;
         let mut from = self.vnodes.remove(&owner).unwrap();
         let mut to = Vnode::default();
         let (ring_version, id) = (self.version + 1, MigrationId(u128::from(self.version) + 1));
-        let arc = |after, upto| Share::Arc(RingArc { after: end_of(after), upto: end_of(upto) });
-        let narrowed = SetArc { ring_version, expected: from.arc(), arc: arc(token, owner), lease: LEASE };
-        let widened = SetArc { ring_version, expected: to.arc(), arc: arc(before, token), lease: LEASE };
-        let gained = RingArc { after: end_of(before), upto: end_of(token) };
-        'anew: loop {
+        let ownership =
+            |after, upto| Ownership::Tokens(TokenRange { after: end_of(after), upto: end_of(upto) });
+        let narrowed = SetOwnership {
+            ring_version,
+            expected: from.ownership(),
+            ownership: ownership(token, owner),
+            lease: LEASE,
+        };
+        let widened = SetOwnership {
+            ring_version,
+            expected: to.ownership(),
+            ownership: ownership(predecessor, token),
+            lease: LEASE,
+        };
+        let gained = TokenRange { after: end_of(predecessor), upto: end_of(token) };
+        'restart: loop {
             let mut step = |vnode: &mut Vnode, command: &Command| {
                 let reply = run(vnode, command);
                 assert!(!matches!(reply, Reply::Refused(_)), "{command:?}: {reply:?}");
                 interrupted()
             };
-            let stopped = step(&mut from, &Command::SetArc(narrowed));
-            meanwhile(&from, &to);
+            let stopped = step(&mut from, &Command::SetOwnership(narrowed));
+            inspect(&from, &to);
             if stopped {
-                continue 'anew;
+                continue 'restart;
             }
             let moving = from
                 .topics()
@@ -107,19 +118,19 @@ impl Ring {
             for &topic in &moving {
                 let migration = Migration { topic, id, lease: LEASE };
                 if step(&mut from, &Command::BeginMigration(migration)) {
-                    continue 'anew;
+                    continue 'restart;
                 }
             }
             for &topic in &moving {
                 let export = Box::new(from.export(topic).unwrap());
                 let stopped = step(&mut to, &Command::InsertTopic { export, lease: LEASE });
-                meanwhile(&from, &to);
+                inspect(&from, &to);
                 if stopped || step(&mut from, &Command::ExtractTopic(Migration { topic, id, lease: LEASE })) {
-                    continue 'anew;
+                    continue 'restart;
                 }
-                meanwhile(&from, &to);
+                inspect(&from, &to);
             }
-            if !step(&mut to, &Command::SetArc(widened)) {
+            if !step(&mut to, &Command::SetOwnership(widened)) {
                 break;
             }
         }
@@ -128,14 +139,14 @@ impl Ring {
         self.vnodes.insert(token, to);
     }
 
-    /// P-4: a topic is where its name leads and nowhere else, and its ranges tile its keyspace.
+    /// P-4: each topic exists only on its owning vnode, and its ranges partition its keyspace.
     fn check(&self, created: &[&str]) {
         for name in created {
             let topic_name = TopicName::new(name.as_bytes()).unwrap();
             for (token, vnode) in &self.vnodes {
-                let is_home = *token == self.route(place(name));
-                assert_eq!(vnode.owns(&topic_name), is_home, "{name} on {token}");
-                assert_eq!(vnode.topic_by_name(&topic_name).is_some(), is_home, "{name} on {token}");
+                let is_owner = *token == self.route(slot(name));
+                assert_eq!(vnode.owns(&topic_name), is_owner, "{name} on {token}");
+                assert_eq!(vnode.topic_by_name(&topic_name).is_some(), is_owner, "{name} on {token}");
                 assert_eq!(vnode.migrating().count(), 0);
             }
         }
@@ -152,8 +163,9 @@ impl Ring {
     }
 }
 
-/// While a vnode is added every topic is on one of the two, or the same on both, and moves on neither.
-fn look_meanwhile(from: &Vnode, to: &Vnode, names: &[&str]) {
+/// A topic that is on both vnodes is identical on them, and a vnode refuses commands for a topic that it does
+/// not own.
+fn check_during_migration(from: &Vnode, to: &Vnode, names: &[&str]) {
     for name in names {
         let name = TopicName::new(name.as_bytes()).unwrap();
         let both = from.topic_by_name(&name).zip(to.topic_by_name(&name));
@@ -182,13 +194,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         (0..NAMES.len()).prop_map(Step::Create),
         (0..NAMES.len(), 0..100_usize).prop_map(|(name, pick)| Step::Split(name, pick)),
-        (0..PLACES).prop_map(Step::Add),
+        (0..SLOTS).prop_map(Step::Add),
     ];
     prop::collection::vec(step, 1..40)
 }
 
-/// Bit `n` of `stops` says whether the `n`-th command of a procedure is the last before it begins anew.
-fn live(steps: &[Step], stops: &[bool]) -> Ring {
+/// The procedure restarts after its `n`-th command if `stops[n]` is true.
+fn run_history(steps: &[Step], stops: &[bool]) -> Ring {
     let mut ring = Ring::new();
     let mut created = Vec::new();
     let mut stops = stops.iter().copied();
@@ -208,8 +220,8 @@ fn live(steps: &[Step], stops: &[bool]) -> Ring {
             }
             Step::Add(token) => {
                 let names = created.clone();
-                let meanwhile = |from: &Vnode, to: &Vnode| look_meanwhile(from, to, &names);
-                ring.add(*token, || stops.next().unwrap_or(false), meanwhile);
+                let inspect = |from: &Vnode, to: &Vnode| check_during_migration(from, to, &names);
+                ring.add(*token, || stops.next().unwrap_or(false), inspect);
             }
         }
         ring.check(&created);
@@ -221,23 +233,23 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_topic_is_where_its_name_leads(
+    fn every_topic_lives_on_its_owning_vnode(
         steps in steps(),
         stops in prop::collection::vec(any::<bool>(), 0..40),
     ) {
-        let ring = live(&steps, &stops);
-        let again = live(&steps, &stops);
+        let ring = run_history(&steps, &stops);
+        let replayed = run_history(&steps, &stops);
         let bytes = |ring: &Ring| {
             ring.vnodes.iter().map(|(token, vnode)| (*token, vnode.encode_snapshot())).collect::<Vec<_>>()
         };
-        prop_assert_eq!(bytes(&ring), bytes(&again));
-        // Stopping and beginning anew leaves nothing behind but a longer log.
-        let straight = live(&steps, &[]);
+        prop_assert_eq!(bytes(&ring), bytes(&replayed));
+        // Restarts only lengthen the log; the final state is the same.
+        let uninterrupted = run_history(&steps, &[]);
         for (token, vnode) in &ring.vnodes {
-            let smooth = &straight.vnodes[token];
-            prop_assert_eq!(vnode.overview(), smooth.overview());
+            let expected = &uninterrupted.vnodes[token];
+            prop_assert_eq!(vnode.overview(), expected.overview());
             for (id, _) in vnode.topics() {
-                prop_assert_eq!(vnode.export(id), smooth.export(id));
+                prop_assert_eq!(vnode.export(id), expected.export(id));
             }
         }
     }

@@ -1,57 +1,57 @@
-//! Why a node does not talk to another: one number each, told in one frame before the connection closes.
+//! Reasons for refusing a peer connection, sent in a final frame before it closes.
 //!
-//! A number is never reused. What the other side is told is the number alone; the values that explain it stay with
-//! the one who refuses.
+//! Numbers are never reused. The peer receives only the number; the details stay on the refusing node.
 
 use std::fmt;
 
-/// Why a connection between nodes is not to be.
+/// Why a peer connection was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
     /// The two builds have no version of the protocol in common.
     Version,
-    /// The two sides prove themselves in different ways.
+    /// The two sides use different authentication methods.
     Authentication,
-    /// The proof is not of the same secret, or somebody is in between.
+    /// The proof failed: the secrets differ, or there is a man in the middle.
     Secret,
-    /// Each belongs to a cluster, and not to the same.
+    /// The nodes belong to different clusters.
     ControlPlane,
-    /// Both have the same node id: a copied data directory, or a node that dialled itself.
+    /// Both sides have the same node id: a copied data directory, or a node that dialed itself.
     SameNode,
-    /// Another node answers than the one that was dialled.
-    OtherNode,
-    /// A later incarnation of the same node is connected.
+    /// The node that accepted is not the one the dialer expected.
+    UnexpectedNode,
+    /// A newer incarnation of the same node is connected.
     Superseded,
-    /// The two are connected already.
-    Connected,
-    /// There are as many connections as there may be.
+    /// The two nodes already have a connection.
+    AlreadyConnected,
+    /// The connection limit has been reached.
     Busy,
     /// The node is shutting down.
     Closing,
-    /// What was sent makes no sense.
+    /// The peer violated the protocol.
     Malformed,
-    /// Another process of the same node is connected and alive: one of the two runs on a copied data directory.
+    /// Another live process with the same node id is connected. One of the two runs on a copied data
+    /// directory.
     Duplicate,
 }
 
 impl Refusal {
-    /// All of them, by number.
+    /// All variants, sorted by number.
     pub const ALL: [Self; 12] = [
         Self::Version,
         Self::Authentication,
         Self::Secret,
         Self::ControlPlane,
         Self::SameNode,
-        Self::OtherNode,
+        Self::UnexpectedNode,
         Self::Superseded,
-        Self::Connected,
+        Self::AlreadyConnected,
         Self::Busy,
         Self::Closing,
         Self::Malformed,
         Self::Duplicate,
     ];
 
-    /// Its number in a frame.
+    /// The number on the wire.
     #[must_use]
     pub fn number(self) -> u16 {
         match self {
@@ -60,9 +60,9 @@ impl Refusal {
             Self::Secret => 3,
             Self::ControlPlane => 4,
             Self::SameNode => 5,
-            Self::OtherNode => 6,
+            Self::UnexpectedNode => 6,
             Self::Superseded => 7,
-            Self::Connected => 8,
+            Self::AlreadyConnected => 8,
             Self::Busy => 9,
             Self::Closing => 10,
             Self::Malformed => 11,
@@ -70,13 +70,13 @@ impl Refusal {
         }
     }
 
-    /// The refusal of a number; `None` for one of a later build.
+    /// Returns `None` for a number introduced by a newer build.
     #[must_use]
     pub fn from_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|refusal| refusal.number() == number)
     }
 
-    /// Its name in logs and documents.
+    /// The name used in logs and documentation.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -85,9 +85,9 @@ impl Refusal {
             Self::Secret => "wrong_secret",
             Self::ControlPlane => "another_control_plane",
             Self::SameNode => "same_node_id",
-            Self::OtherNode => "another_node",
+            Self::UnexpectedNode => "another_node",
             Self::Superseded => "superseded",
-            Self::Connected => "connected_already",
+            Self::AlreadyConnected => "connected_already",
             Self::Busy => "busy",
             Self::Closing => "closing",
             Self::Malformed => "malformed",
@@ -95,17 +95,17 @@ impl Refusal {
         }
     }
 
-    /// Whether the same attempt may succeed later without anybody doing anything.
+    /// Whether a retry may succeed without operator action.
     #[must_use]
-    pub fn passes(self) -> bool {
+    pub fn is_transient(self) -> bool {
         match self {
-            Self::Superseded | Self::Connected | Self::Busy | Self::Closing => true,
+            Self::Superseded | Self::AlreadyConnected | Self::Busy | Self::Closing => true,
             Self::Version
             | Self::Authentication
             | Self::Secret
             | Self::ControlPlane
             | Self::SameNode
-            | Self::OtherNode
+            | Self::UnexpectedNode
             | Self::Malformed
             | Self::Duplicate => false,
         }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_what_they_were() {
+    fn refusal_numbers_are_stable() {
         for (number, refusal) in (1..).zip(Refusal::ALL) {
             assert_eq!(refusal.number(), number);
             assert_eq!(Refusal::from_number(number), Some(refusal));

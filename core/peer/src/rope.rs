@@ -1,79 +1,77 @@
-//! Bytes as a list of slices, to be cut into frames and sent with one gathered write.
+//! A byte buffer made of slices, which can be split into frames and sent with one vectored write.
 //!
-//! Small fields are written into one growing buffer; long slices are linked in where they belong and never copied.
-//! Read it as a [`Buf`].
+//! Small fields are written to one growing buffer. Long slices are appended by reference and never copied.
+//! The result implements [`Buf`].
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Slices up to this long are copied: an entry of a gathered write costs more than so many bytes do.
+/// Slices up to this length are copied, which is cheaper than an extra iovec entry.
 const COPY_BYTES_MAX: usize = 512;
 
-/// Slices in the order they are sent. Cheap to keep and use again.
+/// A reusable queue of byte slices, in send order.
 #[derive(Debug, Default)]
 pub struct Rope {
-    sealed: VecDeque<Bytes>,
-    sealed_bytes: usize,
-    open: BytesMut,
+    chunks: VecDeque<Bytes>,
+    chunk_bytes: usize,
+    tail: BytesMut,
 }
 
 impl Rope {
-    /// An empty one.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether there is nothing in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.remaining() == 0
     }
 
-    /// The buffer small fields are written to; what is in it already stays in front.
+    /// Returns the buffer for appending small fields. It may already hold earlier fields.
     pub fn fields(&mut self) -> &mut BytesMut {
-        &mut self.open
+        &mut self.tail
     }
 
-    /// Puts `slice` at the end, without copying it when it is long.
-    pub fn link(&mut self, slice: Bytes) {
+    /// Appends `slice`, without copying it if it is long.
+    pub fn push_shared(&mut self, slice: Bytes) {
         if slice.len() <= COPY_BYTES_MAX {
-            self.open.extend_from_slice(&slice);
+            self.tail.extend_from_slice(&slice);
             return;
         }
-        if !self.open.is_empty() {
-            let fields = self.open.split().freeze();
-            self.seal(fields);
+        if !self.tail.is_empty() {
+            let fields = self.tail.split().freeze();
+            self.push_chunk(fields);
         }
-        self.seal(slice);
+        self.push_chunk(slice);
     }
 
-    fn seal(&mut self, slice: Bytes) {
-        self.sealed_bytes += slice.len();
-        self.sealed.push_back(slice);
+    fn push_chunk(&mut self, slice: Bytes) {
+        self.chunk_bytes += slice.len();
+        self.chunks.push_back(slice);
     }
 
-    /// Moves the first `count` bytes to the end of another. Panics when there are not so many.
-    pub(crate) fn move_to(&mut self, into: &mut Self, mut count: usize) {
-        assert!(count <= self.remaining(), "cannot move more than there is");
+    /// Moves the first `count` bytes to the end of `dst`. Panics if fewer remain.
+    pub(crate) fn move_to(&mut self, dst: &mut Self, mut count: usize) {
+        assert!(count <= self.remaining(), "cannot move more bytes than remain");
         while count > 0 {
-            let Some(front) = self.sealed.front_mut() else {
-                into.link(self.open.split_to(count).freeze());
+            let Some(front) = self.chunks.front_mut() else {
+                dst.push_shared(self.tail.split_to(count).freeze());
                 return;
             };
-            let now = count.min(front.len());
-            into.link(front.split_to(now));
-            count -= now;
-            self.sealed_bytes -= now;
+            let len = count.min(front.len());
+            dst.push_shared(front.split_to(len));
+            count -= len;
+            self.chunk_bytes -= len;
             if front.is_empty() {
-                self.sealed.pop_front();
+                self.chunks.pop_front();
             }
         }
     }
 
-    /// Everything, in one piece.
+    /// Flattens the rope into one slice.
     #[cfg(test)]
     pub(crate) fn into_bytes(mut self) -> Bytes {
         self.copy_to_bytes(self.remaining())
@@ -82,37 +80,37 @@ impl Rope {
 
 impl Buf for Rope {
     fn remaining(&self) -> usize {
-        self.sealed_bytes + self.open.len()
+        self.chunk_bytes + self.tail.len()
     }
 
     fn chunk(&self) -> &[u8] {
-        self.sealed.front().map_or(&self.open[..], |slice| &slice[..])
+        self.chunks.front().map_or(&self.tail[..], |slice| &slice[..])
     }
 
-    fn chunks_vectored<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
-        let open = (!self.open.is_empty()).then_some(&self.open[..]);
-        let slices = self.sealed.iter().map(|slice| &slice[..]).chain(open);
+    fn chunks_vectored<'a>(&'a self, dst: &mut [IoSlice<'a>]) -> usize {
+        let tail = (!self.tail.is_empty()).then_some(&self.tail[..]);
+        let slices = self.chunks.iter().map(|slice| &slice[..]).chain(tail);
         let mut filled = 0;
-        for (to, slice) in into.iter_mut().zip(slices) {
-            *to = IoSlice::new(slice);
+        for (slot, slice) in dst.iter_mut().zip(slices) {
+            *slot = IoSlice::new(slice);
             filled += 1;
         }
         filled
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.remaining(), "cannot send more than there is");
-        while let Some(front) = self.sealed.front_mut() {
+        assert!(count <= self.remaining(), "cannot advance past the end of the rope");
+        while let Some(front) = self.chunks.front_mut() {
             if count < front.len() {
                 front.advance(count);
-                self.sealed_bytes -= count;
+                self.chunk_bytes -= count;
                 return;
             }
             count -= front.len();
-            self.sealed_bytes -= front.len();
-            self.sealed.pop_front();
+            self.chunk_bytes -= front.len();
+            self.chunks.pop_front();
         }
-        self.open.advance(count);
+        self.tail.advance(count);
     }
 }
 
@@ -126,37 +124,37 @@ mod tests {
     #[test]
     fn a_long_slice_is_not_copied() {
         let long = Bytes::from(vec![7; 2 * COPY_BYTES_MAX + 2]);
-        let (mut rope, mut cut) = (Rope::new(), Rope::new());
+        let (mut rope, mut prefix) = (Rope::new(), Rope::new());
         rope.fields().extend_from_slice(b"head");
-        rope.link(long.clone());
-        rope.move_to(&mut cut, 4 + COPY_BYTES_MAX + 1);
+        rope.push_shared(long.clone());
+        rope.move_to(&mut prefix, 4 + COPY_BYTES_MAX + 1);
         assert_eq!(rope.chunk().as_ptr(), long[COPY_BYTES_MAX + 1..].as_ptr());
-        cut.advance(4);
-        assert_eq!(cut.chunk().as_ptr(), long.as_ptr());
+        prefix.advance(4);
+        assert_eq!(prefix.chunk().as_ptr(), long.as_ptr());
     }
 
     proptest! {
         #[test]
-        fn cutting_changes_no_byte(
+        fn splitting_preserves_all_bytes(
             parts in prop::collection::vec((any::<bool>(), any::<u8>(), 0..1500_usize), 0..8),
-            cuts in prop::collection::vec(0..900_usize, 0..20),
+            sizes in prop::collection::vec(0..900_usize, 0..20),
         ) {
             let (mut rope, mut expected) = (Rope::new(), Vec::new());
-            for (linked, byte, len) in parts {
+            for (shared, byte, len) in parts {
                 let bytes = vec![byte; len];
                 expected.extend_from_slice(&bytes);
-                if linked { rope.link(bytes.into()) } else { rope.fields().extend_from_slice(&bytes) }
+                if shared { rope.push_shared(bytes.into()) } else { rope.fields().extend_from_slice(&bytes) }
             }
-            let mut whole = Vec::new();
-            for cut in cuts {
+            let mut joined = Vec::new();
+            for size in sizes {
                 let mut piece = Rope::new();
-                let cut = cut.min(rope.remaining());
-                rope.move_to(&mut piece, cut);
-                prop_assert_eq!(piece.remaining(), cut);
-                whole.extend_from_slice(&piece.into_bytes());
+                let size = size.min(rope.remaining());
+                rope.move_to(&mut piece, size);
+                prop_assert_eq!(piece.remaining(), size);
+                joined.extend_from_slice(&piece.into_bytes());
             }
-            whole.extend_from_slice(&rope.into_bytes());
-            prop_assert_eq!(whole, expected);
+            joined.extend_from_slice(&rope.into_bytes());
+            prop_assert_eq!(joined, expected);
         }
     }
 }

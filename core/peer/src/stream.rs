@@ -1,17 +1,17 @@
-//! Streams: what must not wait for what.
+//! Multiplexed streams, which avoid head-of-line blocking on a peer connection.
 //!
-//! A stream is a class and a lane. Messages of one stream keep their order; streams do not wait for each other, and
-//! control waits for nothing. A stream needs no opening: each side has every stream that can be named, which is why
-//! their number is small.
+//! A stream is identified by a priority class and a lane number. Messages are ordered within a stream but not
+//! across streams, and control streams are sent first. Streams are never opened explicitly: every valid id
+//! always exists, so the id space is kept small.
 
 use types::limits;
 
-/// What a stream carries, most urgent first.
+/// A stream's traffic class, in descending order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Raft and membership: goes first.
+    /// Raft and membership traffic. Always sent first.
     Control,
-    /// Requests and their answers.
+    /// Requests and replies.
     Request,
     /// Catch-up and snapshots.
     Bulk,
@@ -26,7 +26,7 @@ impl Class {
         }
     }
 
-    /// Largest message of such a stream, bytes.
+    /// Maximum message size on a stream of this class.
     pub(crate) fn message_bytes_max(self) -> usize {
         match self {
             Self::Control | Self::Request => limits::PEER_MESSAGE_BYTES_MAX,
@@ -34,7 +34,7 @@ impl Class {
         }
     }
 
-    /// Bytes of whole messages that may be on their way before another may begin.
+    /// The flow-control window. A message may start only while fewer bytes than this are in flight.
     pub(crate) fn window(self) -> u64 {
         match self {
             Self::Control | Self::Request => limits::PEER_WINDOW_BYTES,
@@ -43,7 +43,7 @@ impl Class {
     }
 }
 
-/// One stream of a connection; the other direction has its own of the same name.
+/// Identifies a stream. Each direction of a connection has an independent stream with this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     class: Class,
@@ -51,25 +51,25 @@ pub struct StreamId {
 }
 
 impl StreamId {
-    /// The stream of a class that a number falls on: equal numbers keep their order.
+    /// Maps an ordering key to a stream of `class`. Messages with equal keys stay in order.
     #[must_use]
-    pub fn of(class: Class, number: u64) -> Self {
-        let lane = u16::try_from(number % u64::from(limits::PEER_LANES_MAX)).expect("below the limit");
+    pub fn for_key(class: Class, key: u64) -> Self {
+        let lane =
+            u16::try_from(key % u64::from(limits::PEER_LANES_MAX)).expect("lane is below PEER_LANES_MAX");
         Self { class, lane }
     }
 
-    /// What it carries.
     #[must_use]
     pub fn class(self) -> Class {
         self.class
     }
 
-    /// Its number in a frame; 0 is the connection itself.
+    /// The number on the wire. 0 is reserved for connection-level frames.
     pub(crate) fn number(self) -> u32 {
         u32::from(self.class.number()) << 16 | u32::from(self.lane)
     }
 
-    /// The stream of a number that came from outside.
+    /// Validates a stream number received from the peer.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
         let class = match number >> 16 {
             1 => Class::Control,
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_has_one_number_and_few_numbers_are_streams() {
+    fn stream_numbers_round_trip_and_are_bounded() {
         let mut count = 0;
         for number in 0..0x5_0000 {
             if let Some(stream) = StreamId::from_number(number) {
@@ -97,6 +97,6 @@ mod tests {
         }
         assert_eq!(count, 3 * u32::from(limits::PEER_LANES_MAX));
         assert_eq!(StreamId::from_number(u32::MAX), None);
-        assert_eq!(StreamId::of(Class::Bulk, u64::MAX), StreamId::of(Class::Bulk, 15));
+        assert_eq!(StreamId::for_key(Class::Bulk, u64::MAX), StreamId::for_key(Class::Bulk, 15));
     }
 }

@@ -1,4 +1,4 @@
-//! Decoders against arbitrary, mutated and well-formed bytes.
+//! Property tests that run the peer message decoders on arbitrary, mutated and well-formed input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,20 +8,24 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, Follow, FollowReply, Forward, ForwardReply, Kind, OfGroup, Propose, ProposeRefusal,
-    ProposeReply, ReadIndexReply,
-    attend::{self, Assigned, Attends, CommitAs, CommitReply, MembersReply, Standing},
-    copy::{self, Damage, DamageClass, Extent, FailReason, Frame, OfCopy, State},
+    Attributes, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply,
+    RaftGroupMessage, ReadIndexReply,
+    group::{
+        self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
+    },
     load::Load,
-    part::{Append, AppendReply, Doubt, Outcome, Part, Refusal, Watch, WatchReply},
+    primary::{
+        Append, AppendReply, Outcome, Refusal, SubBatch, UnknownOutcome, WatermarkReply, WatermarkRequest,
+    },
+    replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
 use peer::{Message, Rope};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use types::{
     ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, MemberName, NodeId, Offset,
-    Position, ProducerEpoch, ProducerId, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, Stamp, Term,
-    TopicId, VnodeId, WallTime,
+    Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
+    SegmentSeq, Term, TopicId, VnodeId, WallTime,
 };
 
 fn bytes(len_max: usize) -> impl Strategy<Value = Bytes> {
@@ -37,8 +41,8 @@ fn node() -> impl Strategy<Value = Option<NodeId>> {
 }
 
 prop_compose! {
-    fn of_group()(vnode in any::<u64>(), message in bytes(900)) -> OfGroup {
-        OfGroup { vnode: VnodeId(vnode), message }
+    fn raft_message()(vnode in any::<u64>(), message in bytes(900)) -> RaftGroupMessage {
+        RaftGroupMessage { vnode: VnodeId(vnode), message }
     }
 }
 
@@ -47,7 +51,7 @@ prop_compose! {
         control_plane in prop::option::of(any::<u128>()), numbers in any::<[u64; 2]>(), name in text(),
         address in text(), attributes in prop::collection::btree_map(bytes(9), bytes(9), 0..5),
         capabilities in prop::collection::btree_set(bytes(9), 0..5),
-        leads in prop::collection::btree_map(any::<u64>(), any::<u64>(), 0..5),
+        led_vnodes in prop::collection::btree_map(any::<u64>(), any::<u64>(), 0..5),
     ) -> Attributes {
         let capabilities: BTreeSet<Bytes> = capabilities;
         Attributes {
@@ -58,7 +62,7 @@ prop_compose! {
             attributes,
             capabilities: capabilities.into_iter().collect(),
             ring_version: numbers[1],
-            leads: leads.into_iter().map(|(vnode, term)| (VnodeId(vnode), Term(term))).collect(),
+            led_vnodes: led_vnodes.into_iter().map(|(vnode, term)| (VnodeId(vnode), Term(term))).collect(),
         }
     }
 }
@@ -68,27 +72,29 @@ fn segment(a: u64, b: u64) -> SegmentId {
     SegmentId { range, seq: SegmentSeq(a ^ b) }
 }
 
-fn copy_request(which: u8, number: u64, other: u64, (long, short): (Bytes, Bytes)) -> copy::Request {
+fn replica_request(variant: u8, number: u64, other: u64, (long, short): (Bytes, Bytes)) -> replica::Request {
     let (offset, epoch, at) = (Offset(number), Epoch(number), WallTime(other));
-    match which % 11 {
-        0 => copy::Request::Create { base: offset, epoch, expect_full: other == 0, rebuilding: number == 0 },
+    match variant % 11 {
+        0 => {
+            replica::Request::Create { base: offset, epoch, expect_full: other == 0, rebuilding: number == 0 }
+        }
         1 => {
             let frame = Frame { header: short, payload: long };
-            copy::Request::Append { epoch, frames: vec![frame; 1 + other as usize % 3] }
+            replica::Request::Append { epoch, frames: vec![frame; 1 + other as usize % 3] }
         }
-        2 => copy::Request::Read { from: offset, bytes_max: other as u32 },
-        3 => copy::Request::SeekTime { at },
-        4 => copy::Request::Fence { epoch },
-        5 => copy::Request::Seal { end: offset, at },
-        6 => copy::Request::Latch { reason: fail_reason(other) },
-        7 => copy::Request::Verify,
-        8 => copy::Request::Delete,
-        9 => copy::Request::Inspect,
-        _ => copy::Request::Rebuilt,
+        2 => replica::Request::Read { from: offset, bytes_max: other as u32 },
+        3 => replica::Request::SeekTime { at },
+        4 => replica::Request::Fence { epoch },
+        5 => replica::Request::Seal { end: offset, at },
+        6 => replica::Request::Quarantine { reason: fail_reason(other) },
+        7 => replica::Request::Verify,
+        8 => replica::Request::Delete,
+        9 => replica::Request::Inspect,
+        _ => replica::Request::Rebuilt,
     }
 }
 
-fn copy_reply(which: u8, number: u64, other: u64, (long, short): (Bytes, Bytes)) -> copy::Reply {
+fn replica_reply(variant: u8, number: u64, other: u64, (long, short): (Bytes, Bytes)) -> replica::Reply {
     let offset = Offset(number);
     let extent = Extent {
         base: Offset(number / 2),
@@ -101,48 +107,48 @@ fn copy_reply(which: u8, number: u64, other: u64, (long, short): (Bytes, Bytes))
             0 => State::Active,
             1 => State::Sealed,
             2 => State::Stopped(fail_reason(number)),
-            _ => State::Latched(fail_reason(number)),
+            _ => State::Quarantined(fail_reason(number)),
         },
     };
     let damage = Damage {
         position: other,
         offset,
         class: damage_class(other),
-        resumes: other.is_multiple_of(2).then_some(offset),
+        resume_at: other.is_multiple_of(2).then_some(offset),
     };
-    match which % 14 {
-        0 => copy::Reply::Created,
-        1 => copy::Reply::Appended { end: offset },
+    match variant % 14 {
+        0 => replica::Reply::Created,
+        1 => replica::Reply::Appended { end: offset },
         2 => {
             let frame = Frame { header: short, payload: long };
-            copy::Reply::Read(vec![frame; (other % 3) as usize])
+            replica::Reply::Read(vec![frame; (other % 3) as usize])
         }
-        3 => copy::Reply::Sought(offset),
-        4 => copy::Reply::Fenced(extent),
-        5 => copy::Reply::Sealed(extent),
-        6 => copy::Reply::Latched,
+        3 => replica::Reply::OffsetForTime(offset),
+        4 => replica::Reply::Fenced(extent),
+        5 => replica::Reply::Sealed(extent),
+        6 => replica::Reply::Quarantined,
         7 => {
             let damage = other.is_multiple_of(2).then_some(damage);
-            copy::Reply::Verified { records: number, bytes: other, damage }
+            replica::Reply::Verified { records: number, bytes: other, damage }
         }
-        8 => copy::Reply::Deleted,
-        9 => copy::Reply::Inspected(extent),
-        10 => copy::Reply::NotServed,
-        11 => copy::Reply::TooLarge,
-        12 => copy::Reply::Rebuilt(extent),
-        _ => copy::Reply::Failed(match other % 12 {
-            0 => copy::Error::NoSuchSegment,
-            1 => copy::Error::Exists,
-            2 => copy::Error::Sealed { end: offset },
-            3 => copy::Error::Fenced { epoch: Epoch(number) },
-            4 => copy::Error::OutOfSync { end: offset },
-            5 => copy::Error::OutOfRange { base: offset },
-            6 => copy::Error::EndOfData { end: offset },
-            7 => copy::Error::CannotSeal { end: offset },
-            8 => copy::Error::Damaged(damage),
-            9 => copy::Error::Latched(fail_reason(number)),
-            10 => copy::Error::Storage { detail: short },
-            _ => copy::Error::Overloaded,
+        8 => replica::Reply::Deleted,
+        9 => replica::Reply::Inspected(extent),
+        10 => replica::Reply::NotServed,
+        11 => replica::Reply::TooLarge,
+        12 => replica::Reply::Rebuilt(extent),
+        _ => replica::Reply::Failed(match other % 12 {
+            0 => replica::Error::NoSuchSegment,
+            1 => replica::Error::Exists,
+            2 => replica::Error::Sealed { end: offset },
+            3 => replica::Error::Fenced { epoch: Epoch(number) },
+            4 => replica::Error::OutOfSync { end: offset },
+            5 => replica::Error::OutOfRange { base: offset },
+            6 => replica::Error::EndOfData { end: offset },
+            7 => replica::Error::CannotSeal { end: offset },
+            8 => replica::Error::Damaged(damage),
+            9 => replica::Error::Quarantined(fail_reason(number)),
+            10 => replica::Error::Storage { detail: short },
+            _ => replica::Error::Overloaded,
         }),
     }
 }
@@ -161,18 +167,18 @@ fn damage_class(number: u64) -> DamageClass {
         0 => DamageClass::Header,
         1 => DamageClass::Payload,
         2 => DamageClass::Order,
-        3 => DamageClass::Short,
+        3 => DamageClass::Truncated,
         4 => DamageClass::Unsupported,
         _ => DamageClass::Meta,
     }
 }
 
-fn outcome(which: u8, hint: Option<NodeId>) -> Outcome {
-    match which % 13 {
-        9 => Outcome::NotStored(Refusal::Forgotten),
-        11 => Outcome::NotStored(Refusal::Ahead { now_ms: which.into() }),
+fn outcome(variant: u8, hint: Option<NodeId>) -> Outcome {
+    match variant % 13 {
+        9 => Outcome::NotStored(Refusal::ProducerForgotten),
+        11 => Outcome::NotStored(Refusal::ClockAhead { now_ms: variant.into() }),
         10 => Outcome::NotStored(Refusal::Fenced),
-        0 => Outcome::Stored { count: u32::from(which) },
+        0 => Outcome::Stored { count: u32::from(variant) },
         1 => Outcome::NotStored(Refusal::NotPrimary { hint }),
         2 => Outcome::NotStored(Refusal::Sealed),
         3 => Outcome::NotStored(Refusal::NoSuchTopic),
@@ -180,46 +186,46 @@ fn outcome(which: u8, hint: Option<NodeId>) -> Outcome {
         5 => Outcome::NotStored(Refusal::Overloaded),
         6 => Outcome::NotStored(Refusal::Unavailable),
         7 => Outcome::NotStored(Refusal::InsufficientDomains),
-        8 => Outcome::Unknown(Doubt::Storage),
-        _ => Outcome::Unknown(Doubt::Timeout),
+        8 => Outcome::Unknown(UnknownOutcome::Storage),
+        _ => Outcome::Unknown(UnknownOutcome::Timeout),
     }
 }
 
-fn key(topic: u64, group: &[u8]) -> attend::Key {
-    attend::Key { topic: TopicId(topic.into()), group: GroupName::new(group).unwrap() }
+fn key(topic: u64, group: &[u8]) -> group::GroupKey {
+    group::GroupKey { topic: TopicId(topic.into()), group: GroupName::new(group).unwrap() }
 }
 
-fn standings(many: u8, as_of: RaftIndex, hint: Option<NodeId>) -> Vec<Standing> {
-    let ranges = (0..u64::from(many)).map(|seq| RangeSeq(seq * 3)).collect();
-    let share = Standing::Share { generation: Generation(as_of.0), as_of, ranges };
+fn member_statuses(selector: u8, as_of: RaftIndex, hint: Option<NodeId>) -> Vec<MemberStatus> {
+    let ranges = (0..u64::from(selector)).map(|seq| RangeSeq(seq * 3)).collect();
+    let assignment = MemberStatus::Assignment { generation: Generation(as_of.0), as_of, ranges };
     let all = [
-        share,
-        Standing::Same,
-        Standing::Gone,
-        Standing::Full,
-        Standing::NotCoordinator { hint },
-        Standing::Again,
+        assignment,
+        MemberStatus::Unchanged,
+        MemberStatus::Removed,
+        MemberStatus::Full,
+        MemberStatus::NotCoordinator { hint },
+        MemberStatus::Retry,
     ];
-    all.into_iter().cycle().skip(usize::from(many)).take(usize::from(many % 9)).collect()
+    all.into_iter().cycle().skip(usize::from(selector)).take(usize::from(selector % 9)).collect()
 }
 
-fn commit_reply(which: u8, as_of: RaftIndex, hint: Option<NodeId>) -> CommitReply {
-    match which % 9 {
+fn commit_reply(variant: u8, as_of: RaftIndex, hint: Option<NodeId>) -> CommitReply {
+    match variant % 9 {
         0 => CommitReply::Stored { as_of },
         1 => CommitReply::NotCoordinator { hint },
-        2 => CommitReply::Refused(attend::Refusal::InvalidCursor),
-        3 => CommitReply::Refused(attend::Refusal::NoSuchTopic),
-        4 => CommitReply::Refused(attend::Refusal::TooManyGroups),
-        5 => CommitReply::Refused(attend::Refusal::Overloaded),
-        6 => CommitReply::Refused(attend::Refusal::Unavailable),
-        7 => CommitReply::Refused(attend::Refusal::Migrating),
+        2 => CommitReply::Refused(group::Refusal::InvalidCursor),
+        3 => CommitReply::Refused(group::Refusal::NoSuchTopic),
+        4 => CommitReply::Refused(group::Refusal::TooManyGroups),
+        5 => CommitReply::Refused(group::Refusal::Overloaded),
+        6 => CommitReply::Refused(group::Refusal::Unavailable),
+        7 => CommitReply::Refused(group::Refusal::Migrating),
         _ => CommitReply::Unknown,
     }
 }
 
-fn members(count: u8) -> Vec<attend::Member> {
-    let one = |n| attend::Member { name: MemberName::new(&[n]).unwrap(), ranges: n.into(), idle_ms: 7 };
-    (0..count).map(one).collect()
+fn members(count: u8) -> Vec<group::Member> {
+    let member = |n| group::Member { name: MemberName::new(&[n]).unwrap(), ranges: n.into(), idle_ms: 7 };
+    (0..count).map(member).collect()
 }
 
 fn message() -> impl Strategy<Value = Message> {
@@ -227,72 +233,92 @@ fn message() -> impl Strategy<Value = Message> {
         (select(Kind::ALL.to_vec()), 0_u8..32, node()),
         (any::<[u64; 2]>(), 0_u64..1 << 62, 0_u64..1000),
         (bytes(900), bytes(20)),
-        prop::collection::vec(of_group(), 1..5),
+        prop::collection::vec(raft_message(), 1..5),
         attributes(),
     );
-    parts.prop_map(|((kind, which, hint), ([a, b], index, offset), (long, short), batch, attributes)| {
+    parts.prop_map(|((kind, variant, hint), ([a, b], index, offset), (long, short), batch, attributes)| {
         let (vnode, index) = (VnodeId(a), RaftIndex(index));
-        let many = which;
-        let which = which % 4;
+        let selector = variant;
+        let variant = variant % 4;
         match kind {
-            Kind::Copy => Message::Copy(OfCopy {
+            Kind::Replica => Message::Replica(ReplicaRequest {
                 segment: segment(a, b),
-                bulk: which == 0,
-                request: copy_request(many, index.0, offset, (long, short)),
+                bulk: variant == 0,
+                request: replica_request(selector, index.0, offset, (long, short)),
             }),
-            Kind::CopyReply => Message::CopyReply(copy_reply(many, index.0, offset, (long, short))),
+            Kind::ReplicaReply => {
+                Message::ReplicaReply(replica_reply(selector, index.0, offset, (long, short)))
+            }
             Kind::Append => {
-                let count = 1 + u32::from(many);
+                let count = 1 + u32::from(selector);
                 let (producer, epoch) = (ProducerId(a.max(1)), ProducerEpoch(count));
-                let (first, born) = (u32::from(many), WallTime(b.max(1)));
-                let stamp =
-                    Stamp { producer, epoch, first, settled: first / 2, born, after: first.checked_sub(3) };
-                let stamp = (b % 3 > 0 && stamp.fits(count)).then_some(stamp);
-                let part = Part {
+                let (first, first_sent_at) = (u32::from(selector), WallTime(b.max(1)));
+                let sequence = ProducerSequence {
+                    producer,
+                    epoch,
+                    first,
+                    resolved_below: first / 2,
+                    first_sent_at,
+                    after: first.checked_sub(3),
+                };
+                let sequence = (b % 3 > 0 && sequence.is_valid_for(count)).then_some(sequence);
+                let sub_batch = SubBatch {
                     compression: types::Compression::None,
                     count,
                     crc: b as u32,
                     records: long,
-                    stamp,
+                    sequence,
                 };
-                Message::Append(Append { range: segment(a, b).range, parts: vec![part; 1 + b as usize % 3] })
+                Message::Append(Append {
+                    range: segment(a, b).range,
+                    sub_batches: vec![sub_batch; 1 + b as usize % 3],
+                })
             }
             Kind::AppendReply => {
-                Message::AppendReply(AppendReply(vec![outcome(many, hint); 1 + b as usize % 3]))
+                Message::AppendReply(AppendReply(vec![outcome(selector, hint); 1 + b as usize % 3]))
             }
-            Kind::Watch => {
-                let wait_ms = u32::from(many);
-                Message::Watch(Watch { segment: segment(a, b), known: Offset(index.0), wait_ms })
+            Kind::Watermark => {
+                let wait_ms = u32::from(selector);
+                Message::Watermark(WatermarkRequest {
+                    segment: segment(a, b),
+                    known_end: Offset(index.0),
+                    wait_ms,
+                })
             }
-            Kind::WatchReply => Message::WatchReply(match which {
-                0 => WatchReply::Committed { end: Offset(index.0) },
-                1 => WatchReply::Ended,
-                2 => WatchReply::NotPrimary { hint },
-                _ => WatchReply::Overloaded,
+            Kind::WatermarkReply => Message::WatermarkReply(match variant {
+                0 => WatermarkReply::Committed { end: Offset(index.0) },
+                1 => WatermarkReply::Sealed,
+                2 => WatermarkReply::NotPrimary { hint },
+                _ => WatermarkReply::Overloaded,
             }),
-            Kind::Assigned => Message::Assigned(Assigned { key: key(a, &short), generation: Generation(b) }),
-            Kind::Attend => Message::Attend(vec![
-                Attends {
+            Kind::AssignmentChanged => Message::AssignmentChanged(AssignmentChanged {
+                key: key(a, &short),
+                generation: Generation(b),
+            }),
+            Kind::MemberHeartbeats => Message::MemberHeartbeats(vec![
+                MemberHeartbeat {
                     key: key(a, &short),
                     member: MemberName::new(&short).unwrap(),
-                    known: Generation(b),
+                    known_generation: Generation(b),
                     idle_ms: offset,
-                    leaves: which == 0,
-                    parked_ms: (which == 1).then_some(b),
-                    given_ms: (which == 2).then_some(offset),
+                    leaving: variant == 0,
+                    waiting_ms: (variant == 1).then_some(b),
+                    since_delivery_ms: (variant == 2).then_some(offset),
                 };
-                1 + usize::from(which)
+                1 + usize::from(variant)
             ]),
-            Kind::AttendReply => Message::AttendReply(standings(many, index, hint)),
-            Kind::CommitAs => Message::CommitAs(CommitAs { key: key(a, &short), cursor: long }),
-            Kind::CommitReply => Message::CommitReply(commit_reply(many, index, hint)),
+            Kind::MemberHeartbeatReply => {
+                Message::MemberHeartbeatReply(member_statuses(selector, index, hint))
+            }
+            Kind::MemberCommit => Message::MemberCommit(MemberCommit { key: key(a, &short), cursor: long }),
+            Kind::CommitReply => Message::CommitReply(commit_reply(selector, index, hint)),
             Kind::Members => Message::Members(key(a, &short)),
-            Kind::MembersReply => Message::MembersReply(match which {
+            Kind::MembersReply => Message::MembersReply(match variant {
                 0 => MembersReply::NotCoordinator { hint },
                 _ => MembersReply::Members {
                     generation: Generation(b),
-                    members: members(which),
-                    pace: (which == 1).then_some(b),
+                    members: members(variant),
+                    commit_rate: (variant == 1).then_some(b),
                 },
             }),
             Kind::Loads => Message::Loads(vec![
@@ -300,39 +326,39 @@ fn message() -> impl Strategy<Value = Message> {
                     range: segment(a, b).range,
                     records: b,
                     bytes: a,
-                    keyless: u16::from(many) * 31,
-                    keys: (0..u32::from(many)).map(Position).collect(),
+                    keyless: u16::from(selector) * 31,
+                    keys: (0..u32::from(selector)).map(Position).collect(),
                 };
-                1 + usize::from(which)
+                1 + usize::from(variant)
             ]),
             Kind::Raft => Message::Raft(batch),
-            Kind::RaftPart => Message::RaftPart(batch[0].clone()),
+            Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),
             Kind::Attributes => Message::Attributes(attributes),
             Kind::Forward => Message::Forward(Forward { session: a, user: short, revision: b, body: long }),
-            Kind::Follow => {
-                let part = hint.map(|_| (index, b));
-                Message::Follow(Follow { vnode, from: index, part, wait_ms: which.into() })
+            Kind::Observe => {
+                let snapshot_progress = hint.map(|_| (index, b));
+                Message::Observe(Observe { vnode, from: index, snapshot_progress, wait_ms: variant.into() })
             }
             Kind::Propose => {
                 let fence = hint.map(|_| FenceToken(b));
                 Message::Propose(Propose { vnode, fence, command: long })
             }
             Kind::ReadIndex => Message::ReadIndex { vnode },
-            Kind::ForwardReply => Message::ForwardReply(match which {
-                0 => ForwardReply::Answer(long),
+            Kind::ForwardReply => Message::ForwardReply(match variant {
+                0 => ForwardReply::Response(long),
                 1 => ForwardReply::NotServed { hint },
                 _ => ForwardReply::Overloaded,
             }),
-            Kind::FollowReply => Message::FollowReply(match which {
-                0 => FollowReply::Entries(vec![(Term(a), long), (Term(b), short)]),
+            Kind::ObserveReply => Message::ObserveReply(match variant {
+                0 => ObserveReply::Entries(vec![(Term(a), long), (Term(b), short)]),
                 1 => {
-                    let total = offset + long.len() as u64 + u64::from(which);
-                    FollowReply::Part { index, total, offset, bytes: long }
+                    let total = offset + long.len() as u64 + u64::from(variant);
+                    ObserveReply::SnapshotChunk { index, total, offset, bytes: long }
                 }
-                2 => FollowReply::NotHere { hint },
-                _ => FollowReply::Overloaded,
+                2 => ObserveReply::NotHosted { hint },
+                _ => ObserveReply::Overloaded,
             }),
-            Kind::ProposeReply => Message::ProposeReply(match which {
+            Kind::ProposeReply => Message::ProposeReply(match variant {
                 0 => ProposeReply::Applied { index, reply: long },
                 1 => ProposeReply::NotLeader { hint },
                 2 => ProposeReply::Unknown,
@@ -343,7 +369,7 @@ fn message() -> impl Strategy<Value = Message> {
                     _ => ProposeRefusal::TooLarge,
                 }),
             }),
-            Kind::ReadIndexReply => Message::ReadIndexReply(match which {
+            Kind::ReadIndexReply => Message::ReadIndexReply(match variant {
                 0 => ReadIndexReply::Ready(index),
                 1 => ReadIndexReply::NotLeader { hint },
                 _ => ReadIndexReply::Overloaded,
@@ -372,12 +398,12 @@ proptest! {
     }
 
     #[test]
-    fn a_message_comes_back_as_it_was(message in message()) {
+    fn messages_round_trip(message in message()) {
         prop_assert_eq!(Message::decode(message.kind(), encode(&message)), Ok(message));
     }
 
     #[test]
-    fn a_changed_message_is_refused_or_canonical(
+    fn mutated_message_is_refused_or_canonical(
         message in message(), other in select(Kind::ALL.to_vec()),
         changes in prop::collection::vec((any::<Index>(), any::<u8>()), 1..4), cut in any::<Index>(),
     ) {
@@ -393,10 +419,10 @@ proptest! {
     }
 
     #[test]
-    fn one_byte_more_or_less_is_refused(message in message(), byte in any::<u8>()) {
+    fn truncated_or_extended_message_is_rejected(message in message(), byte in any::<u8>()) {
         let bytes = encode(&message);
         prop_assert!(Message::decode(message.kind(), bytes.slice(..bytes.len() - 1)).is_err());
-        let more = [&bytes[..], &[byte]].concat();
-        prop_assert!(Message::decode(message.kind(), more.into()).is_err());
+        let extended = [&bytes[..], &[byte]].concat();
+        prop_assert!(Message::decode(message.kind(), extended.into()).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Every message's bytes, in both directions.
+//! Golden vectors for every peer message, checked by both encoding and decoding.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,35 +8,39 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, Follow, FollowReply, Forward, ForwardReply, Kind, OfGroup, Propose, ProposeRefusal,
-    ProposeReply, ReadIndexReply,
-    attend::{self, Assigned, Attends, CommitAs, CommitReply, MembersReply, Standing},
-    copy::{self, Damage, DamageClass, Extent, FailReason, Frame, OfCopy, State},
+    Attributes, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply,
+    RaftGroupMessage, ReadIndexReply,
+    group::{
+        self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
+    },
     load::Load,
-    part::{Append, AppendReply, Doubt, Outcome, Part, Refusal, Watch, WatchReply},
+    primary::{
+        Append, AppendReply, Outcome, Refusal, SubBatch, UnknownOutcome, WatermarkReply, WatermarkRequest,
+    },
+    replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
 use peer::{Message, Rope};
 use types::{
     ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, MemberName, NodeId, Offset,
-    Position, ProducerEpoch, ProducerId, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, Stamp, Term,
-    TopicId, VnodeId, WallTime,
+    Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
+    SegmentSeq, Term, TopicId, VnodeId, WallTime,
 };
 
 fn b(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-fn of_group(vnode: u64, message: &'static str) -> OfGroup {
-    OfGroup { vnode: VnodeId(vnode), message: b(message) }
+fn raft_message(vnode: u64, message: &'static str) -> RaftGroupMessage {
+    RaftGroupMessage { vnode: VnodeId(vnode), message: b(message) }
 }
 
 const NODE: &str = "0100000000000000000000000000000005";
 
 fn vectors() -> Vec<(Message, String)> {
-    [of_groups(), of_copies(), of_parts(), of_members()].concat()
+    [raft_vectors(), replica_vectors(), primary_vectors(), consumer_group_vectors()].concat()
 }
 
-fn of_groups() -> Vec<(Message, String)> {
+fn raft_vectors() -> Vec<(Message, String)> {
     let hint = Some(NodeId(5));
     let attributes = Attributes {
         control_plane: Some(ControlPlaneId(5)),
@@ -46,7 +50,7 @@ fn of_groups() -> Vec<(Message, String)> {
         attributes: BTreeMap::from([(b("rack"), b("r1")), (b("zone"), b(""))]),
         capabilities: vec![b("x"), b("y")],
         ring_version: 7,
-        leads: BTreeMap::from([(VnodeId(1), Term(2))]),
+        led_vnodes: BTreeMap::from([(VnodeId(1), Term(2))]),
     };
     let attributes_hex = [
         NODE,
@@ -62,24 +66,29 @@ fn of_groups() -> Vec<(Message, String)> {
     let refused = |refusal| Message::ProposeReply(ProposeReply::Refused(refusal));
     vec![
         (
-            Message::Raft(vec![of_group(1, "hi"), of_group(2, "")]),
+            Message::Raft(vec![raft_message(1, "hi"), raft_message(2, "")]),
             "000000020000000000000001000000026869000000000000000200000000".into(),
         ),
-        (Message::RaftPart(of_group(1, "hi")), "0000000000000001000000026869".into()),
+        (Message::RaftBulk(raft_message(1, "hi")), "0000000000000001000000026869".into()),
         (Message::Attributes(attributes), attributes_hex.concat()),
         (
             Message::Forward(Forward { session: 8, user: b("me"), revision: 9, body: b("req") }),
             "0000000000000008000000026d65000000000000000900000003726571".into(),
         ),
         (
-            Message::Follow(Follow { vnode: VnodeId(1), from: RaftIndex(6), part: None, wait_ms: 9 }),
+            Message::Observe(Observe {
+                vnode: VnodeId(1),
+                from: RaftIndex(6),
+                snapshot_progress: None,
+                wait_ms: 9,
+            }),
             "000000000000000100000000000000060000000009".into(),
         ),
         (
-            Message::Follow(Follow {
+            Message::Observe(Observe {
                 vnode: VnodeId(1),
                 from: RaftIndex(6),
-                part: Some((RaftIndex(7), 8)),
+                snapshot_progress: Some((RaftIndex(7), 8)),
                 wait_ms: 9,
             }),
             "000000000000000100000000000000060100000000000000070000000000000008".to_owned() + "00000009",
@@ -93,15 +102,15 @@ fn of_groups() -> Vec<(Message, String)> {
             "00000000000000010000000000".into(),
         ),
         (Message::ReadIndex { vnode: VnodeId(1) }, "0000000000000001".into()),
-        (Message::ForwardReply(ForwardReply::Answer(b("a"))), "000000000161".into()),
+        (Message::ForwardReply(ForwardReply::Response(b("a"))), "000000000161".into()),
         (Message::ForwardReply(ForwardReply::NotServed { hint }), format!("01{NODE}")),
         (Message::ForwardReply(ForwardReply::Overloaded), "02".into()),
         (
-            Message::FollowReply(FollowReply::Entries(vec![(Term(3), b("x")), (Term(4), b(""))])),
+            Message::ObserveReply(ObserveReply::Entries(vec![(Term(3), b("x")), (Term(4), b(""))])),
             "0000000002000000000000000300000001780000000000000004".to_owned() + "00000000",
         ),
         (
-            Message::FollowReply(FollowReply::Part {
+            Message::ObserveReply(ObserveReply::SnapshotChunk {
                 index: RaftIndex(6),
                 total: 10,
                 offset: 8,
@@ -109,8 +118,8 @@ fn of_groups() -> Vec<(Message, String)> {
             }),
             "010000000000000006000000000000000a0000000000000008000000027879".into(),
         ),
-        (Message::FollowReply(FollowReply::NotHere { hint: None }), "0200".into()),
-        (Message::FollowReply(FollowReply::Overloaded), "03".into()),
+        (Message::ObserveReply(ObserveReply::NotHosted { hint: None }), "0200".into()),
+        (Message::ObserveReply(ObserveReply::Overloaded), "03".into()),
         (Message::ProposeReply(applied), "000000000000000006000000026f6b".into()),
         (Message::ProposeReply(ProposeReply::NotLeader { hint }), format!("01{NODE}")),
         (Message::ProposeReply(ProposeReply::Unknown), "02".into()),
@@ -127,15 +136,15 @@ fn of_groups() -> Vec<(Message, String)> {
 const RANGE: RangeId = RangeId { topic: TopicId(7), seq: RangeSeq(2) };
 const RANGE_HEX: &str = "000000000000000000000000000000070000000000000002";
 
-/// Eight bytes.
+/// Formats a big-endian `u64` as hex.
 fn n(value: u64) -> String {
     format!("{value:016x}")
 }
 
-fn of_copies() -> Vec<(Message, String)> {
+fn replica_vectors() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };
-    let head = |bulk: &str| format!("{RANGE_HEX}{}{bulk}", n(3));
-    let ask = |bulk, request| Message::Copy(OfCopy { segment, bulk, request });
+    let header = |bulk: &str| format!("{RANGE_HEX}{}{bulk}", n(3));
+    let message = |bulk, request| Message::Replica(ReplicaRequest { segment, bulk, request });
     let frame = || Frame { header: b("hd"), payload: b("rec") };
     let frame_hex = "00000002686400000003726563";
     let extent = |state| Extent {
@@ -151,99 +160,113 @@ fn of_copies() -> Vec<(Message, String)> {
         |tag: &str, state: &str| format!("{tag}{}{}{}{}01{}01{state}", n(1), n(9), n(5), n(2), n(4));
     let bare = Extent { last_append: None, rebuilding: false, ..extent(State::Sealed) };
     let bare_hex = format!("05{}{}{}{}000001", n(1), n(9), n(5), n(2));
-    let damage = |class| Damage { position: 6, offset: Offset(7), class, resumes: Some(Offset(8)) };
+    let damage = |class| Damage { position: 6, offset: Offset(7), class, resume_at: Some(Offset(8)) };
     let damage_hex = |class: &str| format!("{}{}{class}01{}", n(6), n(7), n(8));
     let create =
-        copy::Request::Create { base: Offset(1), epoch: Epoch(2), expect_full: true, rebuilding: false };
+        replica::Request::Create { base: Offset(1), epoch: Epoch(2), expect_full: true, rebuilding: false };
     let mut all = vec![
-        (ask(false, create), format!("{}00{}{}0100", head("00"), n(1), n(2))),
+        (message(false, create), format!("{}00{}{}0100", header("00"), n(1), n(2))),
         (
-            ask(true, copy::Request::Append { epoch: Epoch(2), frames: vec![frame(), frame()] }),
-            format!("{}01{}00000002{frame_hex}{frame_hex}", head("01"), n(2)),
+            message(true, replica::Request::Append { epoch: Epoch(2), frames: vec![frame(), frame()] }),
+            format!("{}01{}00000002{frame_hex}{frame_hex}", header("01"), n(2)),
         ),
         (
-            ask(true, copy::Request::Read { from: Offset(4), bytes_max: 5 }),
-            format!("{}02{}00000005", head("01"), n(4)),
+            message(true, replica::Request::Read { from: Offset(4), bytes_max: 5 }),
+            format!("{}02{}00000005", header("01"), n(4)),
         ),
-        (ask(false, copy::Request::SeekTime { at: WallTime(4) }), format!("{}03{}", head("00"), n(4))),
-        (ask(false, copy::Request::Fence { epoch: Epoch(4) }), format!("{}04{}", head("00"), n(4))),
         (
-            ask(false, copy::Request::Seal { end: Offset(4), at: WallTime(5) }),
-            format!("{}05{}{}", head("00"), n(4), n(5)),
+            message(false, replica::Request::SeekTime { at: WallTime(4) }),
+            format!("{}03{}", header("00"), n(4)),
         ),
-        (ask(false, copy::Request::Latch { reason: FailReason::Erofs }), format!("{}0602", head("00"))),
-        (ask(false, copy::Request::Verify), format!("{}07", head("00"))),
-        (ask(false, copy::Request::Delete), format!("{}08", head("00"))),
-        (ask(false, copy::Request::Inspect), format!("{}09", head("00"))),
-        (ask(false, copy::Request::Rebuilt), format!("{}0a", head("00"))),
+        (message(false, replica::Request::Fence { epoch: Epoch(4) }), format!("{}04{}", header("00"), n(4))),
+        (
+            message(false, replica::Request::Seal { end: Offset(4), at: WallTime(5) }),
+            format!("{}05{}{}", header("00"), n(4), n(5)),
+        ),
+        (
+            message(false, replica::Request::Quarantine { reason: FailReason::Erofs }),
+            format!("{}0602", header("00")),
+        ),
+        (message(false, replica::Request::Verify), format!("{}07", header("00"))),
+        (message(false, replica::Request::Delete), format!("{}08", header("00"))),
+        (message(false, replica::Request::Inspect), format!("{}09", header("00"))),
+        (message(false, replica::Request::Rebuilt), format!("{}0a", header("00"))),
     ];
     let replies = vec![
-        (copy::Reply::Created, "00".to_owned()),
-        (copy::Reply::Appended { end: Offset(4) }, format!("01{}", n(4))),
-        (copy::Reply::Read(vec![frame(), frame()]), format!("0200000002{frame_hex}{frame_hex}")),
-        (copy::Reply::Sought(Offset(4)), format!("03{}", n(4))),
-        (copy::Reply::Fenced(extent(State::Active)), extent_hex("04", "00")),
-        (copy::Reply::Sealed(bare), bare_hex),
-        (copy::Reply::Latched, "06".to_owned()),
+        (replica::Reply::Created, "00".to_owned()),
+        (replica::Reply::Appended { end: Offset(4) }, format!("01{}", n(4))),
+        (replica::Reply::Read(vec![frame(), frame()]), format!("0200000002{frame_hex}{frame_hex}")),
+        (replica::Reply::OffsetForTime(Offset(4)), format!("03{}", n(4))),
+        (replica::Reply::Fenced(extent(State::Active)), extent_hex("04", "00")),
+        (replica::Reply::Sealed(bare), bare_hex),
+        (replica::Reply::Quarantined, "06".to_owned()),
         (
-            copy::Reply::Verified { records: 1, bytes: 2, damage: Some(damage(DamageClass::Short)) },
+            replica::Reply::Verified { records: 1, bytes: 2, damage: Some(damage(DamageClass::Truncated)) },
             format!("07{}{}01{}", n(1), n(2), damage_hex("03")),
         ),
-        (copy::Reply::Verified { records: 1, bytes: 2, damage: None }, format!("07{}{}00", n(1), n(2))),
-        (copy::Reply::Deleted, "08".to_owned()),
-        (copy::Reply::Inspected(extent(State::Stopped(FailReason::Enospc))), extent_hex("09", "0200")),
-        (copy::Reply::NotServed, "0b".to_owned()),
-        (copy::Reply::TooLarge, "0c".to_owned()),
-        (copy::Reply::Rebuilt(extent(State::Latched(FailReason::Eio))), extent_hex("0d", "0301")),
+        (replica::Reply::Verified { records: 1, bytes: 2, damage: None }, format!("07{}{}00", n(1), n(2))),
+        (replica::Reply::Deleted, "08".to_owned()),
+        (replica::Reply::Inspected(extent(State::Stopped(FailReason::Enospc))), extent_hex("09", "0200")),
+        (replica::Reply::NotServed, "0b".to_owned()),
+        (replica::Reply::TooLarge, "0c".to_owned()),
+        (replica::Reply::Rebuilt(extent(State::Quarantined(FailReason::Eio))), extent_hex("0d", "0301")),
     ];
-    all.extend(replies.into_iter().map(|(reply, hex)| (Message::CopyReply(reply), hex)));
+    all.extend(replies.into_iter().map(|(reply, hex)| (Message::ReplicaReply(reply), hex)));
     let errors = vec![
-        (copy::Error::NoSuchSegment, "00".to_owned()),
-        (copy::Error::Exists, "01".to_owned()),
-        (copy::Error::Sealed { end: Offset(4) }, format!("02{}", n(4))),
-        (copy::Error::Fenced { epoch: Epoch(4) }, format!("03{}", n(4))),
-        (copy::Error::OutOfSync { end: Offset(4) }, format!("04{}", n(4))),
-        (copy::Error::OutOfRange { base: Offset(4) }, format!("05{}", n(4))),
-        (copy::Error::EndOfData { end: Offset(4) }, format!("06{}", n(4))),
-        (copy::Error::CannotSeal { end: Offset(4) }, format!("07{}", n(4))),
-        (copy::Error::Damaged(damage(DamageClass::Header)), format!("08{}", damage_hex("00"))),
-        (copy::Error::Damaged(damage(DamageClass::Payload)), format!("08{}", damage_hex("01"))),
-        (copy::Error::Damaged(damage(DamageClass::Order)), format!("08{}", damage_hex("02"))),
-        (copy::Error::Damaged(damage(DamageClass::Unsupported)), format!("08{}", damage_hex("04"))),
-        (copy::Error::Damaged(damage(DamageClass::Meta)), format!("08{}", damage_hex("05"))),
-        (copy::Error::Latched(FailReason::Other), "0903".to_owned()),
-        (copy::Error::Storage { detail: b("why") }, "0a00000003776879".to_owned()),
-        (copy::Error::Overloaded, "0b".to_owned()),
+        (replica::Error::NoSuchSegment, "00".to_owned()),
+        (replica::Error::Exists, "01".to_owned()),
+        (replica::Error::Sealed { end: Offset(4) }, format!("02{}", n(4))),
+        (replica::Error::Fenced { epoch: Epoch(4) }, format!("03{}", n(4))),
+        (replica::Error::OutOfSync { end: Offset(4) }, format!("04{}", n(4))),
+        (replica::Error::OutOfRange { base: Offset(4) }, format!("05{}", n(4))),
+        (replica::Error::EndOfData { end: Offset(4) }, format!("06{}", n(4))),
+        (replica::Error::CannotSeal { end: Offset(4) }, format!("07{}", n(4))),
+        (replica::Error::Damaged(damage(DamageClass::Header)), format!("08{}", damage_hex("00"))),
+        (replica::Error::Damaged(damage(DamageClass::Payload)), format!("08{}", damage_hex("01"))),
+        (replica::Error::Damaged(damage(DamageClass::Order)), format!("08{}", damage_hex("02"))),
+        (replica::Error::Damaged(damage(DamageClass::Unsupported)), format!("08{}", damage_hex("04"))),
+        (replica::Error::Damaged(damage(DamageClass::Meta)), format!("08{}", damage_hex("05"))),
+        (replica::Error::Quarantined(FailReason::Other), "0903".to_owned()),
+        (replica::Error::Storage { detail: b("why") }, "0a00000003776879".to_owned()),
+        (replica::Error::Overloaded, "0b".to_owned()),
     ];
-    let failed = |(error, hex)| (Message::CopyReply(copy::Reply::Failed(error)), format!("0a{hex}"));
+    let failed = |(error, hex)| (Message::ReplicaReply(replica::Reply::Failed(error)), format!("0a{hex}"));
     all.extend(errors.into_iter().map(failed));
     all
 }
 
-const STAMP: Stamp = Stamp {
+const SEQUENCE: ProducerSequence = ProducerSequence {
     producer: ProducerId(9),
     epoch: ProducerEpoch(1),
     first: 7,
-    settled: 6,
-    born: WallTime(5),
+    resolved_below: 6,
+    first_sent_at: WallTime(5),
     after: Some(6),
 };
-/// What follows the producer.
-const STAMP_REST: &str = "000000010000000700000006000000000000000500000006";
+/// The encoding of `SEQUENCE` after the producer id.
+const SEQUENCE_TAIL_HEX: &str = "000000010000000700000006000000000000000500000006";
 
-fn of_parts() -> Vec<(Message, String)> {
+fn primary_vectors() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };
     let hint = Some(NodeId(5));
     let reply = |outcome| Message::AppendReply(AppendReply(vec![outcome]));
     let not_stored = |refusal| reply(Outcome::NotStored(refusal));
-    let unknown = |doubt| reply(Outcome::Unknown(doubt));
-    let part =
-        |stamp| Part { compression: types::Compression::None, count: 2, crc: 3, records: b("rec"), stamp };
+    let unknown = |cause| reply(Outcome::Unknown(cause));
+    let sub_batch = |sequence| SubBatch {
+        compression: types::Compression::None,
+        count: 2,
+        crc: 3,
+        records: b("rec"),
+        sequence,
+    };
     vec![
         (
-            Message::Append(Append { range: RANGE, parts: vec![part(None), part(Some(STAMP))] }),
+            Message::Append(Append {
+                range: RANGE,
+                sub_batches: vec![sub_batch(None), sub_batch(Some(SEQUENCE))],
+            }),
             format!(
-                "{RANGE_HEX}000000020000000002000000030000000372656300{}{}{STAMP_REST}",
+                "{RANGE_HEX}000000020000000002000000030000000372656300{}{}{SEQUENCE_TAIL_HEX}",
                 "0000000002000000030000000372656301",
                 n(9)
             ),
@@ -258,72 +281,78 @@ fn of_parts() -> Vec<(Message, String)> {
         (not_stored(Refusal::Unroutable), "000000010103".to_owned()),
         (not_stored(Refusal::Overloaded), "000000010104".to_owned()),
         (not_stored(Refusal::Unavailable), "000000010105".to_owned()),
-        (not_stored(Refusal::Forgotten), "000000010106".to_owned()),
-        (not_stored(Refusal::Ahead { now_ms: 9 }), format!("000000010109{}", n(9))),
+        (not_stored(Refusal::ProducerForgotten), "000000010106".to_owned()),
+        (not_stored(Refusal::ClockAhead { now_ms: 9 }), format!("000000010109{}", n(9))),
         (not_stored(Refusal::Fenced), "000000010107".to_owned()),
         (not_stored(Refusal::OutOfOrder), "00000001010a".to_owned()),
         (not_stored(Refusal::InsufficientDomains), "000000010108".to_owned()),
-        (unknown(Doubt::Storage), "000000010200".to_owned()),
-        (unknown(Doubt::Timeout), "000000010201".to_owned()),
+        (unknown(UnknownOutcome::Storage), "000000010200".to_owned()),
+        (unknown(UnknownOutcome::Timeout), "000000010201".to_owned()),
         (
-            Message::Watch(Watch { segment, known: Offset(4), wait_ms: 5 }),
+            Message::Watermark(WatermarkRequest { segment, known_end: Offset(4), wait_ms: 5 }),
             format!("{RANGE_HEX}{}{}00000005", n(3), n(4)),
         ),
-        (Message::WatchReply(WatchReply::Committed { end: Offset(4) }), format!("00{}", n(4))),
-        (Message::WatchReply(WatchReply::Ended), "01".to_owned()),
-        (Message::WatchReply(WatchReply::NotPrimary { hint }), format!("02{NODE}")),
-        (Message::WatchReply(WatchReply::Overloaded), "03".to_owned()),
+        (Message::WatermarkReply(WatermarkReply::Committed { end: Offset(4) }), format!("00{}", n(4))),
+        (Message::WatermarkReply(WatermarkReply::Sealed), "01".to_owned()),
+        (Message::WatermarkReply(WatermarkReply::NotPrimary { hint }), format!("02{NODE}")),
+        (Message::WatermarkReply(WatermarkReply::Overloaded), "03".to_owned()),
     ]
 }
 
-fn of_members() -> Vec<(Message, String)> {
-    let key = || attend::Key { topic: RANGE.topic, group: GroupName::new(b"g").unwrap() };
+fn consumer_group_vectors() -> Vec<(Message, String)> {
+    let key = || group::GroupKey { topic: RANGE.topic, group: GroupName::new(b"g").unwrap() };
     let key_hex = format!("{}0000000167", &RANGE_HEX[..32]);
     let member = || MemberName::new(b"m").unwrap();
     let (hint, generation, as_of) = (Some(NodeId(5)), Generation(7), RaftIndex(8));
-    let attends = Attends {
+    let heartbeat = MemberHeartbeat {
         key: key(),
         member: member(),
-        known: Generation(6),
+        known_generation: Generation(6),
         idle_ms: 9,
-        leaves: true,
-        parked_ms: Some(10),
-        given_ms: None,
+        leaving: true,
+        waiting_ms: Some(10),
+        since_delivery_ms: None,
     };
-    let share = Standing::Share { generation, as_of, ranges: vec![RangeSeq(1), RangeSeq(2)] };
-    let standings = vec![
-        share,
-        Standing::Same,
-        Standing::Gone,
-        Standing::Full,
-        Standing::NotCoordinator { hint },
-        Standing::Again,
+    let assignment = MemberStatus::Assignment { generation, as_of, ranges: vec![RangeSeq(1), RangeSeq(2)] };
+    let statuses = vec![
+        assignment,
+        MemberStatus::Unchanged,
+        MemberStatus::Removed,
+        MemberStatus::Full,
+        MemberStatus::NotCoordinator { hint },
+        MemberStatus::Retry,
     ];
     let refused = |refusal| Message::CommitReply(CommitReply::Refused(refusal));
-    let members = vec![attend::Member { name: member(), ranges: 3, idle_ms: 4 }];
+    let members = vec![group::Member { name: member(), ranges: 3, idle_ms: 4 }];
     vec![
-        (Message::Assigned(Assigned { key: key(), generation }), format!("{key_hex}{}", n(7))),
         (
-            Message::Attend(vec![attends]),
+            Message::AssignmentChanged(AssignmentChanged { key: key(), generation }),
+            format!("{key_hex}{}", n(7)),
+        ),
+        (
+            Message::MemberHeartbeats(vec![heartbeat]),
             format!("00000001{key_hex}000000016d{}{}0101{}00", n(6), n(9), n(10)),
         ),
         (
-            Message::AttendReply(standings),
+            Message::MemberHeartbeatReply(statuses),
             format!("0000000600{}{}00000002{}{}01020304{NODE}05", n(7), n(8), n(1), n(2)),
         ),
-        (Message::CommitAs(CommitAs { key: key(), cursor: b("cur") }), format!("{key_hex}00000003637572")),
+        (
+            Message::MemberCommit(MemberCommit { key: key(), cursor: b("cur") }),
+            format!("{key_hex}00000003637572"),
+        ),
         (Message::CommitReply(CommitReply::Stored { as_of }), format!("00{}", n(8))),
         (Message::CommitReply(CommitReply::NotCoordinator { hint }), format!("01{NODE}")),
-        (refused(attend::Refusal::InvalidCursor), "0200".to_owned()),
-        (refused(attend::Refusal::NoSuchTopic), "0201".to_owned()),
-        (refused(attend::Refusal::TooManyGroups), "0202".to_owned()),
-        (refused(attend::Refusal::Overloaded), "0203".to_owned()),
-        (refused(attend::Refusal::Unavailable), "0204".to_owned()),
-        (refused(attend::Refusal::Migrating), "0205".to_owned()),
+        (refused(group::Refusal::InvalidCursor), "0200".to_owned()),
+        (refused(group::Refusal::NoSuchTopic), "0201".to_owned()),
+        (refused(group::Refusal::TooManyGroups), "0202".to_owned()),
+        (refused(group::Refusal::Overloaded), "0203".to_owned()),
+        (refused(group::Refusal::Unavailable), "0204".to_owned()),
+        (refused(group::Refusal::Migrating), "0205".to_owned()),
         (Message::CommitReply(CommitReply::Unknown), "03".to_owned()),
         (Message::Members(key()), key_hex),
         (
-            Message::MembersReply(MembersReply::Members { generation, members, pace: Some(5) }),
+            Message::MembersReply(MembersReply::Members { generation, members, commit_rate: Some(5) }),
             format!("00{}00000001000000016d00000003{}01{}", n(7), n(4), n(5)),
         ),
         (Message::MembersReply(MembersReply::NotCoordinator { hint }), format!("01{NODE}")),
@@ -347,7 +376,7 @@ fn load() -> Load {
 }
 
 #[test]
-fn bytes_are_what_they_were() {
+fn encodings_match_golden_vectors() {
     let mut kinds = BTreeSet::new();
     for (message, hex) in vectors() {
         let mut out = Rope::new();
@@ -362,27 +391,27 @@ fn bytes_are_what_they_were() {
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn inconsistent_messages_are_rejected() {
     let decode = |kind, hex: &str| {
         let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
         Message::decode(kind, bytes.collect())
     };
-    assert!(decode(Kind::Raft, "00000000").is_err(), "a batch of nothing");
-    assert!(decode(Kind::Raft, "00000002000000000000000100000000").is_err(), "a count too high");
-    let part = "010000000000000006000000000000000900000000000000080000000278";
-    assert!(decode(Kind::FollowReply, &format!("{part}79")).is_err(), "a part beyond the end");
+    assert!(decode(Kind::Raft, "00000000").is_err(), "empty batch");
+    assert!(decode(Kind::Raft, "00000002000000000000000100000000").is_err(), "count too high");
+    let chunk = "010000000000000006000000000000000900000000000000080000000278";
+    assert!(decode(Kind::ObserveReply, &format!("{chunk}79")).is_err(), "chunk extends past the snapshot");
     let index = "00ffffffffffffffff";
-    assert!(decode(Kind::ReadIndexReply, index).is_err(), "an index that cannot be counted up");
+    assert!(decode(Kind::ReadIndexReply, index).is_err(), "index could overflow");
     assert!(decode(Kind::ReadIndexReply, "03").is_err());
-    assert!(decode(Kind::ReadIndex, "000000000000000100").is_err(), "a byte more");
+    assert!(decode(Kind::ReadIndex, "000000000000000100").is_err(), "trailing byte");
     let high = "ffffffffffffffff";
-    assert!(decode(Kind::CopyReply, &format!("01{high}")).is_err(), "an offset that cannot be counted up");
-    assert!(decode(Kind::CopyReply, &format!("0a03{high}")).is_err(), "an epoch that cannot be counted up");
+    assert!(decode(Kind::ReplicaReply, &format!("01{high}")).is_err(), "offset could overflow");
+    assert!(decode(Kind::ReplicaReply, &format!("0a03{high}")).is_err(), "epoch could overflow");
     let backwards = format!("04{}{}{}{}000000", n(9), n(1), n(5), n(2));
-    assert!(decode(Kind::CopyReply, &backwards).is_err(), "an extent that ends before it begins");
-    assert!(decode(Kind::CopyReply, "020000000200000000").is_err(), "a count too high");
+    assert!(decode(Kind::ReplicaReply, &backwards).is_err(), "an extent that ends before it begins");
+    assert!(decode(Kind::ReplicaReply, "020000000200000000").is_err(), "count too high");
     assert!(decode(Kind::Append, &format!("{RANGE_HEX}000000000000000300000000")).is_err(), "no record");
-    assert!(decode(Kind::Attend, "00000000").is_err(), "nobody attends");
-    let twice = format!("0000000100{}{}00000002{}{}", n(7), n(8), n(1), n(1));
-    assert!(decode(Kind::AttendReply, &twice).is_err(), "a range twice");
+    assert!(decode(Kind::MemberHeartbeats, "00000000").is_err(), "empty heartbeat batch");
+    let duplicate = format!("0000000100{}{}00000002{}{}", n(7), n(8), n(1), n(1));
+    assert!(decode(Kind::MemberHeartbeatReply, &duplicate).is_err(), "duplicate range");
 }

@@ -1,5 +1,5 @@
-//! Two links over a pipe that cuts anywhere, drops, and carries garbage: every message of a stream arrives once and
-//! in order, or the connection is given up; never a panic, never more kept than the bounds say.
+//! Property tests of two links over a pipe that fragments and corrupts data. Each stream delivers its
+//! messages once and in order, or the link fails. A link never panics or exceeds its buffer limits.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,13 +8,13 @@ extern crate malachi_peer as peer;
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
-use peer::message::{Forward, ForwardReply, OfGroup};
-use peer::{CallId, Claim, Link, Message, Parcel, Received, Secret, Setup, StreamId, Trust};
+use peer::message::{Forward, ForwardReply, RaftGroupMessage};
+use peer::{CallId, Link, Message, PeerIdentity, Received, Secret, Setup, StreamId, Trust, WindowPermit};
 use proptest::prelude::*;
 use types::{ControlPlaneId, Incarnation, Instant, NodeId, VnodeId, limits};
 
 fn setup(node: u128) -> Setup {
-    let claim = Claim {
+    let identity = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
         node: NodeId(node),
         incarnation: Incarnation(1),
@@ -24,35 +24,34 @@ fn setup(node: u128) -> Setup {
         address: String::new(),
     };
     let trust = Trust::Secret(Secret::new(b"a secret of the cluster").unwrap());
-    Setup { claim, trust, binding: Bytes::new(), nonce: [node as u8; 32] }
+    Setup { identity, trust, channel_binding: Bytes::new(), nonce: [node as u8; 32] }
 }
 
-/// What happens next.
 #[derive(Clone, Debug)]
-enum Do {
-    /// A side says something of so many bytes.
-    Say { side: usize, vnode: u64, bulk: bool, bytes: usize },
-    /// A side asks.
-    Ask { side: usize, session: u64, bytes: usize },
-    /// At most so many bytes move from a side to the other.
-    Move { side: usize, bytes: usize },
-    /// A side releases what it holds.
+enum Step {
+    /// Send a one-way message with `bytes` of payload.
+    Send { side: usize, vnode: u64, bulk: bool, bytes: usize },
+    /// Send a request.
+    Call { side: usize, session: u64, bytes: usize },
+    /// Deliver at most `bytes` bytes from `side` to its peer.
+    Transfer { side: usize, bytes: usize },
+    /// Release all of a side's window permits.
     Release { side: usize },
-    /// Time passes.
+    /// Advance the clock.
     Tick { ms: u64 },
 }
 
-fn step() -> impl Strategy<Value = Do> {
+fn step() -> impl Strategy<Value = Step> {
     let side = 0..2_usize;
     prop_oneof![
         2 => (side.clone(), 0..20_u64, any::<bool>(), prop_oneof![0..200_usize, 60_000..70_000_usize, 0..300_000_usize])
-            .prop_map(|(side, vnode, bulk, bytes)| Do::Say { side, vnode, bulk, bytes }),
+            .prop_map(|(side, vnode, bulk, bytes)| Step::Send { side, vnode, bulk, bytes }),
         1 => (side.clone(), 0..20_u64, 0..3000_usize)
-            .prop_map(|(side, session, bytes)| Do::Ask { side, session, bytes }),
+            .prop_map(|(side, session, bytes)| Step::Call { side, session, bytes }),
         5 => (side.clone(), prop_oneof![1..50_usize, 1..200_000_usize])
-            .prop_map(|(side, bytes)| Do::Move { side, bytes }),
-        1 => side.prop_map(|side| Do::Release { side }),
-        1 => (0..900_u64).prop_map(|ms| Do::Tick { ms }),
+            .prop_map(|(side, bytes)| Step::Transfer { side, bytes }),
+        1 => side.prop_map(|side| Step::Release { side }),
+        1 => (0..900_u64).prop_map(|ms| Step::Tick { ms }),
     ]
 }
 
@@ -61,7 +60,7 @@ struct World {
     now: Instant,
     /// Messages each side sent, by stream, that the other has not received.
     sent: [BTreeMap<StreamId, Vec<Message>>; 2],
-    held: [Vec<Parcel>; 2],
+    permits: [Vec<WindowPermit>; 2],
     up: [bool; 2],
     calls: [Vec<CallId>; 2],
     count: u64,
@@ -74,14 +73,14 @@ impl World {
             links: [Link::dial(setup(1), Some(NodeId(2)), now), Link::accept(setup(2), now)],
             now,
             sent: Default::default(),
-            held: Default::default(),
+            permits: Default::default(),
             up: [false; 2],
             calls: Default::default(),
             count: 0,
         }
     }
 
-    /// Bytes that say which message it is.
+    /// Builds a payload that uniquely identifies its message.
     fn body(&mut self, bytes: usize) -> Bytes {
         self.count += 1;
         let mut body = self.count.to_be_bytes().to_vec();
@@ -89,15 +88,15 @@ impl World {
         body.into()
     }
 
-    fn act(&mut self, step: &Do) {
+    fn apply(&mut self, step: &Step) {
         match *step {
-            Do::Say { side, vnode, bulk, bytes } if self.up[side] => {
-                let message = OfGroup { vnode: VnodeId(vnode), message: self.body(bytes) };
-                let message = if bulk { Message::RaftPart(message) } else { Message::Raft(vec![message]) };
-                self.links[side].say(&message).unwrap();
+            Step::Send { side, vnode, bulk, bytes } if self.up[side] => {
+                let message = RaftGroupMessage { vnode: VnodeId(vnode), message: self.body(bytes) };
+                let message = if bulk { Message::RaftBulk(message) } else { Message::Raft(vec![message]) };
+                self.links[side].send(&message).unwrap();
                 self.sent[side].entry(message.stream()).or_default().push(message);
             }
-            Do::Ask { side, session, bytes } if self.up[side] => {
+            Step::Call { side, session, bytes } if self.up[side] => {
                 let body = self.body(bytes);
                 let message = Message::Forward(Forward { session, user: Bytes::new(), revision: 0, body });
                 let deadline = Instant(u64::MAX);
@@ -105,82 +104,83 @@ impl World {
                 self.calls[side].push(call);
                 self.sent[side].entry(message.stream()).or_default().push(message);
             }
-            Do::Say { .. } | Do::Ask { .. } => {}
-            Do::Move { side, bytes } => self.carry(side, bytes),
-            Do::Release { side } => {
-                let held = std::mem::take(&mut self.held[side]);
-                held.iter().for_each(|parcel| self.links[side].release(parcel));
+            Step::Send { .. } | Step::Call { .. } => {}
+            Step::Transfer { side, bytes } => self.transfer(side, bytes),
+            Step::Release { side } => {
+                let permits = std::mem::take(&mut self.permits[side]);
+                permits.iter().for_each(|permit| self.links[side].release(permit));
             }
-            Do::Tick { ms } => {
+            Step::Tick { ms } => {
                 self.now = Instant(self.now.0 + ms * 1000);
-                // The pipe of this test may stand still for longer than a peer may be silent; being given up for
-                // that is told of elsewhere.
+                // This pipe can stall for longer than the idle timeout, so the links are not ticked. The unit
+                // tests cover that timeout.
                 for side in 0..2 {
                     if self.links[side].next_wake() <= self.now && self.up[side] {
-                        self.carry(1 - side, 100_000);
+                        self.transfer(1 - side, 100_000);
                     }
                 }
             }
         }
     }
 
-    fn carry(&mut self, from: usize, bytes: usize) {
+    fn transfer(&mut self, from: usize, bytes: usize) {
         let out = self.links[from].outgoing();
         assert!(out.remaining() <= limits::PEER_OUT_BYTES + 2 * limits::PEER_CHUNK_BYTES);
         let moved = out.copy_to_bytes(bytes.min(out.remaining()));
         let to = 1 - from;
         self.links[to].incoming().extend_from_slice(&moved);
         while let Some(received) = self.links[to].receive(self.now).unwrap() {
-            self.received(to, received);
+            self.on_event(to, received);
         }
-        let most = if self.up[to] { limits::PEER_CHUNK_BYTES } else { limits::PEER_HANDSHAKE_BYTES_MAX };
-        assert!(self.links[to].incoming().len() < most + 10, "one unfinished frame");
+        let frame_limit =
+            if self.up[to] { limits::PEER_CHUNK_BYTES } else { limits::PEER_HANDSHAKE_BYTES_MAX };
+        assert!(self.links[to].incoming().len() < frame_limit + 10, "at most one partial frame is buffered");
     }
 
-    fn received(&mut self, side: usize, received: Received) {
+    fn on_event(&mut self, side: usize, received: Received) {
         match received {
             Received::Up(peer) => {
                 assert!(!std::mem::replace(&mut self.up[side], true));
-                assert_eq!(peer.claim, setup(2 - side as u128).claim);
+                assert_eq!(peer.identity, setup(2 - side as u128).identity);
             }
-            Received::Said { message, parcel } => {
+            Received::OneWay { message, permit } => {
                 self.expect(side, &message);
-                self.held[side].push(parcel);
+                self.permits[side].push(permit);
             }
-            Received::Asked { call, message, parcel } => {
+            Received::Request { call, message, permit } => {
                 self.expect(side, &message);
-                self.held[side].push(parcel);
+                self.permits[side].push(permit);
                 let Message::Forward(Forward { body, .. }) = message else {
                     panic!("only forwards were sent")
                 };
-                let answer = Message::ForwardReply(ForwardReply::Answer(body));
-                self.links[side].answer(call, &answer).unwrap();
+                let reply = Message::ForwardReply(ForwardReply::Response(body));
+                self.links[side].reply(call, &reply).unwrap();
             }
-            Received::Answered { call, parcel, .. } => {
-                let at = self.calls[side].iter().position(|made| *made == call);
-                self.calls[side].remove(at.expect("a call is answered once"));
-                self.held[side].push(parcel);
+            Received::Reply { call, permit, .. } => {
+                let at = self.calls[side].iter().position(|pending| *pending == call);
+                self.calls[side].remove(at.expect("a call gets one reply"));
+                self.permits[side].push(permit);
             }
-            Received::Failed { .. } | Received::Cancelled { .. } | Received::NotUnderstood { .. } => {
+            Received::Failed { .. } | Received::Cancelled { .. } | Received::Unsupported { .. } => {
                 panic!("{received:?}")
             }
         }
     }
 
     fn expect(&mut self, side: usize, message: &Message) {
-        let queue = self.sent[1 - side].get_mut(&message.stream()).expect("it was sent");
+        let queue = self.sent[1 - side].get_mut(&message.stream()).expect("a received message was sent");
         assert_eq!(queue.remove(0), *message);
     }
 
-    /// Everything arrives once nothing is in the way.
+    /// Drains the pipe and checks that every message and reply has arrived.
     fn finish(&mut self) {
         for _ in 0..10_000 {
             for side in 0..2 {
-                self.carry(side, usize::MAX);
-                self.act(&Do::Release { side });
+                self.transfer(side, usize::MAX);
+                self.apply(&Step::Release { side });
             }
-            let quiet = (0..2).all(|side| self.links[side].outgoing().is_empty());
-            if quiet && self.links.iter().all(|link| link.waiting_bytes() == 0) {
+            let idle = (0..2).all(|side| self.links[side].outgoing().is_empty());
+            if idle && self.links.iter().all(|link| link.queued_bytes() == 0) {
                 break;
             }
         }
@@ -195,23 +195,23 @@ proptest! {
     fn every_message_arrives_once_and_in_order(steps in prop::collection::vec(step(), 0..150)) {
         let mut world = World::new();
         for step in &steps {
-            world.act(step);
+            world.apply(step);
         }
         world.finish();
     }
 
     #[test]
-    fn garbage_at_any_place_is_an_end_and_never_a_panic(
+    fn injected_garbage_never_panics(
         steps in prop::collection::vec(step(), 0..60), garbage in prop::collection::vec(any::<u8>(), 1..400),
         framed in any::<Option<(u16, u32)>>(), to in 0..2_usize,
     ) {
         let mut world = World::new();
         for step in &steps {
-            world.act(step);
+            world.apply(step);
         }
         let mut bytes = Vec::new();
         if let Some((kind, stream)) = framed {
-            // Often enough something that is looked at further.
+            // Use a plausible frame header, so that the garbage often gets past the first checks.
             bytes.extend_from_slice(&(garbage.len() as u32).to_be_bytes());
             bytes.extend_from_slice(&[0, [0, 1, 2, 3][stream as usize % 4], 0, (stream >> 8) as u8 % 16]);
             let known = [0, 0x1001, 0x1002, 0x2001, 0x3001, 1, 2, 3, 6, 7, 8][kind as usize % 11];
@@ -228,7 +228,7 @@ proptest! {
                     break;
                 }
                 Err(error) => {
-                    // Once broken, always broken, and nothing is kept.
+                    // Failure is permanent and clears the input buffer.
                     prop_assert!(link.incoming().is_empty());
                     prop_assert_eq!(link.receive(world.now), Err(error.clone()));
                     prop_assert_eq!(link.tick(world.now), Err(error));
@@ -236,11 +236,11 @@ proptest! {
                 }
             }
         }
-        drop(link.abandon());
+        drop(link.drain_pending_calls());
     }
 
     #[test]
-    fn a_changed_byte_of_a_handshake_brings_nobody_up(at in any::<prop::sample::Index>(), bit in 0..8_u32) {
+    fn flipped_bit_in_hello_fails_the_handshake(at in any::<prop::sample::Index>(), bit in 0..8_u32) {
         let now = Instant(0);
         let (mut a, mut b) = (Link::dial(setup(1), None, now), Link::accept(setup(2), now));
         let hello = a.outgoing();
@@ -250,9 +250,9 @@ proptest! {
         changed[at] ^= 1 << bit;
         b.incoming().extend_from_slice(&changed);
         for _ in 0..4 {
-            let answer = b.outgoing();
-            let answer = answer.copy_to_bytes(answer.remaining());
-            a.incoming().extend_from_slice(&answer);
+            let reply = b.outgoing();
+            let reply = reply.copy_to_bytes(reply.remaining());
+            a.incoming().extend_from_slice(&reply);
             prop_assert!(!matches!(a.receive(now), Ok(Some(_))));
             let next = a.outgoing();
             let next = next.copy_to_bytes(next.remaining());

@@ -1,70 +1,69 @@
-//! Which sealed copies go to nodes that hold much less than the others, a new one above all.
+//! Chooses sealed replicas to move to underloaded nodes, typically new ones.
 //!
-//! Every move takes from a node that stays at or above the mean and gives to one that stays at or below it, so nothing
-//! ever moves back, and doing it again and again comes to an end.
+//! After every move, the source is still at or above the mean and the destination at or below it. Nothing
+//! therefore moves back, and repeated balancing converges.
 
 use std::collections::BTreeMap;
 
 use types::NodeId;
 
-/// A node is filled until it lacks less than this part of the mean.
-const NEAR_SHARE: u64 = 10;
+/// A node receives replicas until it is within `mean / TOLERANCE_DIVISOR` of the mean.
+const TOLERANCE_DIVISOR: u64 = 10;
 
-/// One copy that changes its node.
+/// The move of one replica between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Who holds it.
     pub from: NodeId,
-    /// Who shall.
     pub to: NodeId,
 }
 
 impl Move {
-    /// A set afterwards; whoever comes is last.
+    /// The replica set after the move, with the new node last.
     #[must_use]
-    pub fn applied(self, set: &[NodeId]) -> Vec<NodeId> {
+    pub fn apply_to(self, set: &[NodeId]) -> Vec<NodeId> {
         set.iter().copied().filter(|node| *node != self.from).chain([self.to]).collect()
     }
 }
 
-/// What nodes will hold once the moves so far are made, bytes.
+/// The bytes that each node will store once the planned moves are done.
 #[derive(Debug)]
 pub struct Balance {
-    held: BTreeMap<NodeId, u64>,
+    loads: BTreeMap<NodeId, u64>,
     mean: u64,
-    /// Whoever holds less is given more.
-    enough: u64,
+    /// Nodes below this load receive replicas.
+    low_threshold: u64,
 }
 
 impl Balance {
-    /// Of nodes that hold so much. Lacking `slack_bytes` or less of the mean is not worth a move.
+    /// Starts from the given bytes per node. A shortfall of up to `slack_bytes` from the mean is tolerated.
     #[must_use]
-    pub fn new(held: BTreeMap<NodeId, u64>, slack_bytes: u64) -> Self {
-        let mean = held.values().sum::<u64>().checked_div(held.len() as u64).unwrap_or(0);
-        Self { held, mean, enough: mean.saturating_sub(slack_bytes.max(mean / NEAR_SHARE)) }
+    pub fn new(loads: BTreeMap<NodeId, u64>, slack_bytes: u64) -> Self {
+        let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64).unwrap_or(0);
+        Self { loads, mean, low_threshold: mean.saturating_sub(slack_bytes.max(mean / TOLERANCE_DIVISOR)) }
     }
 
-    /// Whether no node is to be given anything.
+    /// Whether no node needs more replicas.
     #[must_use]
-    pub fn is_even(&self) -> bool {
-        self.held.values().all(|held| *held >= self.enough)
+    pub fn is_balanced(&self) -> bool {
+        self.loads.values().all(|load| *load >= self.low_threshold)
     }
 
-    /// The move of one of a segment's copies that helps most and is `allowed`, if any helps; it counts as made.
+    /// Picks the most useful `allowed` move for a segment of `bytes` bytes, if any, and applies it to the
+    /// loads.
     pub fn offer(&mut self, set: &[NodeId], bytes: u64, allowed: impl Fn(Move) -> bool) -> Option<Move> {
-        let gives = |node: &&NodeId| self.held.get(node).is_some_and(|held| *held >= self.mean + bytes);
-        let takes = |(node, held): &(&NodeId, &u64)| {
-            **held < self.enough && **held + bytes <= self.mean && !set.contains(node)
+        let can_give = |node: &&NodeId| self.loads.get(node).is_some_and(|load| *load >= self.mean + bytes);
+        let can_take = |(node, load): &(&NodeId, &u64)| {
+            **load < self.low_threshold && **load + bytes <= self.mean && !set.contains(node)
         };
         let moves = set
             .iter()
-            .filter(gives)
-            .flat_map(|from| self.held.iter().filter(takes).map(|(to, _)| Move { from: *from, to: *to }));
+            .filter(can_give)
+            .flat_map(|from| self.loads.iter().filter(can_take).map(|(to, _)| Move { from: *from, to: *to }));
         let best = moves
-            .filter(|it| bytes > 0 && allowed(*it))
-            .max_by_key(|it| self.held[&it.from] - self.held[&it.to])?;
-        *self.held.get_mut(&best.from)? -= bytes;
-        *self.held.get_mut(&best.to)? += bytes;
+            .filter(|candidate| bytes > 0 && allowed(*candidate))
+            .max_by_key(|candidate| self.loads[&candidate.from] - self.loads[&candidate.to])?;
+        *self.loads.get_mut(&best.from)? -= bytes;
+        *self.loads.get_mut(&best.to)? += bytes;
         Some(best)
     }
 }
@@ -76,18 +75,18 @@ mod tests {
     use super::*;
 
     fn balance(nodes: u128, segments: &[(Vec<NodeId>, u64)]) -> Balance {
-        let held =
+        let load =
             |node| segments.iter().filter(|(set, _)| set.contains(&node)).map(|(_, bytes)| bytes).sum();
-        Balance::new((0..nodes).map(|n| (NodeId(n), held(NodeId(n)))).collect(), 400)
+        Balance::new((0..nodes).map(|n| (NodeId(n), load(NodeId(n)))).collect(), 400)
     }
 
     #[test]
-    fn what_is_not_allowed_stays() {
+    fn disallowed_moves_are_not_planned() {
         let set = vec![NodeId(0), NodeId(1)];
         let mut balance = balance(3, &vec![(set.clone(), 100); 50]);
         assert_eq!(balance.offer(&set, 100, |_| false), None);
         assert_eq!(
-            balance.offer(&set, 100, |it| it.from == NodeId(0)),
+            balance.offer(&set, 100, |candidate| candidate.from == NodeId(0)),
             Some(Move { from: NodeId(0), to: NodeId(2) })
         );
     }
@@ -99,13 +98,13 @@ mod tests {
             for _ in 0..3 {
                 let mut balance = balance(nodes, &segments);
                 for (set, bytes) in &mut segments {
-                    if let Some(made) = balance.offer(set, *bytes, |_| true) {
-                        prop_assert!(made.from < NodeId(3) && made.to >= NodeId(3) && !set.contains(&made.to));
-                        *set = made.applied(set);
+                    if let Some(planned) = balance.offer(set, *bytes, |_| true) {
+                        prop_assert!(planned.from < NodeId(3) && planned.to >= NodeId(3) && !set.contains(&planned.to));
+                        *set = planned.apply_to(set);
                     }
                 }
             }
-            prop_assert!(balance(nodes, &segments).is_even());
+            prop_assert!(balance(nodes, &segments).is_balanced());
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Failure domains: which nodes are likely to fail together.
+//! Failure domains: sets of nodes that are likely to fail together.
 //!
-//! Owns one attribute of each node, seen as a partition of the nodes: a value names a domain, and all nodes
-//! without a value are one domain of their own. Which attribute that is, is a matter of configuration.
+//! A configurable node attribute, such as the rack, partitions the nodes. Each value names a domain, and all
+//! nodes without a value share one more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,14 @@ use types::NodeId;
 /// A node's value of the attribute; `None` for a node that has none.
 pub type Domain = Option<Bytes>;
 
-/// Values of one attribute by node; a node that is not listed has none.
+/// The domain attribute of each node that has one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Domains {
     values: BTreeMap<NodeId, Bytes>,
 }
 
 impl Domains {
-    /// With these values. The last of two for one node holds.
+    /// If a node appears twice, the last value wins.
     #[must_use]
     pub fn new(values: impl IntoIterator<Item = (NodeId, Bytes)>) -> Self {
         Self { values: values.into_iter().collect() }
@@ -30,22 +30,22 @@ impl Domains {
         self.values.get(&node).cloned()
     }
 
-    /// How many domains some nodes are in.
+    /// The number of distinct domains among `nodes`.
     #[must_use]
     pub fn count(&self, nodes: &[NodeId]) -> usize {
         nodes.iter().map(|node| self.of(*node)).collect::<BTreeSet<_>>().len()
     }
 
-    /// Nodes in the order in which they are to be taken: the first of each domain, then the second of each, and
-    /// so on; domains in the order of their first node, a domain's nodes in the order given.
+    /// Reorders `nodes` round-robin across domains. Domains are ordered by their first node, and nodes keep
+    /// their order within a domain.
     #[must_use]
     pub fn interleave(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let mut taken: BTreeMap<Domain, usize> = BTreeMap::new();
-        let mut firsts: BTreeMap<Domain, usize> = BTreeMap::new();
+        let mut first_index: BTreeMap<Domain, usize> = BTreeMap::new();
         let mut order: Vec<(usize, usize, NodeId)> = Vec::with_capacity(nodes.len());
-        for (place, node) in nodes.iter().enumerate() {
+        for (index, node) in nodes.iter().enumerate() {
             let domain = self.of(*node);
-            let first = *firsts.entry(domain.clone()).or_insert(place);
+            let first = *first_index.entry(domain.clone()).or_insert(index);
             let round = taken.entry(domain).or_insert(0);
             order.push((*round, first, *node));
             *round += 1;
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_domain_gives_one_before_any_gives_two() {
+    fn interleave_takes_one_node_per_domain_per_round() {
         let rack = |id, value: &'static str| (NodeId(id), Bytes::from_static(value.as_bytes()));
         let domains = Domains::new([rack(1, "a"), rack(2, "a"), rack(3, "b"), rack(5, "b")]);
         let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect::<Vec<_>>();

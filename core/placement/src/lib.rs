@@ -1,12 +1,11 @@
-//! Which nodes hold what, how the ring is cut finer and coarser, and who may do so at a time.
+//! Control plane algorithms: replica placement, ring resharding and the cluster lease.
 //!
-//! Owns decisions of the control plane as functions of what is known: the same inputs give the same answer on
-//! every node, whatever the order in which they were learned. Does not know the replicated tables, who leads,
-//! or how a decision is carried out; nothing here has an effect.
+//! Everything here is deterministic and free of side effects. The same inputs give the same result on every
+//! node, in whatever order they were learned. The broker supplies the metadata and carries out the decisions.
 
 pub mod balance;
 pub mod domains;
-pub mod holder;
+pub mod lease;
 pub mod place;
 pub mod rank;
 pub mod rebalance;

@@ -1,8 +1,8 @@
-//! Which nodes hold an item that is placed for the first time, alone or as one of a set.
+//! Initial placement of one item or a set of items.
 //!
-//! Owns the selection: the best-ranked nodes, apart from each other where asked, and no node with much more
-//! than its share where asked. Number of replicas before balance, balance before spread: a set is never made
-//! smaller for either. What becomes of replicas that exist is in `repair`.
+//! Picks the highest-ranked nodes, optionally spread across failure domains and capped per node. The
+//! replication factor takes priority over balance, and balance over spread. `repair` handles existing replica
+//! sets.
 
 use std::collections::BTreeMap;
 
@@ -11,53 +11,50 @@ use types::NodeId;
 use crate::domains::Domains;
 use crate::rank::{Item, rank};
 
-/// What a placement has to respect besides the number of replicas; every part may be left out.
+/// Optional placement constraints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options<'a> {
-    /// Replicas should lie in different domains of these.
+    /// Spread replicas across these failure domains.
     pub spread: Option<&'a Domains>,
-    /// How many domains a set must cover at least. Without a spread every node is a domain.
+    /// The minimum number of domains per replica set. Without `spread`, each node is its own domain.
     pub min_domains: Option<MinDomains>,
 }
 
 /// See [`Options::min_domains`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MinDomains {
-    /// This many.
     pub count: usize,
-    /// What happens when it cannot be had.
     pub policy: Policy,
 }
 
-/// What a placement below the least number of domains is.
+/// What happens when a placement covers too few domains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Made, and shown as a violation.
+    /// It is made anyway and reported as a violation.
     Soft,
-    /// Refused.
+    /// It is refused.
     Hard,
 }
 
-/// Why nothing was placed.
+/// Why placement failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Less than one replica was asked for.
+    /// The replication factor is zero.
     #[error("invalid_replication_factor")]
     InvalidReplicationFactor,
-    /// There is no node to place anything on.
+    /// There are no candidate nodes.
     #[error("no_brokers")]
     NoBrokers,
-    /// Too many of the nodes would fail together.
-    #[error("insufficient_domains: {covered} of {wanted}")]
+    /// The replica set would cover too few failure domains.
+    #[error("insufficient_domains: {covered} of {required}")]
     InsufficientDomains {
-        /// Domains of the best set.
+        /// The number of domains that the best set covers.
         covered: usize,
-        /// Domains it must cover.
-        wanted: usize,
+        required: usize,
     },
 }
 
-/// The nodes to hold an item, the first of them to lead: `min(rf, candidates)` of the candidates, each once.
+/// Chooses `min(rf, candidates)` distinct nodes for `item`, with the preferred leader first.
 pub fn place(
     item: Item,
     candidates: &[NodeId],
@@ -65,17 +62,16 @@ pub fn place(
     options: Options<'_>,
 ) -> Result<Vec<NodeId>, Error> {
     let ranked = ranked(item, candidates, rf)?;
-    let mut chosen = apart(&ranked, options.spread);
+    let mut chosen = spread_across_domains(&ranked, options.spread);
     chosen.truncate(rf);
     check_domains(&chosen, options)?;
     Ok(chosen)
 }
 
-/// The nodes to hold each of some items, in the order given, so that no node holds much more than its share.
+/// Places `items` in order while keeping the load per node balanced.
 ///
-/// `max_skew` is how far above its share, rounded up, a node may go; at least 1 is taken. A node at this cap is
-/// passed over while others remain. Where too few remain, the least loaded of the others fill the set; with one
-/// replica that never happens.
+/// With `max_skew` set, nodes that have reached [`load_cap`] are skipped. If too few others remain, the least
+/// loaded capped nodes complete the set. That never happens with a replication factor of 1.
 pub fn place_all(
     items: &[Item],
     candidates: &[NodeId],
@@ -87,13 +83,13 @@ pub fn place_all(
         return items.iter().map(|item| Ok((*item, place(*item, candidates, rf, options)?))).collect();
     };
     let mut loads: BTreeMap<NodeId, usize> = candidates.iter().map(|node| (*node, 0)).collect();
-    let cap = cap(items.len(), rf, loads.len(), max_skew);
+    let cap = load_cap(items.len(), rf, loads.len(), max_skew);
     let mut placed = Vec::with_capacity(items.len());
     for item in items {
         let ranked = ranked(*item, candidates, rf)?;
         let (below, mut full): (Vec<NodeId>, Vec<NodeId>) = ranked.into_iter().partition(|n| loads[n] < cap);
-        let mut chosen = apart(&below, options.spread);
-        // A stable order: among equals the better rank.
+        let mut chosen = spread_across_domains(&below, options.spread);
+        // The sort is stable, so rank breaks ties.
         full.sort_by_key(|node| loads[node]);
         chosen.extend(full);
         chosen.truncate(rf);
@@ -106,9 +102,9 @@ pub fn place_all(
     Ok(placed)
 }
 
-/// Most items of a set one node takes while another could.
+/// The per-node item limit: an even share, rounded up, plus `max_skew - 1`. A `max_skew` of 0 counts as 1.
 #[must_use]
-pub fn cap(items: usize, rf: usize, candidates: usize, max_skew: usize) -> usize {
+pub fn load_cap(items: usize, rf: usize, candidates: usize, max_skew: usize) -> usize {
     let replicas = items.saturating_mul(rf.min(candidates));
     replicas.div_ceil(candidates.max(1)).saturating_add(max_skew.max(1) - 1)
 }
@@ -123,16 +119,16 @@ fn ranked(item: Item, candidates: &[NodeId], rf: usize) -> Result<Vec<NodeId>, E
     Ok(rank(item, candidates))
 }
 
-fn apart(ranked: &[NodeId], spread: Option<&Domains>) -> Vec<NodeId> {
+fn spread_across_domains(ranked: &[NodeId], spread: Option<&Domains>) -> Vec<NodeId> {
     spread.map_or_else(|| ranked.to_vec(), |domains| domains.interleave(ranked))
 }
 
 fn check_domains(chosen: &[NodeId], options: Options<'_>) -> Result<(), Error> {
-    let Some(MinDomains { count: wanted, policy: Policy::Hard }) = options.min_domains else {
+    let Some(MinDomains { count: required, policy: Policy::Hard }) = options.min_domains else {
         return Ok(());
     };
     let covered = options.spread.map_or(chosen.len(), |domains| domains.count(chosen));
-    if covered >= wanted { Ok(()) } else { Err(Error::InsufficientDomains { covered, wanted }) }
+    if covered >= required { Ok(()) } else { Err(Error::InsufficientDomains { covered, required }) }
 }
 
 #[cfg(test)]

@@ -1,28 +1,28 @@
-//! The order in which nodes are asked to hold an item: rendezvous hashing.
+//! Ranks nodes for an item by rendezvous hashing.
 //!
-//! Owns the score and its canonical bytes. An item's order of two nodes depends on these two nodes alone, so a
-//! node that goes or comes moves nothing between the others.
+//! The relative order of two nodes depends only on those two, so adding or removing a node moves nothing
+//! between the others.
 //!
 //! ```text
 //! score = xxHash64 of  version:u8  kind:u8  item  node:u128     big-endian, seed 0
 //! ```
 //!
-//! The bytes and the hash are frozen under their version. Another version places everything anew, so it is a
-//! change of the rules the groups agree on, never of one build.
+//! The encoding and hash are frozen per version. A new version would change every placement, so the whole
+//! cluster would have to agree to it.
 
 use types::{NodeId, SegmentId, VnodeId};
 use xxhash_rust::xxh64::xxh64;
 
 const VERSION: u8 = 1;
 
-/// What is placed.
+/// Something to be placed on nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Item {
-    /// Copies of a segment.
+    /// The replicas of a segment.
     Segment(SegmentId),
-    /// Members of a vnode's group.
+    /// The members of a vnode's Raft group.
     Vnode(VnodeId),
-    /// Voters of the cluster group.
+    /// The voters of the cluster Raft group.
     Cluster,
 }
 
@@ -36,7 +36,7 @@ impl Item {
     }
 }
 
-/// How much an item is drawn to a node; more is better.
+/// The rendezvous score of `node` for `item`. Higher is better.
 #[must_use]
 pub fn score(item: Item, node: NodeId) -> u64 {
     let mut bytes = item.bytes();
@@ -44,7 +44,7 @@ pub fn score(item: Item, node: NodeId) -> u64 {
     xxh64(&bytes, 0)
 }
 
-/// The candidates, each once, the best first; among equal scores the larger id.
+/// The distinct candidates by descending score. The larger id wins a tie.
 #[must_use]
 pub fn rank(item: Item, candidates: &[NodeId]) -> Vec<NodeId> {
     let mut scored: Vec<(u64, NodeId)> = candidates.iter().map(|node| (score(item, *node), *node)).collect();
@@ -60,9 +60,9 @@ mod tests {
     use proptest::prelude::*;
     use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
 
-    /// Two builds that disagree here place the same things on other nodes.
+    /// Builds that disagree on these values would compute different placements.
     #[test]
-    fn the_score_is_frozen() {
+    fn scores_match_golden_values() {
         let range = RangeId { topic: TopicId(0xab), seq: RangeSeq(3) };
         let segment = Item::Segment(SegmentId { range, seq: SegmentSeq(12) });
         let scores = [segment, Item::Vnode(VnodeId(7)), Item::Cluster].map(|item| score(item, NodeId(5)));
@@ -74,25 +74,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_order_is_of_the_set_and_survives_a_loss(
+        fn ranking_ignores_input_order_and_survives_node_removal(
             mut nodes in prop::collection::vec(0..20_u128, 1..12),
             vnode in any::<u64>(),
             lost in any::<prop::sample::Index>(),
         ) {
             let item = Item::Vnode(VnodeId(vnode));
-            let of = |nodes: &[u128]| rank(item, &nodes.iter().map(|id| NodeId(*id)).collect::<Vec<_>>());
-            let ranked = of(&nodes);
+            let rank_of = |nodes: &[u128]| rank(item, &nodes.iter().map(|id| NodeId(*id)).collect::<Vec<_>>());
+            let ranked = rank_of(&nodes);
             let mut ids: Vec<u128> = ranked.iter().map(|node| node.0).collect();
             ids.sort_unstable();
             nodes.reverse();
-            prop_assert_eq!(of(&nodes), ranked.clone());
+            prop_assert_eq!(rank_of(&nodes), ranked.clone());
             let lost = nodes[lost.index(nodes.len())];
             nodes.sort_unstable();
             nodes.dedup();
-            prop_assert_eq!(ids, nodes.clone(), "each once");
+            prop_assert_eq!(ids, nodes.clone(), "each node appears once");
             nodes.retain(|id| *id != lost);
             let rest: Vec<NodeId> = ranked.into_iter().filter(|node| node.0 != lost).collect();
-            prop_assert_eq!(of(&nodes), rest);
+            prop_assert_eq!(rank_of(&nodes), rest);
         }
     }
 }

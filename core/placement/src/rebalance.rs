@@ -1,141 +1,136 @@
-//! How the members of the vnodes' groups follow the nodes that are there.
+//! Plans Raft membership changes that bring each vnode to its desired placement.
 //!
-//! Owns the difference between the members there are and those there should be, and the order in which it is
-//! made up. Each step is worked out from what the group says at that moment, so a run that stops is simply run
-//! again. Tokens, and the number of vnodes, are not its business.
+//! Each step depends only on the group's current membership, so an interrupted change can simply be run
+//! again. Ring tokens and the vnode count belong to `reshard`.
 //!
 //! Invariants:
-//! - a member enters as a learner and votes once it has caught up;
-//! - a voter that can be read leaves only when every member wanted votes and can be read, so the group never has
-//!   fewer voters to rely on than it had or is wanted to have;
-//! - the last copy that can be read is never taken out.
+//! - A member joins as a learner and is promoted once it has caught up.
+//! - A caught-up voter is removed only when all desired members are caught-up voters, so the number of usable
+//!   voters never falls below the smaller of the old and the desired count.
+//! - The last caught-up replica is never removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{NodeId, VnodeId};
 
-/// A node as far as placing is concerned.
+/// A node's eligibility for placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Which.
     pub id: NodeId,
-    /// Whether it is known to be there.
     pub is_alive: bool,
-    /// Whether it takes anything new: it is a full member and not on its way out.
-    pub takes_new: bool,
+    /// Whether it is an active member that is not draining.
+    pub accepts_new: bool,
 }
 
-/// The nodes something new may be placed on, in the order of ids.
+/// The nodes eligible for new replicas, in id order.
 #[must_use]
 pub fn candidates(nodes: &[Node]) -> Vec<NodeId> {
-    let able = nodes.iter().filter(|node| node.is_alive && node.takes_new);
-    able.map(|node| node.id).collect::<BTreeSet<_>>().into_iter().collect()
+    let eligible = nodes.iter().filter(|node| node.is_alive && node.accepts_new);
+    eligible.map(|node| node.id).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// What becomes of one vnode's group.
+/// The membership change for one vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Whose.
     pub vnode: VnodeId,
-    /// Members to come, the best first.
+    /// Members to add, highest-ranked first.
     pub add: Vec<NodeId>,
-    /// Members to go, in the order in which the group lists them.
+    /// Members to remove, in their current order.
     pub remove: Vec<NodeId>,
 }
 
-/// The changes from the members there are to those wanted, in the order of `wanted`. A vnode whose members are
-/// not known, or are those wanted, is left out. So is one that would shrink below `rf` members: fewer are wanted only
-/// because a node is away, which may be for a second, and a group of two that loses one decides nothing ever again.
+/// The changes from `current` to `desired`, in the order of `desired`.
+///
+/// Skips vnodes that are unknown or already correct, and those that would shrink below `rf`. A smaller
+/// desired set only means that a node is down, perhaps briefly, and a two-member group that loses a member
+/// can never commit again.
 #[must_use]
 pub fn plan(
     current: &BTreeMap<VnodeId, Vec<NodeId>>,
-    wanted: &[(VnodeId, Vec<NodeId>)],
+    desired: &[(VnodeId, Vec<NodeId>)],
     rf: usize,
 ) -> Vec<Change> {
-    let without = |these: &[NodeId], those: &[NodeId]| {
-        these.iter().copied().filter(|node| !those.contains(node)).collect::<Vec<_>>()
+    let difference = |left: &[NodeId], right: &[NodeId]| {
+        left.iter().copied().filter(|node| !right.contains(node)).collect::<Vec<_>>()
     };
-    let change = |(vnode, wanted): &(VnodeId, Vec<NodeId>)| {
-        let members = current.get(vnode).filter(|members| wanted.len() >= members.len().min(rf))?;
-        let (add, remove) = (without(wanted, members), without(members, wanted));
+    let change = |(vnode, desired): &(VnodeId, Vec<NodeId>)| {
+        let members = current.get(vnode).filter(|members| desired.len() >= members.len().min(rf))?;
+        let (add, remove) = (difference(desired, members), difference(members, desired));
         (!add.is_empty() || !remove.is_empty()).then_some(Change { vnode: *vnode, add, remove })
     };
-    wanted.iter().filter_map(change).collect()
+    desired.iter().filter_map(change).collect()
 }
 
-/// A group as its leader describes it.
+/// A Raft group's membership as its leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Group {
-    /// Members that vote.
+pub struct Membership {
     pub voters: BTreeSet<NodeId>,
-    /// Members that only follow.
     pub learners: BTreeSet<NodeId>,
-    /// Members, of either kind, that can be read: they are there and have caught up.
-    pub readable: BTreeSet<NodeId>,
+    /// Voters and learners that are reachable and up to date.
+    pub caught_up: BTreeSet<NodeId>,
 }
 
-/// The next thing to do about a group.
+/// The next membership step for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Let it follow.
+    /// Add the node as a learner.
     Add(NodeId),
-    /// Let it vote.
+    /// Promote the learner to a voter.
     Promote(NodeId),
-    /// Take it out.
     Remove(NodeId),
-    /// Nothing until this member can be read.
+    /// Wait for this member to catch up.
     Wait(NodeId),
-    /// Nothing: no member is wanted, and a group without members has lost what it knows.
+    /// The desired set is empty, and removing every member would lose the group's state.
     Blocked,
-    /// Nothing: the members are those wanted, and all vote.
+    /// The voters are exactly the desired members.
     Done,
 }
 
-/// The next step towards the members wanted, which are given best first. Learners that are not wanted go before
-/// anything comes: they hold no vote, and a group has room for few.
+/// The next step towards `desired`, which is ordered by preference. Unwanted learners are removed first,
+/// because they have no vote and a group's size is limited.
 #[must_use]
-pub fn next(group: &Group, wanted: &[NodeId]) -> Step {
-    if let Some(stray) = group.learners.iter().find(|node| !wanted.contains(node)) {
+pub fn next_step(group: &Membership, desired: &[NodeId]) -> Step {
+    if let Some(stray) = group.learners.iter().find(|node| !desired.contains(node)) {
         return Step::Remove(*stray);
     }
     let member = |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
-    if let Some(missing) = wanted.iter().find(|node| !member(node)) {
+    if let Some(missing) = desired.iter().find(|node| !member(node)) {
         return Step::Add(*missing);
     }
-    let waiting: Vec<NodeId> = wanted.iter().copied().filter(|node| !group.voters.contains(node)).collect();
-    if let Some(ready) = waiting.iter().find(|node| group.readable.contains(node)) {
+    let waiting: Vec<NodeId> = desired.iter().copied().filter(|node| !group.voters.contains(node)).collect();
+    if let Some(ready) = waiting.iter().find(|node| group.caught_up.contains(node)) {
         return Step::Promote(*ready);
     }
-    if let Some(behind) = waiting.first() {
-        return Step::Wait(*behind);
+    if let Some(learner) = waiting.first() {
+        return Step::Wait(*learner);
     }
-    // Those that cannot be read first: each of them weighs on the quorum and holds nothing. But it may come back, and
-    // those that stay must be able to decide without it.
-    let decides = |without: NodeId| {
-        let rest = group.voters.iter().filter(|node| **node != without);
-        let readable = rest.clone().filter(|node| group.readable.contains(node)).count();
-        readable * 2 > rest.count()
+    // Remove lagging voters first, since they raise the quorum size without contributing. They may come back,
+    // though, so do it only if the rest can form a quorum.
+    let has_quorum_without = |removed: NodeId| {
+        let rest = group.voters.iter().filter(|node| **node != removed);
+        let caught_up = rest.clone().filter(|node| group.caught_up.contains(node)).count();
+        caught_up * 2 > rest.count()
     };
-    let leaving = group.voters.iter().filter(|node| !wanted.contains(node));
-    let unreadable = wanted.iter().find(|node| !group.readable.contains(node));
-    match leaving.min_by_key(|node| (group.readable.contains(node), **node)) {
+    let leaving = group.voters.iter().filter(|node| !desired.contains(node));
+    let lagging = desired.iter().find(|node| !group.caught_up.contains(node));
+    match leaving.min_by_key(|node| (group.caught_up.contains(node), **node)) {
         None => Step::Done,
-        Some(_) if wanted.is_empty() => Step::Blocked,
-        Some(node) if !group.readable.contains(node) && decides(*node) => Step::Remove(*node),
-        Some(node) => unreadable.map_or(Step::Remove(*node), |node| Step::Wait(*node)),
+        Some(_) if desired.is_empty() => Step::Blocked,
+        Some(node) if !group.caught_up.contains(node) && has_quorum_without(*node) => Step::Remove(*node),
+        Some(node) => lagging.map_or(Step::Remove(*node), |node| Step::Wait(*node)),
     }
 }
 
-/// When a plan that nobody asked for is carried out: once it has come up unchanged several times in a row.
+/// Debounces automatic rebalancing: a plan runs only after it has been the same for several ticks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stabilization {
     plan: Vec<Change>,
-    seen: u32,
+    streak: u32,
 }
 
 impl Stabilization {
-    /// Takes the plan of this tick, or `None` where the lease is not held, and says whether to carry it out. After
-    /// yes the count begins anew, whatever comes of it. `needed` below 1 counts as 1.
+    /// Records this tick's plan (`None` without the lease) and returns whether it has been the same for
+    /// `needed` ticks. The count restarts after returning `true`. A `needed` of 0 counts as 1.
     pub fn tick(&mut self, plan: Option<&[Change]>, needed: u32) -> bool {
         let plan = plan.unwrap_or(&[]);
         if plan.is_empty() {
@@ -143,10 +138,10 @@ impl Stabilization {
             return false;
         }
         if self.plan != plan {
-            *self = Self { plan: plan.to_vec(), seen: 0 };
+            *self = Self { plan: plan.to_vec(), streak: 0 };
         }
-        self.seen += 1;
-        let is_stable = self.seen >= needed.max(1);
+        self.streak += 1;
+        let is_stable = self.streak >= needed.max(1);
         if is_stable {
             *self = Self::default();
         }

@@ -1,7 +1,7 @@
-//! What is to be done about replicas that exist: who lacks some, who should fill in, which sets stand too close.
+//! Repairs existing replica sets: finds under-replicated or badly spread ones and chooses replacements.
 //!
-//! Owns the questions; who is alive, and for how long somebody must be gone before it counts, is decided by whoever
-//! asks. A replica that lives is kept, whatever the ranking says: moving it would cost a copy and gain nothing.
+//! The caller decides which nodes count as alive. A live replica is kept regardless of its rank, because
+//! moving it would copy data for no gain.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use types::{NodeId, SegmentId};
 use crate::domains::Domains;
 use crate::rank::{Item, rank};
 
-/// The replicas of an item after one pass of healing: those of `current` that are alive, in their order, and as
-/// many of the best-ranked others as are missing to `min(rf, alive)`, from the domains the set has the fewest
-/// in. More replicas than that are kept too. Never refused for the sake of domains.
+/// Keeps the live nodes of `current` in order, and adds nodes until there are `min(rf, alive)`. Each new node
+/// is the highest-ranked one in the least represented domains. Surplus replicas are kept, and domain
+/// constraints never prevent a repair.
 #[must_use]
-pub fn healed(
+pub fn repaired_set(
     item: Item,
     current: &[NodeId],
     alive: &BTreeSet<NodeId>,
@@ -27,45 +27,44 @@ pub fn healed(
             set.push(*node);
         }
     }
-    let mut spares: Vec<NodeId> = alive.iter().copied().filter(|node| !set.contains(node)).collect();
-    spares = rank(item, &spares);
+    let mut candidates: Vec<NodeId> = alive.iter().copied().filter(|node| !set.contains(node)).collect();
+    candidates = rank(item, &candidates);
     while set.len() < rf.min(alive.len()) {
-        let crowding = |node: &NodeId| {
+        let domain_load = |node: &NodeId| {
             spread.map_or(0, |domains| {
                 set.iter().filter(|member| domains.of(**member) == domains.of(*node)).count()
             })
         };
-        // The first of the least crowded, so the best ranked of them.
-        let Some(at) = (0..spares.len()).min_by_key(|at| crowding(&spares[*at])) else { break };
-        set.push(spares.remove(at));
+        // `min_by_key` returns the first minimum, which has the highest rank.
+        let Some(at) = (0..candidates.len()).min_by_key(|at| domain_load(&candidates[*at])) else { break };
+        set.push(candidates.remove(at));
     }
     set
 }
 
-/// The same set with one of its replicas elsewhere, when it then covers a domain more: of the domain that has most of
-/// them the worst-ranked goes, and the best-ranked of those in domains without any comes, at the end. Whoever comes is
-/// one of `alive`. `None` when nothing is gained.
+/// Moves one replica so that the set covers one more domain, or returns `None` if no move does.
 ///
-/// Doing this again and again comes to an end with a set that covers as many domains as it can.
+/// Removes the lowest-ranked node of the most represented domain and appends the highest-ranked live node of
+/// an unused one. Repeated calls converge on the maximum coverage.
 #[must_use]
-pub fn spread_out(
+pub fn improve_spread(
     item: Item,
     current: &[NodeId],
     alive: &BTreeSet<NodeId>,
     domains: &Domains,
 ) -> Option<Vec<NodeId>> {
-    let crowd =
+    let domain_load =
         |node: &NodeId| current.iter().filter(|other| domains.of(**other) == domains.of(*node)).count();
-    let most = current.iter().map(crowd).max().filter(|most| *most > 1)?;
-    let crowded: Vec<NodeId> = current.iter().copied().filter(|node| crowd(node) == most).collect();
-    let fresh: Vec<NodeId> = alive.iter().copied().filter(|node| crowd(node) == 0).collect();
-    let comes = *rank(item, &fresh).first()?;
-    let goes = *rank(item, &crowded).last()?;
-    let stay = current.iter().copied().filter(|node| *node != goes);
-    Some(stay.chain([comes]).collect())
+    let max_load = current.iter().map(domain_load).max().filter(|max_load| *max_load > 1)?;
+    let crowded: Vec<NodeId> = current.iter().copied().filter(|node| domain_load(node) == max_load).collect();
+    let in_unused_domain: Vec<NodeId> = alive.iter().copied().filter(|node| domain_load(node) == 0).collect();
+    let added = *rank(item, &in_unused_domain).first()?;
+    let removed = *rank(item, &crowded).last()?;
+    let kept = current.iter().copied().filter(|node| *node != removed);
+    Some(kept.chain([added]).collect())
 }
 
-/// The segments with fewer distinct living replicas than `min(rf, alive)`, in the order of their ids.
+/// The segments with fewer than `min(rf, alive)` distinct live replicas, in id order.
 #[must_use]
 pub fn under_replicated<'a>(
     segments: impl IntoIterator<Item = (SegmentId, &'a [NodeId])>,
@@ -73,9 +72,9 @@ pub fn under_replicated<'a>(
     rf: usize,
 ) -> Vec<SegmentId> {
     let target = rf.min(alive.len());
-    let living = |replicas: &[NodeId]| alive.iter().filter(|node| replicas.contains(node)).count();
-    let lacks = segments.into_iter().filter(|(_, replicas)| living(replicas) < target);
-    let mut found: Vec<SegmentId> = lacks.map(|(id, _)| id).collect();
+    let live_count = |replicas: &[NodeId]| alive.iter().filter(|node| replicas.contains(node)).count();
+    let below_target = segments.into_iter().filter(|(_, replicas)| live_count(replicas) < target);
+    let mut found: Vec<SegmentId> = below_target.map(|(id, _)| id).collect();
     found.sort_unstable();
     found
 }
@@ -87,8 +86,8 @@ pub fn domain_violations<'a>(
     domains: &Domains,
     min_domains: usize,
 ) -> Vec<SegmentId> {
-    let close = segments.into_iter().filter(|(_, replicas)| domains.count(replicas) < min_domains);
-    let mut found: Vec<SegmentId> = close.map(|(id, _)| id).collect();
+    let violating = segments.into_iter().filter(|(_, replicas)| domains.count(replicas) < min_domains);
+    let mut found: Vec<SegmentId> = violating.map(|(id, _)| id).collect();
     found.sort_unstable();
     found
 }

@@ -1,59 +1,45 @@
-//! How the ring gets another number of vnodes, one step at a time.
+//! Plans how to grow or shrink the ring, one vnode at a time.
 //!
-//! Owns the plan, a function of the ring and the number wanted. Whoever carries it out does the first step, looks
-//! at the ring again and plans anew, so nothing has to be remembered in between and a repeat goes on where it was
-//! left.
+//! The plan depends only on the ring and the target count. The executor performs the first step and plans
+//! again, so it keeps no state and can resume after an interruption.
 //!
-//! Growing halves the largest arc, of equal ones that of the vnode with the larger id. No arc ever gets larger,
-//! and no token moves.
+//! Growing halves the largest token range, with ties going to the larger vnode id. No range grows and no
+//! token moves.
 //!
-//! Shrinking undoes the densest cut: of all pairs of neighbours the one that together has the smallest arc
-//! becomes one, of equal pairs the one whose first vnode has the larger id. The first of the two goes, because a
-//! token is the *end* of an arc: its places fall to the vnode behind it, whose token stays. Since the largest arc
-//! is cut first, the latest cut is the densest, and ids grow: what was grown from a ring that was cut evenly is
-//! taken back step by step, token by token.
+//! Shrinking merges the two neighbours with the smallest combined range, with ties going to the pair whose
+//! first vnode has the larger id. A token is the *end* of its range, so the first vnode is removed and its
+//! successor keeps its token. Starting from an evenly divided ring, shrinking undoes the splits exactly, in
+//! reverse order.
 
 use types::{Ring, VnodeId, limits};
 
-const _: () =
-    assert!((limits::VNODES_MAX as u64) < types::ring::PLACES / 2, "there is always an arc to halve");
+const _: () = assert!(
+    (limits::VNODES_MAX as u64) < types::ring::HASH_SLOTS / 2,
+    "there is always a token range to halve"
+);
 
-/// One change of the ring, by one vnode.
+/// Adds or removes one vnode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A new vnode takes the lower half of an arc.
-    Split {
-        /// Whose arc.
-        source: VnodeId,
-        /// The new one.
-        vnode: VnodeId,
-        /// Its token.
-        token: u32,
-    },
-    /// A vnode gives its arc to the one behind it, and is no more.
-    Merge {
-        /// The one that goes.
-        vnode: VnodeId,
-        /// The one that takes over.
-        into: VnodeId,
-    },
+    /// A new vnode takes the lower half of the token range of `source`.
+    Split { source: VnodeId, vnode: VnodeId, token: u32 },
+    /// `vnode` gives its token range to its successor `into` and leaves the ring.
+    Merge { vnode: VnodeId, into: VnodeId },
 }
 
-/// Why there is no plan.
+/// Why planning failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// There is no vnode to begin with.
+    /// The ring has no vnodes.
     #[error("empty_ring")]
     EmptyRing,
-    /// No vnode, or more than there may be.
+    /// The target is zero or above `VNODES_MAX`.
     #[error("invalid_vnode_count")]
     InvalidVnodeCount,
 }
 
 impl Step {
-    /// The ring after it.
-    ///
-    /// The step must come from a plan for this ring.
+    /// Applies the step to `ring`. It must come from a plan for that ring.
     pub fn apply(self, ring: &mut Ring) {
         match self {
             Self::Split { vnode, token, .. } => ring.add(vnode, token).expect("planned for this ring"),
@@ -64,8 +50,8 @@ impl Step {
     }
 }
 
-/// The steps to `target` vnodes; none when there are as many. `next` is above every id that was ever on the
-/// ring: ids are not used twice.
+/// The steps that bring `ring` to `target` vnodes. `next` must exceed every id ever used, because ids are
+/// never reused.
 pub fn plan(ring: &Ring, next: VnodeId, target: usize) -> Result<Vec<Step>, Error> {
     if ring.is_empty() {
         return Err(Error::EmptyRing);
@@ -76,8 +62,11 @@ pub fn plan(ring: &Ring, next: VnodeId, target: usize) -> Result<Vec<Step>, Erro
     let (mut ring, mut next) = (ring.clone(), next);
     let mut steps = Vec::new();
     while ring.len() != target {
-        let step =
-            if ring.len() < target { cut(&ring, next)? } else { undo(&ring).ok_or(Error::EmptyRing)? };
+        let step = if ring.len() < target {
+            split_largest(&ring, next)?
+        } else {
+            merge_smallest_pair(&ring).ok_or(Error::EmptyRing)?
+        };
         if let Step::Split { .. } = step {
             next = VnodeId(next.0.saturating_add(1));
         }
@@ -87,20 +76,20 @@ pub fn plan(ring: &Ring, next: VnodeId, target: usize) -> Result<Vec<Step>, Erro
     Ok(steps)
 }
 
-fn cut(ring: &Ring, vnode: VnodeId) -> Result<Step, Error> {
-    let (source, arc) = ring.largest().ok_or(Error::EmptyRing)?;
-    let token = arc.middle().expect("the largest of so few arcs has more than one place");
+fn split_largest(ring: &Ring, vnode: VnodeId) -> Result<Step, Error> {
+    let (source, token_range) = ring.largest().ok_or(Error::EmptyRing)?;
+    let token = token_range.midpoint().expect("the largest token range has more than one token");
     Ok(Step::Split { source, vnode, token })
 }
 
-/// `None` when there are no two vnodes.
-fn undo(ring: &Ring) -> Option<Step> {
-    let together = |(vnode, arc): (VnodeId, types::RingArc)| {
+/// Returns `None` if the ring has fewer than two vnodes.
+fn merge_smallest_pair(ring: &Ring) -> Option<Step> {
+    let merged_size = |(vnode, token_range): (VnodeId, types::TokenRange)| {
         let into = ring.successor(vnode)?;
-        let places = arc.places() + ring.arc(into).ok()?.places();
-        Some((places, std::cmp::Reverse(vnode), into))
+        let size = token_range.slot_count() + ring.token_range(into).ok()?.slot_count();
+        Some((size, std::cmp::Reverse(vnode), into))
     };
-    let (_, std::cmp::Reverse(vnode), into) = ring.arcs().filter_map(together).min()?;
+    let (_, std::cmp::Reverse(vnode), into) = ring.token_ranges().filter_map(merged_size).min()?;
     Some(Step::Merge { vnode, into })
 }
 
@@ -109,7 +98,7 @@ fn undo(ring: &Ring) -> Option<Step> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use types::ring::PLACES;
+    use types::ring::HASH_SLOTS;
 
     fn reshard(ring: &mut Ring, next: &mut VnodeId, target: usize) -> Vec<Step> {
         let steps = plan(ring, *next, target).unwrap();
@@ -129,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_planned_has_a_name() {
-        let ring = Ring::boot(2).unwrap();
+    fn invalid_input_is_rejected() {
+        let ring = Ring::initial(2).unwrap();
         assert_eq!(plan(&Ring::default(), VnodeId(0), 1), Err(Error::EmptyRing));
         assert_eq!(plan(&ring, VnodeId(2), 0), Err(Error::InvalidVnodeCount));
         assert_eq!(plan(&ring, VnodeId(2), limits::VNODES_MAX + 1), Err(Error::InvalidVnodeCount));
@@ -138,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_arcs_that_of_the_larger_id_is_halved_and_the_last_half_joined() {
-        let ring = Ring::boot(2).unwrap();
+    fn ties_go_to_the_larger_id_and_merges_undo_splits() {
+        let ring = Ring::initial(2).unwrap();
         let split =
             |source, vnode, token| Step::Split { source: VnodeId(source), vnode: VnodeId(vnode), token };
         let grown = plan(&ring, VnodeId(2), 4).unwrap();
@@ -151,8 +140,8 @@ mod tests {
     }
 
     #[test]
-    fn merging_an_even_ring_takes_every_second() {
-        let mut ring = Ring::boot(8).unwrap();
+    fn halving_an_even_ring_removes_every_second_vnode() {
+        let mut ring = Ring::initial(8).unwrap();
         reshard(&mut ring, &mut VnodeId(8), 4);
         let left: Vec<u64> = ring.iter().map(|(vnode, _)| vnode.0).collect();
         assert_eq!(left, [0, 2, 4, 6]);
@@ -162,8 +151,8 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
         #[test]
-        fn growing_and_shrinking_returns_the_tokens(boot in 1..40_u32, more in 0..80_usize) {
-            let first = Ring::boot(boot).unwrap();
+        fn growing_then_shrinking_restores_the_ring(boot in 1..40_u32, more in 0..80_usize) {
+            let first = Ring::initial(boot).unwrap();
             let (mut ring, mut next) = (first.clone(), VnodeId(u64::from(boot)));
             reshard(&mut ring, &mut next, first.len() + more);
             reshard(&mut ring, &mut next, first.len());
@@ -171,32 +160,32 @@ mod tests {
         }
 
         #[test]
-        fn a_step_at_a_time_is_the_whole_plan(
+        fn replanning_after_each_step_gives_the_same_ring(
             boot in 1..12_u32,
             targets in prop::collection::vec(1..40_usize, 1..6),
         ) {
-            let (mut ring, mut next) = (Ring::boot(boot).unwrap(), VnodeId(u64::from(boot)));
+            let (mut ring, mut next) = (Ring::initial(boot).unwrap(), VnodeId(u64::from(boot)));
             for target in targets {
-                let (mut one, mut one_next, before) = (ring.clone(), next, ring.clone());
+                let (mut stepwise, mut stepwise_next, before) = (ring.clone(), next, ring.clone());
                 reshard(&mut ring, &mut next, target);
                 for _ in 0..100 {
-                    let Some(step) = plan(&one, one_next, target).unwrap().first().copied() else { break };
-                    let largest = one.largest().unwrap().1.places();
-                    step.apply(&mut one);
+                    let Some(step) = plan(&stepwise, stepwise_next, target).unwrap().first().copied() else { break };
+                    let largest = stepwise.largest().unwrap().1.slot_count();
+                    step.apply(&mut stepwise);
                     if let Step::Split { vnode, .. } = step {
-                        one_next = VnodeId(vnode.0 + 1);
-                        prop_assert!(one.largest().unwrap().1.places() <= largest);
+                        stepwise_next = VnodeId(vnode.0 + 1);
+                        prop_assert!(stepwise.largest().unwrap().1.slot_count() <= largest);
                     }
                 }
-                prop_assert_eq!(&one, &ring);
+                prop_assert_eq!(&stepwise, &ring);
                 prop_assert_eq!(ring.len(), target);
                 prop_assert_eq!(plan(&ring, next, target), Ok(vec![]));
-                // What stays keeps its token, and the ring stays even: no arc is four times its share.
+                // Surviving vnodes keep their tokens, and no range exceeds four times an even share.
                 let (small, large) = if ring.len() < before.len() { (&ring, &before) } else { (&before, &ring) };
                 let all = tokens(large);
                 prop_assert!(tokens(small).iter().all(|token| all.contains(token)));
-                let share = PLACES / ring.len() as u64;
-                prop_assert!(ring.largest().unwrap().1.places() <= 4 * share, "{:?}", ring);
+                let even_share = HASH_SLOTS / ring.len() as u64;
+                prop_assert!(ring.largest().unwrap().1.slot_count() <= 4 * even_share, "{:?}", ring);
             }
         }
     }

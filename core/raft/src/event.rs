@@ -1,47 +1,47 @@
-//! All that can happen to a group, and all it can ask for.
+//! The inputs (events) and outputs (actions) of a Raft group member.
 
 use bytes::Bytes;
 use types::{NodeId, RaftIndex, Term};
 
 use crate::image::Image;
-use crate::members::{Change, Members, Unchangeable};
+use crate::members::{Change, InvalidChange, Members};
 use crate::message::Message;
 
 /// One entry of the group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// From 1, without gaps.
+    /// Starts at 1 and has no gaps.
     pub index: RaftIndex,
     /// Term of the leader that appended it.
     pub term: Term,
-    /// In [`Persist`], in [`crate::Recovered`] and between members: what is stored, which begins with what kind
-    /// of entry it is; empty for the entry with which a leader opens its term. In [`Action::Apply`]: what was
-    /// proposed, without that.
+    /// In [`Persist`], [`crate::Recovered`] and messages, this is the stored form, which starts with a kind
+    /// byte and is empty for a leader's no-op entry. In [`Action::Apply`], it is the proposed command alone.
     pub data: Bytes,
 }
 
-/// Names one entry beyond doubt: two logs that hold it agree on everything before it.
+/// Uniquely identifies an entry. By Raft's log matching property, two logs that contain it agree on all
+/// earlier entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
-    /// 0 stands for the place before the first entry.
+    /// 0 is the position before the first entry.
     pub index: RaftIndex,
     /// Term of the leader that appended it.
     pub term: Term,
 }
 
-/// What binds a member across restarts.
+/// The Raft state that a member must preserve across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// Latest term seen.
     pub term: Term,
-    /// Whom this member voted for in it: a replica's number in the shape in which storage keeps a vote. A node
-    /// may hold another replica of the group one day, and a vote for one is none for the other.
+    /// The vote cast in `term`. This is a replica id stored in a `NodeId`, the type that storage uses for
+    /// votes. A node may later host a different replica of the group, which must not inherit the vote.
     pub voted_for: Option<NodeId>,
-    /// Highest index known to be committed; a hint, never ahead of what is durable here.
+    /// Highest index known to be committed. It is a hint, and never exceeds the locally durable log.
     pub commit: RaftIndex,
 }
 
-/// Where a snapshot stands.
+/// A snapshot's last included index and term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotMark {
     /// The last entry it covers.
@@ -50,7 +50,7 @@ pub struct SnapshotMark {
     pub term: Term,
 }
 
-/// Chosen by the group, echoed by [`Event::Persisted`]. Grows with each [`Persist`].
+/// Chosen by the group and echoed by [`Event::Persisted`]. Increases with each [`Persist`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PersistId(pub u64);
 
@@ -62,180 +62,156 @@ pub struct ProposalId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// Something that happened.
+/// An input to [`crate::Group::step`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The node serves: the member takes part. Given once, after [`crate::Group::new`]; what is given before it
-    /// is ignored or refused. A member that is alone leads as soon as what that takes is durable.
+    /// Starts the member. Send this once after [`crate::Group::new`]; earlier events are ignored or refused.
+    /// A sole voter becomes leader as soon as its vote is durable.
     Start,
-    /// Time goes on. Elections, heartbeats and repeated messages hang on it; a group of one needs none.
+    /// Advances logical time, which drives elections, heartbeats and retransmissions. A single-member group
+    /// needs no ticks.
     Tick,
-    /// A member sent this. Whoever it claims to be from, it is checked before it changes anything.
+    /// A message from a peer. It is validated before it can change any state.
     Receive(Message),
-    /// The connection to a node broke: what was last sent there may be lost.
+    /// The connection to a node broke, so recent messages to it may be lost.
     Unreachable(NodeId),
-    /// There is no connection to the node of [`crate::Group::followed`]: it is not waited for until the next tick.
-    /// Given before every tick of which that is true.
-    LeaderAway,
-    /// Somebody wants `data` in the log.
+    /// There is no connection to [`crate::Group::last_known_leader`], so the next tick uses a shortened
+    /// election timeout. Send this before every tick while the leader is disconnected.
+    LeaderUnreachable,
+    /// Proposes a command.
     Propose {
         /// Echoed in the outcome.
         id: ProposalId,
         /// The command.
         data: Bytes,
     },
-    /// Somebody wants other members. One change at a time: the next is refused until this one is applied.
+    /// Proposes a membership change. Further changes are refused until this one is applied.
     Reconfigure {
         /// Echoed in the outcome.
         id: ProposalId,
-        /// Which change.
         change: Change,
     },
-    /// Somebody wants another leader. There is no answer: it shows in [`Action::RoleChanged`], or is given up
-    /// after an election timeout.
+    /// Requests a leadership transfer. There is no reply: the transfer either results in
+    /// [`Action::RoleChanged`] or is abandoned after an election timeout.
     Transfer {
-        /// Who shall lead; ignored when this member does not lead or that one has no vote.
+        /// The new leader. The event is ignored unless this member is the leader and `to` is a voter.
         to: NodeId,
     },
-    /// What [`Action::Persist`] asked for is durable. In the order the actions were given.
+    /// An [`Action::Persist`] is durable. Must be reported in the order of the actions.
     Persisted(PersistId),
-    /// It is not, and never will be: the member stops.
+    /// An [`Action::Persist`] failed permanently, which stops the member.
     PersistFailed(PersistId),
-    /// Somebody wants to read what is committed now.
+    /// Requests a linearizable read (ReadIndex).
     Read {
         /// Echoed in the outcome.
         id: ReadId,
     },
-    /// A snapshot at `index` is durable; entries up to it are not needed any more.
+    /// The snapshot at `index` is durable, so the entries it covers can be compacted.
     SnapshotSaved {
-        /// As asked for by [`Action::TakeSnapshot`].
+        /// The index from [`Action::TakeSnapshot`].
         index: RaftIndex,
     },
-    /// The snapshot asked for was not saved; it is asked for again once more entries were applied.
+    /// Saving the snapshot failed. Another is requested after more entries have been applied.
     SnapshotFailed {
-        /// As asked for by [`Action::TakeSnapshot`].
+        /// The index from [`Action::TakeSnapshot`].
         index: RaftIndex,
     },
-    /// The stored snapshot, as asked for by [`Action::LoadSnapshot`].
+    /// The result of [`Action::LoadSnapshot`].
     SnapshotLoaded {
-        /// Which one it is, which may be a later one than was asked for.
+        /// May be newer than the requested snapshot.
         mark: SnapshotMark,
-        /// As it was saved.
+        /// The bytes that were saved.
         image: Bytes,
     },
     /// The stored snapshot cannot be read.
-    SnapshotNotLoaded {
-        /// As asked for.
+    SnapshotLoadFailed {
+        /// The mark from [`Action::LoadSnapshot`].
         mark: SnapshotMark,
     },
 }
 
-/// Something the caller must do, in this order.
+/// An output of [`crate::Group::step`]. The caller must perform actions in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Make this durable, all of it or nothing, after everything asked for before.
+    /// Persist this change atomically, after all earlier ones.
     Persist(Persist),
-    /// Send a message. It may be lost, repeated, or overtaken.
-    Send {
-        /// Where to.
-        to: NodeId,
-        /// What.
-        message: Message,
-    },
-    /// Apply a committed entry to the machine, now: actions that follow rely on it.
+    /// Send a message. It may be lost, duplicated or reordered.
+    Send { to: NodeId, message: Message },
+    /// Apply a committed entry to the state machine immediately, because later actions depend on it.
     Apply {
         /// The entry, with the data that was proposed.
         entry: Entry,
-        /// The proposal it came from, when it was made here in this life: answer it with the machine's reply.
+        /// Set if this member proposed the entry since it last started. Complete it with the state machine's
+        /// result.
         proposal: Option<ProposalId>,
     },
-    /// Other members from this entry on. Told when it is applied, like any other entry.
+    /// A membership entry was applied.
     MembersChanged {
-        /// Of the entry.
+        /// Index of the entry.
         index: RaftIndex,
-        /// The members now; this one may not be among them any more, then its node forgets the group.
+        /// The new membership. If it excludes this member, the node should eventually forget the group.
         members: Members,
-        /// The proposal it came from, when it was made here in this life: it succeeded.
+        /// Set if this member proposed the change since it last started. That proposal succeeded.
         proposal: Option<ProposalId>,
     },
-    /// Replace the machine by what a leader sent, which is durable.
+    /// Replace the state machine with a snapshot from the leader, which is already durable.
     Restore {
         /// The last entry it covers.
         mark: SnapshotMark,
-        /// The encoded machine.
+        /// The encoded state machine.
         state: Bytes,
         /// The members at that entry.
         members: Members,
     },
-    /// The proposal certainly did not, and will not, become an entry.
-    Refused {
-        /// Which proposal.
-        id: ProposalId,
-        /// Why.
-        reason: Refusal,
-    },
-    /// Nobody here will learn whether the proposal becomes an entry.
-    Unknown {
-        /// Which proposal.
-        id: ProposalId,
-    },
-    /// Everything committed when the read was asked for is applied: answer it from the machine.
-    ReadReady {
-        /// Which read.
-        id: ReadId,
-    },
-    /// The read cannot be answered here.
-    ReadRefused {
-        /// Which read.
-        id: ReadId,
-        /// Why.
-        reason: Refusal,
-    },
-    /// Encode the machine as it is now, save the image of it durably under the order's mark, and report.
-    TakeSnapshot(SnapshotOrder),
-    /// Read the stored snapshot, for a member that lags behind it.
+    /// The proposal was not appended and will never commit.
+    Refused { id: ProposalId, reason: Refusal },
+    /// The proposal may or may not commit, and this member will not report which.
+    OutcomeUnknown { id: ProposalId },
+    /// Everything committed when the read was requested has been applied, so the state machine can serve it.
+    ReadReady { id: ReadId },
+    /// This member cannot serve the read.
+    ReadRefused { id: ReadId, reason: Refusal },
+    /// Encode the current state machine, save its image durably under the request's mark, and report the
+    /// result.
+    TakeSnapshot(SnapshotRequest),
+    /// Load the stored snapshot for a lagging member.
     LoadSnapshot {
-        /// Which one; a later one will do.
+        /// The snapshot to load. A newer one is also acceptable.
         mark: SnapshotMark,
     },
-    /// The member's part changed.
-    RoleChanged {
-        /// Its part now.
-        role: Role,
-        /// In which term.
-        term: Term,
-    },
-    /// What a member said cannot be true of this log if everything that was ever durable here still is. The
-    /// member stops rather than going on with a history it may have lost.
-    Contradiction(Contradiction),
+    /// The member's role or term changed.
+    RoleChanged { role: Role, term: Term },
+    /// A peer's message is impossible unless durable state was lost. The member stops instead of continuing
+    /// with a possibly incomplete log.
+    SafetyViolation(SafetyViolation),
 }
 
-/// What cannot be true.
+/// Evidence that a Raft safety property has been violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Contradiction {
-    /// Another member leads in the term in which this one does.
-    #[error("two members lead in one term")]
+pub enum SafetyViolation {
+    /// Another member claims leadership in the term that this member leads.
+    #[error("two members are leader in the same term")]
     TwoLeaders,
-    /// The leader was told that this member stored what it does not have: what it had is gone, an older copy of its
-    /// files took their place perhaps. It may have forgotten a vote as well.
-    #[error("the leader was told that entries are stored here, and they are not")]
-    Lacking,
-    /// The leader's log is another one below what is committed.
-    #[error("the leader's log differs from what is committed here")]
-    Differs,
+    /// This member acknowledged entries that it no longer has, perhaps because its files were restored from
+    /// an old backup. It may have lost a vote too.
+    #[error("entries that this member acknowledged to the leader are missing from its log")]
+    MissingEntries,
+    /// The leader's log conflicts with a locally committed entry.
+    #[error("the leader's log conflicts with locally committed entries")]
+    CommittedConflict,
 }
 
-/// One atomic change of what is stored.
+/// An atomic change to the member's persistent state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
     /// Echoed by [`Event::Persisted`].
     pub id: PersistId,
-    /// Replaces the stored one.
+    /// Replaces the stored hard state.
     pub hard_state: HardState,
-    /// A snapshot that replaces the whole log, and is durable before anything else in this change is: there are
-    /// no entries beside it.
+    /// A snapshot that replaces the whole log and must be durable before the rest of this change. If it is
+    /// set, `entries` is empty.
     pub snapshot: Option<Snapshot>,
-    /// Contiguous; entries stored at the first one's index and after it are dropped.
+    /// Contiguous entries. Stored entries at and after the first one's index are dropped.
     pub entries: Vec<Entry>,
 }
 
@@ -248,57 +224,56 @@ pub struct Snapshot {
     pub image: Bytes,
 }
 
-/// A snapshot that shall be taken.
+/// Describes the snapshot to take.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotOrder {
+pub struct SnapshotRequest {
     /// The last entry it covers, which is the last one applied.
     pub mark: SnapshotMark,
     /// The members at that entry.
     pub members: Members,
 }
 
-impl SnapshotOrder {
-    /// What is stored for the machine's encoded state. Read back with [`Image::decode`].
+impl SnapshotRequest {
+    /// Wraps the encoded state machine in the stored format. [`Image::decode`] reads it back.
     #[must_use]
     pub fn image(&self, state: &[u8]) -> Bytes {
         Image::encode(&self.members, state)
     }
 }
 
-/// Why a proposal or a read was turned away. Nothing came of it.
+/// Why a proposal or read was refused. A refused request has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Another member leads, or none does yet, or the leader is handing over.
+    /// This member is not the leader, or is transferring leadership.
     #[error("not the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The member's storage failed: it takes no part until it is restarted.
+    /// The member's storage failed, and it is inactive until restarted.
     #[error("the member stopped")]
     Stopped,
-    /// Too much waits already, or, for a change of members, another is on its way or the leader is handing over.
-    #[error("too much waits already")]
+    /// Too many requests are pending. For a membership change: another change or a leadership transfer is in
+    /// progress.
+    #[error("too many pending requests")]
     Busy,
     /// A command larger than [`types::limits::RAFT_COMMAND_BYTES_MAX`].
     #[error("the command is too large")]
     TooLarge,
-    /// The change of members makes no sense.
+    /// The membership change is invalid.
     #[error(transparent)]
-    Unchangeable(#[from] Unchangeable),
+    InvalidChange(#[from] InvalidChange),
 }
 
-/// A member's part in its group.
+/// A member's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows and has no vote, or does not know yet that it is a member.
+    /// A non-voting member, or one that has not yet learned of its membership.
     Learner,
-    /// Follows, or waits.
     Follower,
-    /// Asks for votes.
+    /// A candidate or pre-candidate.
     Candidate,
-    /// Orders the entries.
     Leader,
-    /// Its storage failed, or its log contradicts the group's.
+    /// The member's storage failed, or it detected a safety violation.
     Stopped,
 }

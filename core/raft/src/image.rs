@@ -1,11 +1,11 @@
-//! A snapshot as it is stored and sent: who the members are, and the encoded machine.
+//! The stored and transmitted form of a snapshot: the membership and the encoded state machine.
 //!
 //! ```text
 //!   "MRSI" version:u8 members state:blob crc32
 //! ```
 //!
-//! The members travel with the machine because the entries that made them are what a snapshot replaces. The
-//! checksum covers everything before it: an image that arrives in parts is believed only as a whole.
+//! The membership is included because the snapshot replaces the entries that established it. The checksum
+//! covers all preceding bytes, so an image received in chunks is verified as a whole.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
@@ -21,12 +21,11 @@ const CRC_BYTES: usize = 4;
 pub struct Image {
     /// The members at the snapshot's last entry.
     pub members: Members,
-    /// The encoded machine.
+    /// The encoded state machine.
     pub state: Bytes,
 }
 
 impl Image {
-    /// What is stored for a machine's encoded state.
     pub(crate) fn encode(members: &Members, state: &[u8]) -> Bytes {
         let mut bytes = BytesMut::with_capacity(64 + state.len() + members.len() * 32);
         bytes.extend_from_slice(&MAGIC);
@@ -38,9 +37,9 @@ impl Image {
         bytes.freeze()
     }
 
-    /// Reads an image back, or says what is wrong with it.
+    /// Verifies and decodes an image.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
-        let covered = bytes.len().checked_sub(CRC_BYTES).ok_or(Error::Short)?;
+        let covered = bytes.len().checked_sub(CRC_BYTES).ok_or(Error::Truncated)?;
         let mut trailer = Reader::new(bytes.slice(covered..));
         let body = bytes.slice(..covered);
         if trailer.u32()? != crc32fast::hash(&body) {

@@ -1,20 +1,21 @@
-//! One replicated log agreed by one group.
+//! A sans-I/O Raft group member.
 //!
-//! Owns terms, votes, the commit index, the members, and the order in which entries are applied. Does not know what
-//! an entry says, where entries are stored, how messages travel, or what time it is: it takes an [`Event`] and
-//! returns [`Action`]s.
+//! This crate manages terms, votes, the commit index, membership and apply order. It takes an [`Event`] and
+//! returns [`Action`]s, leaving command semantics, storage, transport and time to the caller. It wraps
+//! raft-rs (see `engine`) without exposing its types.
 //!
-//! The engine behind it is a library (`engine`), which nothing outside this crate sees. Callers must not rely on a
-//! group's size: a proposal can be refused by a follower, its outcome can stay unknown, and a read can have to wait
-//! for a quorum. A group of one needs no ticks and leads as soon as its first write is durable.
+//! Callers must not assume a group size: a follower can refuse a proposal, an outcome can remain unknown, and
+//! a read may have to wait for a quorum. A single-member group needs no ticks and has a leader as soon as its
+//! first write is durable.
 //!
-//! What a node that hosts members must do, beside performing actions in their order:
-//! - it becomes a replica when it first hears a message for one with a higher number than any it ever was
-//!   ([`Message::to`], [`Config::replica`]), and forgets what it was before;
-//! - it remembers the highest number it ever was outside the group's own storage, and never becomes that or a lower
-//!   one from nothing: a replica whose storage was lost is removed and comes back as another;
-//! - a replica that was removed answers on until a leader says that it may forget ([`Group::may_forget`]);
-//! - a [`Persist`] with a snapshot is durable before those asked for after it are begun.
+//! Besides performing actions in order, the hosting node must follow these rules:
+//! - On the first message for a replica id higher than any it has hosted ([`Message::to`],
+//!   [`Config::replica`]), it becomes that replica and discards its previous one.
+//! - It stores the highest id it has hosted outside the group's own storage, and never restarts that or a
+//!   lower id from empty state. A replica that loses its storage is removed and rejoins under a new id.
+//! - A removed replica keeps responding until a leader confirms that it can be dropped
+//!   ([`Group::may_forget`]).
+//! - A [`Persist`] with a snapshot is durable before any later one starts.
 
 mod engine;
 mod entry;
@@ -23,17 +24,20 @@ pub mod group;
 pub mod image;
 pub mod members;
 pub mod message;
-#[cfg(feature = "planted")]
-pub mod planted;
+#[cfg(feature = "mutants")]
+pub mod mutants;
 #[cfg(test)]
 mod tests;
 
 pub use entry::command_of;
 pub use event::{
-    Action, Contradiction, Entry, EntryId, Event, HardState, Persist, PersistId, ProposalId, ReadId, Refusal,
-    Role, Snapshot, SnapshotMark, SnapshotOrder,
+    Action, Entry, EntryId, Event, HardState, Persist, PersistId, ProposalId, ReadId, Refusal, Role,
+    SafetyViolation, Snapshot, SnapshotMark, SnapshotRequest,
 };
 pub use group::{Config, Error, Group, PeerView, Recovered};
 pub use image::Image;
-pub use members::{Change, Member, Members, Part, ReplicaId, Unchangeable};
+pub use members::{Change, InvalidChange, Member, MemberRole, Members, ReplicaId};
 pub use message::{Body, Message};
+
+/// Whether this build contains the deliberate bugs that test the simulator.
+pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

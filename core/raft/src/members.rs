@@ -1,11 +1,11 @@
-//! Who belongs to a group, and how that changes.
+//! Raft group membership and membership changes.
 //!
-//! A member is a *replica*: a number within the group that is given once and never again. A node that leaves and
-//! comes back is another replica, so that a message meant for its first life cannot count for its second; a replica
-//! whose log was lost is replaced by a new one, never revived under its old number.
+//! Each member is a *replica* with an id that is never reused within the group. A node that leaves and
+//! rejoins is a new replica, so messages for its old incarnation are ignored. A replica that loses its log is
+//! replaced, never revived under its old id.
 //!
-//! Members come in as learners, which are sent everything and have no vote, and are promoted when they have caught
-//! up. One member changes at a time, so that any two quorums of neighbouring member lists share a member.
+//! Members join as non-voting learners and are promoted once they have caught up. Only one member changes at
+//! a time, so the quorums of consecutive configurations always intersect.
 
 use std::collections::BTreeMap;
 
@@ -13,189 +13,186 @@ use bytes::{BufMut, BytesMut};
 use types::codec::{Error, Reader, Writer};
 use types::{NodeId, limits};
 
-/// Number of a replica within its group, from 1; never used again.
+/// Identifies a replica within its Raft group. Ids start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u64);
 
-/// A replica and where it is.
+/// A Raft replica and the node that hosts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Its number.
     pub replica: ReplicaId,
-    /// Its node.
     pub node: NodeId,
 }
 
-/// Whether a member counts.
+/// Whether a member counts towards quorums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
-    /// Votes, and its copy counts towards commit.
+pub enum MemberRole {
+    /// Counts towards election and commit quorums.
     Voter,
-    /// Is sent everything and counts for nothing.
+    /// Receives the log but counts towards no quorum.
     Learner,
 }
 
-/// A change somebody may ask for.
+/// A requested membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A node joins as a learner.
     AddLearner(NodeId),
-    /// A learner that has caught up gets a vote.
+    /// A learner that has caught up becomes a voter.
     Promote(NodeId),
     /// A member leaves.
     Remove(NodeId),
 }
 
-/// Why a change makes no sense now.
+/// Why a membership change is currently invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unchangeable {
-    /// The node is a member already.
-    #[error("the node is a member already")]
+pub enum InvalidChange {
+    #[error("the node is already a member")]
     AlreadyMember,
-    /// It is none.
-    #[error("the node is no member")]
+    #[error("the node is not a member")]
     NoSuchMember,
-    /// It has a vote already.
-    #[error("the member has a vote already")]
+    #[error("the member is already a voter")]
     AlreadyVoter,
-    /// It still lags behind, or is silent.
+    /// The learner is lagging or unresponsive.
     #[error("the learner has not caught up")]
     NotCaughtUp,
-    /// Nobody would be left to vote.
-    #[error("the last member with a vote cannot leave")]
+    /// The group would have no voters left.
+    #[error("the last voter cannot be removed")]
     LastVoter,
-    /// The leader hands over before it leaves.
-    #[error("the leader hands over before it leaves")]
+    /// The member to remove is the current leader.
+    #[error("the leader cannot be removed; transfer leadership first")]
     IsLeader,
-    /// The group is as large as it may be.
+    /// The group has reached its member limit.
     #[error("too many members")]
     TooMany,
 }
 
-/// All members, in the order of their numbers.
+/// A group's members, ordered by replica id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    list: BTreeMap<ReplicaId, (NodeId, Part)>,
-    /// The highest number ever given.
-    last: u64,
+    list: BTreeMap<ReplicaId, (NodeId, MemberRole)>,
+    /// The highest replica id ever allocated.
+    last_id: u64,
 }
 
-/// One change as the log carries it: it names replicas, not nodes.
+/// A membership change as stored in the log. It refers to replica ids instead of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Amendment {
+pub(crate) enum ConfChange {
     Add(Member),
     Promote(ReplicaId),
     Remove(ReplicaId),
 }
 
 impl Members {
-    /// Nobody: a member that was not told yet who the others are.
+    /// The empty membership, for a joining member that has not yet learned the configuration.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// A new group's members, all with a vote. Every founder numbers them alike, whatever the order of `nodes`.
-    pub(crate) fn founding(nodes: &[NodeId]) -> Self {
+    /// A new group's members, all voters. Every node assigns the same ids, regardless of the order of
+    /// `nodes`.
+    pub(crate) fn bootstrap(nodes: &[NodeId]) -> Self {
         let mut nodes = nodes.to_vec();
         nodes.sort_unstable();
         nodes.dedup();
         let numbered = nodes.into_iter().zip(1..);
         let list: BTreeMap<_, _> =
-            numbered.map(|(node, number)| (ReplicaId(number), (node, Part::Voter))).collect();
-        Self { last: list.len() as u64, list }
+            numbered.map(|(node, id)| (ReplicaId(id), (node, MemberRole::Voter))).collect();
+        Self { last_id: list.len() as u64, list }
     }
 
-    /// How many there are, learners included.
+    /// Number of members, including learners.
     #[must_use]
     pub fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Whether nobody is known to be a member.
+    /// Whether the membership is still unknown.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// All members and their parts.
-    pub fn iter(&self) -> impl Iterator<Item = (Member, Part)> {
-        self.list.iter().map(|(replica, (node, part))| (Member { replica: *replica, node: *node }, *part))
+    /// All members with their roles.
+    pub fn iter(&self) -> impl Iterator<Item = (Member, MemberRole)> {
+        self.list.iter().map(|(replica, (node, role))| (Member { replica: *replica, node: *node }, *role))
     }
 
-    /// Members with a vote.
     pub fn voters(&self) -> impl Iterator<Item = Member> {
-        self.iter().filter(|(_, part)| *part == Part::Voter).map(|(member, _)| member)
+        self.iter().filter(|(_, role)| *role == MemberRole::Voter).map(|(member, _)| member)
     }
 
-    /// Members without.
     pub fn learners(&self) -> impl Iterator<Item = Member> {
-        self.iter().filter(|(_, part)| *part == Part::Learner).map(|(member, _)| member)
+        self.iter().filter(|(_, role)| *role == MemberRole::Learner).map(|(member, _)| member)
     }
 
-    /// The replica a node holds.
+    /// The replica that a node hosts, and its role.
     #[must_use]
-    pub fn of_node(&self, node: NodeId) -> Option<(ReplicaId, Part)> {
-        self.iter().find(|(member, _)| member.node == node).map(|(member, part)| (member.replica, part))
+    pub fn of_node(&self, node: NodeId) -> Option<(ReplicaId, MemberRole)> {
+        self.iter().find(|(member, _)| member.node == node).map(|(member, role)| (member.replica, role))
     }
 
-    /// Where a replica is.
+    /// The node that hosts a replica, and the replica's role.
     #[must_use]
-    pub fn of_replica(&self, replica: ReplicaId) -> Option<(NodeId, Part)> {
+    pub fn of_replica(&self, replica: ReplicaId) -> Option<(NodeId, MemberRole)> {
         self.list.get(&replica).copied()
     }
 
-    /// Whether a replica of this number was ever a member.
+    /// Whether this id belongs to a current or former member.
     #[must_use]
-    pub fn was_given(&self, replica: ReplicaId) -> bool {
-        replica.0 <= self.last
+    pub fn was_allocated(&self, replica: ReplicaId) -> bool {
+        replica.0 <= self.last_id
     }
 
-    /// The change as the log would carry it, if it makes sense. Does not look at who leads or lags.
-    pub(crate) fn resolve(&self, change: Change) -> Result<Amendment, Unchangeable> {
-        let find = |node| self.of_node(node).ok_or(Unchangeable::NoSuchMember);
-        let amendment = match change {
+    /// Validates a requested change and converts it to its log form. Does not check leadership or replication
+    /// lag.
+    pub(crate) fn resolve(&self, change: Change) -> Result<ConfChange, InvalidChange> {
+        let find = |node| self.of_node(node).ok_or(InvalidChange::NoSuchMember);
+        let conf_change = match change {
             Change::AddLearner(node) if self.of_node(node).is_some() => {
-                return Err(Unchangeable::AlreadyMember);
+                return Err(InvalidChange::AlreadyMember);
             }
             Change::AddLearner(_) if self.list.len() >= limits::RAFT_MEMBERS_MAX => {
-                return Err(Unchangeable::TooMany);
+                return Err(InvalidChange::TooMany);
             }
-            Change::AddLearner(node) => Amendment::Add(Member { replica: ReplicaId(self.last + 1), node }),
+            Change::AddLearner(node) => {
+                ConfChange::Add(Member { replica: ReplicaId(self.last_id + 1), node })
+            }
             Change::Promote(node) => match find(node)? {
-                (_, Part::Voter) => return Err(Unchangeable::AlreadyVoter),
-                (replica, Part::Learner) => Amendment::Promote(replica),
+                (_, MemberRole::Voter) => return Err(InvalidChange::AlreadyVoter),
+                (replica, MemberRole::Learner) => ConfChange::Promote(replica),
             },
             Change::Remove(node) => match find(node)? {
-                (_, Part::Voter) if self.voters().count() == 1 => return Err(Unchangeable::LastVoter),
-                (replica, _) => Amendment::Remove(replica),
+                (_, MemberRole::Voter) if self.voters().count() == 1 => return Err(InvalidChange::LastVoter),
+                (replica, _) => ConfChange::Remove(replica),
             },
         };
-        Ok(amendment)
+        Ok(conf_change)
     }
 
-    /// Takes a change from the log; `false` when it makes no sense here, and then nothing changed. Every member
-    /// that applies the same entries decides the same.
-    pub(crate) fn amend(&mut self, amendment: Amendment) -> bool {
-        match amendment {
-            Amendment::Add(Member { replica, node }) => {
-                let fits = replica.0 > self.last
+    /// Applies a change from the log. Returns `false`, with no effect, if it is invalid. The result is the
+    /// same on every member.
+    pub(crate) fn apply(&mut self, conf_change: ConfChange) -> bool {
+        match conf_change {
+            ConfChange::Add(Member { replica, node }) => {
+                let valid = replica.0 > self.last_id
                     && self.of_node(node).is_none()
                     && self.list.len() < limits::RAFT_MEMBERS_MAX;
-                if fits {
-                    self.last = replica.0;
-                    self.list.insert(replica, (node, Part::Learner));
+                if valid {
+                    self.last_id = replica.0;
+                    self.list.insert(replica, (node, MemberRole::Learner));
                 }
-                fits
+                valid
             }
-            Amendment::Promote(replica) => match self.list.get_mut(&replica) {
-                Some((_, part @ Part::Learner)) => {
-                    *part = Part::Voter;
+            ConfChange::Promote(replica) => match self.list.get_mut(&replica) {
+                Some((_, role @ MemberRole::Learner)) => {
+                    *role = MemberRole::Voter;
                     true
                 }
-                Some((_, Part::Voter)) | None => false,
+                Some((_, MemberRole::Voter)) | None => false,
             },
-            Amendment::Remove(replica) => {
+            ConfChange::Remove(replica) => {
                 let others = self.voters().filter(|voter| voter.replica != replica).count();
                 others > 0 && self.list.remove(&replica).is_some()
             }
@@ -203,46 +200,46 @@ impl Members {
     }
 
     pub(crate) fn encode(&self, bytes: &mut BytesMut) {
-        bytes.put_u64(self.last);
+        bytes.put_u64(self.last_id);
         bytes.put_count(self.list.len());
-        for (replica, (node, part)) in &self.list {
+        for (replica, (node, role)) in &self.list {
             bytes.put_u64(replica.0);
             bytes.put_u128(node.0);
-            bytes.put_bool(*part == Part::Voter);
+            bytes.put_bool(*role == MemberRole::Voter);
         }
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let mut members = Self { last: reader.u64()?, list: BTreeMap::new() };
+        let mut members = Self { last_id: reader.u64()?, list: BTreeMap::new() };
         let count = reader.count(8 + 16 + 1)?;
         if count > limits::RAFT_MEMBERS_MAX {
             return Err(Error::Invalid("a number of members"));
         }
-        let mut before = 0;
+        let mut prev_id = 0;
         for _ in 0..count {
             let (replica, node) = (reader.u64()?, NodeId(reader.u128()?));
-            let part = if reader.bool()? { Part::Voter } else { Part::Learner };
-            if replica <= before || replica > members.last || members.of_node(node).is_some() {
+            let role = if reader.bool()? { MemberRole::Voter } else { MemberRole::Learner };
+            if replica <= prev_id || replica > members.last_id || members.of_node(node).is_some() {
                 return Err(Error::Invalid("a member"));
             }
-            before = replica;
-            members.list.insert(ReplicaId(replica), (node, part));
+            prev_id = replica;
+            members.list.insert(ReplicaId(replica), (node, role));
         }
-        if members.last >= REPLICAS_MAX || members.voters().next().is_none() {
+        if members.last_id >= REPLICAS_MAX || members.voters().next().is_none() {
             return Err(Error::Invalid("a list of members"));
         }
         Ok(members)
     }
 }
 
-/// Numbers stay below this, so that counting them up cannot overflow.
+/// Exclusive upper bound on replica ids, so that incrementing cannot overflow.
 const REPLICAS_MAX: u64 = 1 << 62;
 
 const ADD: u8 = 1;
 const PROMOTE: u8 = 2;
 const REMOVE: u8 = 3;
 
-impl Amendment {
+impl ConfChange {
     pub(crate) fn encode(self, bytes: &mut BytesMut) {
         match self {
             Self::Add(Member { replica, node }) => {
@@ -264,13 +261,13 @@ impl Amendment {
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let (kind, replica) = (reader.u8()?, ReplicaId(reader.u64()?));
         if replica.0 == 0 || replica.0 >= REPLICAS_MAX {
-            return Err(Error::Invalid("a replica's number"));
+            return Err(Error::Invalid("a replica id"));
         }
         match kind {
             ADD => Ok(Self::Add(Member { replica, node: NodeId(reader.u128()?) })),
             PROMOTE => Ok(Self::Promote(replica)),
             REMOVE => Ok(Self::Remove(replica)),
-            _ => Err(Error::Invalid("a change of members")),
+            _ => Err(Error::Invalid("a membership change")),
         }
     }
 }

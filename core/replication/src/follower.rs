@@ -1,205 +1,207 @@
-//! What a primary knows of one follower, and what is on its way to it.
-//!
-//! Owns the follower's place: what it is asked next, what was sent and not answered, whether it can be counted on. Does
-//! not hold batches and does not know the other copies.
+//! The primary's view of one follower: its state, its progress and the batches in flight to it.
 //!
 //! ```text
-//! Making ──▶ Following ◀──▶ Away (no answer, no connection, overloaded)
-//!   ▲  │        │  ▲          │
-//!   │  └▶ Asking┘──┘◀─────────┘
-//!   └─ gone     any ──▶ Out
+//! Creating ───▶ Replicating ───▶ Backoff (timeout, disconnected or overloaded)
+//!   ▲   │            ▲              │
+//!   │   └─────▶ Inspecting ◀────────┘
+//!   └─ replica missing         any state ──▶ Excluded
 //! ```
 //!
 //! Invariants:
-//! - what was sent begins where the one before ended, and never passes the window;
-//! - what is on its way was sent by one lane only: two lanes may overtake each other;
-//! - an answer to an earlier round changes nothing.
+//! - In-flight batches are contiguous and stay within the window.
+//! - All in-flight batches have the same priority, because messages of different priorities can be reordered.
+//! - Replies from an earlier round are ignored.
 
 use std::collections::VecDeque;
 
 use types::{Instant, Offset};
 
-/// The way something is sent.
+/// The network priority of a replication message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// With what waits for an answer.
+pub enum Priority {
+    /// Latency-sensitive traffic that a client may be waiting for.
     Live,
-    /// Behind everything that is urgent.
+    /// Catch-up traffic, which yields to all other traffic.
     Bulk,
 }
 
-/// Why a follower is not counted on any more.
+/// Why the primary has permanently stopped replicating to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Out {
-    /// Its copy failed, is damaged, or is not what it was.
+pub enum ExclusionReason {
+    /// The replica failed, is corrupt, or contradicts its earlier acknowledgements.
     Failed,
-    /// It acts under a later epoch, or its copy is sealed: somebody else ends the segment.
+    /// The replica has a higher epoch or is sealed, so another node is sealing the segment.
     Superseded,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stand {
-    /// Its copy is being made.
-    Making,
-    /// It was asked where it stands.
-    Asking,
-    Following,
-    /// Nothing is asked of it before this, or before it can be reached again.
-    Away {
+pub(crate) enum FollowerState {
+    /// Waiting for the follower to create its replica.
+    Creating,
+    /// Waiting for the follower to report its replica's status.
+    Inspecting,
+    Replicating,
+    /// Nothing is sent until `retry_at` or until the follower reconnects.
+    Backoff {
         retry_at: Instant,
     },
-    Out(Out),
+    Excluded(ExclusionReason),
 }
 
-/// How much may be on its way to a follower.
+/// Per-follower limits on unacknowledged data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Batches.
     pub batches: usize,
-    /// Bytes; a single batch may be larger.
+    /// A single batch may exceed this limit.
     pub bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct InFlightBatch {
     end: Offset,
     bytes: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Follower {
-    pub(crate) stand: Stand,
-    /// Grows with everything that makes answers on their way meaningless.
+    pub(crate) state: FollowerState,
+    /// Incremented to invalidate the replies to all outstanding requests.
     pub(crate) round: u32,
-    /// Where the next batch for it begins.
+    /// Base offset of the next batch to send, like Raft's `nextIndex`.
     pub(crate) next: Offset,
-    /// Exclusive durable end of its copy, whether that counts or not.
-    pub(crate) held: Offset,
-    sent: VecDeque<Sent>,
-    sent_bytes: u64,
-    /// How what is on its way was sent.
-    lane: Lane,
-    /// What it lacks is being read.
+    /// Exclusive durable end of the replica, even if it does not count toward the quorum.
+    pub(crate) durable_end: Offset,
+    in_flight: VecDeque<InFlightBatch>,
+    in_flight_bytes: u64,
+    /// Priority of the in-flight batches.
+    priority: Priority,
+    /// A catch-up read of the primary's replica is in progress.
     pub(crate) reading: bool,
-    /// Its copy was there once.
-    pub(crate) made: bool,
-    /// Its copy was made in the place of another, and does not count.
+    /// The replica is known to have existed at some point.
+    pub(crate) created: bool,
+    /// The replica replaces a lost one and does not count toward the quorum yet.
     pub(crate) rebuilding: bool,
-    /// It was told that its copy is whole.
-    pub(crate) telling: bool,
-    /// It was asked how far it is, while it follows.
+    /// A `MarkRebuilt` request is in flight.
+    pub(crate) marking_rebuilt: bool,
+    /// An `Inspect` request is in flight while replication continues.
     pub(crate) probing: bool,
-    /// Times it was out of step without a batch in between.
-    pub(crate) missteps: u32,
-    /// Since when it does not follow.
+    /// Consecutive `OutOfSync` replies without a successful append.
+    pub(crate) mismatches: u32,
+    /// When the follower was created or last left `Replicating`; `None` while it is in that state.
     absent_since: Option<Instant>,
-    /// What was committed then; it had all of that later than that.
-    mark: (Offset, Instant),
+    /// A committed offset and the time it was sampled. Resampled once the follower reaches that offset.
+    lag_checkpoint: (Offset, Instant),
 }
 
 impl Follower {
     pub(crate) fn new(base: Offset, now: Instant) -> Self {
         Self {
-            stand: Stand::Making,
+            state: FollowerState::Creating,
             round: 0,
             next: base,
-            held: base,
-            sent: VecDeque::new(),
-            sent_bytes: 0,
-            lane: Lane::Live,
+            durable_end: base,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            priority: Priority::Live,
             reading: false,
-            made: false,
+            created: false,
             rebuilding: false,
-            telling: false,
+            marking_rebuilt: false,
             probing: false,
-            missteps: 0,
+            mismatches: 0,
             absent_since: Some(now),
-            mark: (base, now),
+            lag_checkpoint: (base, now),
         }
     }
 
-    /// Whether so many bytes may be sent by this lane now.
-    pub(crate) fn has_room(&self, window: Window, lane: Lane, bytes: u64) -> bool {
-        if self.sent.is_empty() {
+    /// Whether a batch of `bytes` may be sent at `priority` now.
+    pub(crate) fn can_send(&self, window: Window, priority: Priority, bytes: u64) -> bool {
+        if self.in_flight.is_empty() {
             return true;
         }
-        self.lane == lane
-            && self.sent.len() < window.batches
-            && self.sent_bytes.saturating_add(bytes) <= window.bytes
+        self.priority == priority
+            && self.in_flight.len() < window.batches
+            && self.in_flight_bytes.saturating_add(bytes) <= window.bytes
     }
 
-    /// Whether nothing is on its way.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.sent.is_empty()
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
     }
 
-    /// Bytes that may still be sent, whatever the lane.
+    /// Remaining window capacity in bytes, regardless of priority.
     pub(crate) fn bytes_left(&self, window: Window) -> u64 {
-        if self.sent.len() >= window.batches { 0 } else { window.bytes.saturating_sub(self.sent_bytes) }
-    }
-
-    /// How what is on its way was sent; `None` when nothing is.
-    pub(crate) fn lane(&self) -> Option<Lane> {
-        (!self.sent.is_empty()).then_some(self.lane)
-    }
-
-    pub(crate) fn sends(&mut self, lane: Lane, end: Offset, bytes: u64) {
-        assert!(self.sent.is_empty() || self.lane == lane, "lanes overtake each other");
-        assert!(end > self.next, "a batch has records");
-        self.lane = lane;
-        self.next = end;
-        self.sent.push_back(Sent { end, bytes });
-        self.sent_bytes += bytes;
-    }
-
-    /// It holds everything below `end`.
-    pub(crate) fn holds(&mut self, end: Offset) {
-        self.held = self.held.max(end);
-        self.missteps = 0;
-        while let Some(sent) = self.sent.front().copied()
-            && sent.end <= end
-        {
-            self.sent.pop_front();
-            self.sent_bytes -= sent.bytes;
+        if self.in_flight.len() >= window.batches {
+            0
+        } else {
+            window.bytes.saturating_sub(self.in_flight_bytes)
         }
     }
 
-    /// Whatever is on its way means nothing any more; it goes on from `next`.
+    /// Priority of the in-flight batches, or `None` if there are none.
+    pub(crate) fn priority(&self) -> Option<Priority> {
+        (!self.in_flight.is_empty()).then_some(self.priority)
+    }
+
+    pub(crate) fn on_sent(&mut self, priority: Priority, end: Offset, bytes: u64) {
+        assert!(
+            self.in_flight.is_empty() || self.priority == priority,
+            "mixing priorities could reorder batches"
+        );
+        assert!(end > self.next, "a batch must not be empty");
+        self.priority = priority;
+        self.next = end;
+        self.in_flight.push_back(InFlightBatch { end, bytes });
+        self.in_flight_bytes += bytes;
+    }
+
+    /// Records that the follower has fsynced everything below `end`.
+    pub(crate) fn on_acked(&mut self, end: Offset) {
+        self.durable_end = self.durable_end.max(end);
+        self.mismatches = 0;
+        while let Some(batch) = self.in_flight.front().copied()
+            && batch.end <= end
+        {
+            self.in_flight.pop_front();
+            self.in_flight_bytes -= batch.bytes;
+        }
+    }
+
+    /// Abandons all outstanding requests and resumes replication from `next`.
     pub(crate) fn begin_round(&mut self, next: Offset) {
         self.round = self.round.wrapping_add(1);
-        self.sent.clear();
-        self.sent_bytes = 0;
-        (self.reading, self.telling, self.probing) = (false, false, false);
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
+        (self.reading, self.marking_rebuilt, self.probing) = (false, false, false);
         self.next = next;
     }
 
-    pub(crate) fn stands(&mut self, stand: Stand, now: Instant) {
-        self.stand = stand;
-        if stand != Stand::Following {
+    pub(crate) fn set_state(&mut self, state: FollowerState, now: Instant) {
+        self.state = state;
+        if state != FollowerState::Replicating {
             self.absent_since.get_or_insert(now);
         } else if self.absent_since.take().is_some() {
-            self.mark.1 = now;
+            self.lag_checkpoint.1 = now;
         }
     }
 
-    /// Whether it answers, as far as is known.
-    pub(crate) fn is_there(&self) -> bool {
-        match self.stand {
-            Stand::Making | Stand::Asking | Stand::Following => true,
-            Stand::Away { .. } | Stand::Out(_) => false,
+    pub(crate) fn is_responsive(&self) -> bool {
+        match self.state {
+            FollowerState::Creating | FollowerState::Inspecting | FollowerState::Replicating => true,
+            FollowerState::Backoff { .. } | FollowerState::Excluded(_) => false,
         }
     }
 
-    /// Takes note of what is committed now. Not yet having what was committed a while ago is being behind.
-    pub(crate) fn note_committed(&mut self, committed: Offset, now: Instant) {
-        if self.held >= self.mark.0 {
-            self.mark = (committed, now);
+    /// Samples `committed` if the follower has reached the previous sample. The age of the sample measures
+    /// its lag.
+    pub(crate) fn update_lag_checkpoint(&mut self, committed: Offset, now: Instant) {
+        if self.durable_end >= self.lag_checkpoint.0 {
+            self.lag_checkpoint = (committed, now);
         }
     }
 
-    /// Since when it lacks something, at least.
-    pub(crate) fn behind_since(&self, committed: Offset) -> Option<Instant> {
-        let lags = self.rebuilding || self.held < self.mark.0.min(committed);
-        self.absent_since.or(lags.then_some(self.mark.1))
+    /// The time since which the follower is known to be lagging, or `None` if it is in sync.
+    pub(crate) fn lagging_since(&self, committed: Offset) -> Option<Instant> {
+        let lags = self.rebuilding || self.durable_end < self.lag_checkpoint.0.min(committed);
+        self.absent_since.or(lags.then_some(self.lag_checkpoint.1))
     }
 }

@@ -1,13 +1,16 @@
-//! One segment and its copies.
+//! The replication protocol for a single segment.
 //!
-//! Owns what a primary knows of its followers and what that makes committed, how a segment ends when its primary
-//! cannot end it, and how copies become whole again. Does not know the disk, the network, the metadata or the bytes of
-//! a record: it is told of offsets and sizes, and says what to ask of whom.
+//! - [`primary`] tracks follower progress and computes the committed offset.
+//! - [`sealing`] seals a segment whose primary has failed.
+//! - [`repair`] restores a missing, incomplete or corrupt replica of a sealed segment.
+//!
+//! These state machines do no I/O and never see metadata or record bytes. They take offsets and sizes as
+//! input and return the requests that the caller must send.
 
 pub mod follower;
-mod marks;
+mod lag_index;
 pub mod primary;
 pub mod quorum;
 pub mod repair;
 pub mod sealing;
-pub mod standing;
+pub mod status;

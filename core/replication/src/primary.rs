@@ -1,461 +1,460 @@
-//! The primary of one segment: who has what, who gets what next, what is committed.
+//! The primary of a segment: replicates batches to followers and computes the committed offset.
 //!
-//! Owns the followers' places, the batches that are not settled yet, and the quorum. Does not give out offsets, keep
-//! time by itself, or decide that a segment ends: it says how the copies stand, and the node decides.
+//! The caller assigns offsets, supplies the time, and uses [`Primary::status`] to decide when to seal the
+//! segment.
 //!
-//! A batch comes to a follower *live*, out of memory, when it is exactly the next one there; a follower that lacks
-//! more gets it read from the primary's own copy, in pieces. Nothing is queued for anybody beyond the window.
+//! A follower that is caught up receives batches from an in-memory buffer. A lagging follower catches up
+//! through reads of the primary's local replica. Nothing is queued for a follower beyond its window.
 //!
 //! Invariants:
-//! - `committed` is the highest end that a quorum of copies durably holds, and never decreases;
-//! - a copy counts with what it answered itself, and not while it is being rebuilt;
-//! - batches are kept until a quorum has them and the primary's own copy can give them back.
+//! - `committed` is the highest end offset that a quorum of replicas has fsynced, and never decreases.
+//! - A replica counts only for what it has acknowledged itself, and not at all while it is being rebuilt.
+//! - A batch stays buffered until it is committed and readable from the local replica.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use types::{Instant, Offset};
 
-use crate::follower::{Follower, Lane, Out, Stand, Window};
-use crate::marks::Marks;
+use crate::follower::{ExclusionReason, Follower, FollowerState, Priority, Window};
+use crate::lag_index::LagIndex;
 use crate::quorum::Quorum;
 
-/// Times in a row a follower may be out of step before it is given a moment.
-const MISSTEPS_MAX: u32 = 8;
+/// Consecutive `OutOfSync` replies tolerated before the primary backs off.
+const MISMATCHES_MAX: u32 = 8;
 
-/// How a primary treats its followers.
+/// Flow control and retry settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rules {
-    /// What may be on its way to each.
+pub struct PrimaryConfig {
+    /// Limit on in-flight data per follower.
     pub window: Window,
-    /// Most bytes read from the own copy at one time.
+    /// Maximum size of one catch-up read, in bytes.
     pub read_bytes: usize,
-    /// Pause before one is asked again that did not answer.
+    /// Delay before retrying an unresponsive follower.
     pub retry_after: Duration,
 }
 
-/// What is asked of a follower beside appends.
+/// A control request from the primary to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
-    /// To make its copy.
+pub enum FollowerRequest {
+    /// Create the replica.
     Create {
-        /// One was there before.
+        /// The new replica replaces one that was lost.
         rebuilding: bool,
     },
-    /// Where its copy stands.
+    /// Report the replica's status.
     Inspect,
-    /// To take note that its copy is whole.
-    Rebuilt,
+    /// Clear the rebuilding flag, because the replica has caught up.
+    MarkRebuilt,
 }
 
-/// What a follower said, or that it did not.
+/// A follower's reply, or the reason there was none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Its copy was made.
+pub enum FollowerReply {
     Created,
-    /// There is a copy already.
+    /// The replica already exists.
     Exists,
-    /// There is no copy.
+    /// The replica does not exist.
     Missing,
-    /// It durably holds everything below `end`.
+    /// The follower has fsynced everything below `end`.
     Appended {
-        /// Exclusive.
+        /// End offset, exclusive.
         end: Offset,
     },
-    /// An append has to begin at `end`.
+    /// The append was rejected because it did not start at `end`.
     OutOfSync {
-        /// Accepted there, and not necessarily durable.
+        /// Exclusive end of the accepted records, which may not be durable yet.
         end: Offset,
     },
-    /// It refuses this epoch, or its copy is sealed.
+    /// The follower rejected this epoch, or its replica is sealed.
     Superseded,
-    /// Where its copy stands.
-    Stands {
+    Status {
         /// Exclusive durable end.
         end: Offset,
-        /// It does not count.
+        /// The replica is being rebuilt and does not count toward the quorum.
         rebuilding: bool,
-        /// It takes appends.
-        takes: bool,
+        /// The replica accepts appends.
+        writable: bool,
     },
-    /// It counts.
+    /// The rebuilding flag is cleared, so the replica counts toward the quorum again.
     Rebuilt,
-    /// Its copy is out of service.
+    /// The replica is out of service.
     Failed,
-    /// It did not look at it: too much waits there.
+    /// The follower is overloaded and did not process the request.
     Busy,
-    /// It was never sent.
+    /// The request was never sent.
     Unreachable,
-    /// It was sent; nobody knows what became of it.
-    Unanswered,
+    /// The request was sent, but its outcome is unknown.
+    NoReply,
 }
 
-/// A batch, as far as its place goes.
+/// The offsets and size of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
-    /// Offset of its first record.
+pub struct BatchSpan {
+    /// Offset of the first record.
     pub from: Offset,
-    /// Exclusive.
+    /// End offset, exclusive.
     pub end: Offset,
-    /// Bytes of its frame.
+    /// Size of the stored frame.
     pub bytes: u64,
 }
 
-/// What has to be done about the followers. Each is counted in the order of the replica set, in which the primary is 0.
+/// Work for the caller. `follower` is an index into the replica set, where the primary is 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action<B> {
-    /// Ask a follower; its answer goes to [`Primary::answered`] with the round.
-    Ask {
-        /// Who.
-        follower: usize,
-        /// Echoed.
-        round: u32,
-        /// What.
-        ask: Ask,
-    },
-    /// Send a follower a batch, live.
-    Send {
-        /// Who.
-        follower: usize,
-        /// Echoed.
-        round: u32,
-        /// What.
-        batch: B,
-    },
-    /// Read the own copy for a follower; the outcome goes to [`Primary::read`] with the round.
-    Read {
-        /// Who.
-        follower: usize,
-        /// Echoed.
-        round: u32,
-        /// First offset.
-        from: Offset,
-        /// Most bytes.
-        bytes_max: usize,
-    },
+    /// Send a control request, then pass the reply and `round` to [`Primary::on_reply`].
+    Request { follower: usize, round: u32, request: FollowerRequest },
+    /// Send a batch at live priority, then pass the reply and `round` to [`Primary::on_reply`].
+    Send { follower: usize, round: u32, batch: B },
+    /// Read the local replica, then pass the result and `round` to [`Primary::on_catch_up_read`].
+    Read { follower: usize, round: u32, from: Offset, bytes_max: usize },
 }
 
-/// How the copies stand.
+/// Health summary of the replica set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Somebody else ends the segment.
+pub struct ReplicationStatus {
+    /// Another node is sealing the segment.
     pub superseded: bool,
-    /// A follower's copy is out of service.
+    /// At least one follower's replica is out of service.
     pub failed: bool,
-    /// Copies that are there, the primary's included.
-    pub there: usize,
-    /// The longest time that one of the followers has lacked something.
-    pub behind: Duration,
-    /// The same of the own copy: others acknowledge, and readers wait.
-    pub own_behind: Duration,
+    /// Number of responsive replicas, including the primary.
+    pub responsive: usize,
+    /// How long the slowest follower has been lagging.
+    pub follower_lag: Duration,
+    /// How long the local replica has lagged the committed offset. Followers can commit without it, but
+    /// readers wait for it.
+    pub local_lag: Duration,
 }
 
-/// What a follower is at, for people.
+/// A follower's state, for diagnostics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
-    /// Its copy is being made.
-    Making,
-    /// It was asked where its copy stands.
-    Asking,
-    /// It takes what it is sent.
-    Following,
-    /// It takes what it is sent, into a copy that does not count yet.
+pub enum FollowerActivity {
+    /// The follower is creating its replica.
+    Creating,
+    /// The primary is waiting for the replica's status.
+    Inspecting,
+    /// The follower is accepting appends.
+    Replicating,
+    /// The follower is accepting appends but does not count toward the quorum yet.
     Rebuilding,
-    /// It did not answer, and is asked again.
-    Away,
-    /// Its copy is out of service.
+    /// The follower did not reply and will be retried.
+    Backoff,
+    /// The replica is out of service.
     Failed,
-    /// It acts under a later epoch, or its copy is sealed.
+    /// The replica has a higher epoch or is sealed.
     Superseded,
 }
 
 #[derive(Clone, Debug)]
-struct Held<B> {
-    piece: Piece,
+struct BufferedBatch<B> {
+    span: BatchSpan,
     batch: B,
 }
 
-/// A segment's primary.
+/// Replication state of one active segment. `B` is the caller's batch type.
 #[derive(Clone, Debug)]
 pub struct Primary<B> {
-    rules: Rules,
+    config: PrimaryConfig,
     base: Offset,
     appended_end: Offset,
-    /// Exclusive end of what the own copy durably holds; `None` until it is there.
+    /// Exclusive durable end of the local replica; `None` until the replica exists.
     synced_end: Option<Offset>,
     followers: Vec<Follower>,
     quorum: Quorum,
-    /// In order, without gaps, up to `appended_end`; empty without followers.
-    held: VecDeque<Held<B>>,
-    held_bytes: u64,
-    /// Of what was given out.
-    marks: Marks,
-    /// What was committed when the own copy last had everything that was committed before, and when that was.
-    own_mark: (Offset, Instant),
+    /// Contiguous batches up to `appended_end`. Always empty if there are no followers.
+    buffer: VecDeque<BufferedBatch<B>>,
+    buffered_bytes: u64,
+    lag_index: LagIndex,
+    /// A committed offset and the time it was sampled. Resampled once the local replica reaches that offset.
+    local_lag_checkpoint: (Offset, Instant),
 }
 
 impl<B: Clone> Primary<B> {
-    /// Of a segment that begins at `base` and has so many copies.
+    /// Creates the primary for a segment that starts at `base`. `replicas` includes the primary.
     #[must_use]
-    pub fn new(now: Instant, rules: Rules, base: Offset, replicas: usize) -> Self {
+    pub fn new(now: Instant, config: PrimaryConfig, base: Offset, replicas: usize) -> Self {
         Self {
-            rules,
+            config,
             base,
             appended_end: base,
             synced_end: None,
             followers: (1..replicas).map(|_| Follower::new(base, now)).collect(),
             quorum: Quorum::new(replicas),
-            held: VecDeque::new(),
-            held_bytes: 0,
-            marks: Marks::default(),
-            own_mark: (base, now),
+            buffer: VecDeque::new(),
+            buffered_bytes: 0,
+            lag_index: LagIndex::default(),
+            local_lag_checkpoint: (base, now),
         }
     }
 
-    /// Whether there are other copies.
     #[must_use]
     pub fn has_followers(&self) -> bool {
         !self.followers.is_empty()
     }
 
-    /// Bytes kept in memory because a quorum, or the own copy, does not have them yet.
+    /// Bytes buffered because they are not yet committed or not yet durable locally.
     #[must_use]
-    pub fn held_bytes(&self) -> u64 {
-        self.held_bytes
+    pub fn buffered_bytes(&self) -> u64 {
+        self.buffered_bytes
     }
 
-    /// Exclusive end of what a quorum durably holds; `None` until a quorum of copies is there.
+    /// Exclusive end of what a quorum has fsynced; `None` until a quorum of replicas exists.
     #[must_use]
     pub fn committed(&self) -> Option<Offset> {
         self.quorum.committed()
     }
 
-    /// Exclusive end of what is committed and can be read from the own copy.
+    /// Exclusive end of the records that are both committed and readable from the local replica.
     #[must_use]
     pub fn readable_end(&self) -> Offset {
         self.committed().min(self.synced_end).unwrap_or(self.base)
     }
 
-    /// Whether the own copy durably holds everything that was given out, and a quorum does.
+    /// Whether every appended batch is durable both locally and on a quorum.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_fully_committed(&self) -> bool {
         self.readable_end() == self.appended_end && self.synced_end.is_some()
     }
 
-    /// Whether every copy holds everything and nothing is asked of any: [`tick`](Self::tick) has nothing to do.
+    /// Whether every replica is fully caught up, so that [`tick`](Self::tick) can be skipped.
     #[must_use]
-    pub fn is_at_rest(&self) -> bool {
-        let has_all = |follower: &Follower| {
-            follower.stand == Stand::Following && follower.held == self.appended_end && !follower.rebuilding
+    pub fn is_idle(&self) -> bool {
+        let is_caught_up = |follower: &Follower| {
+            follower.state == FollowerState::Replicating
+                && follower.durable_end == self.appended_end
+                && !follower.rebuilding
         };
-        self.followers.iter().all(has_all) && self.is_settled()
+        self.followers.iter().all(is_caught_up) && self.is_fully_committed()
     }
 
-    /// Has every follower make its copy.
-    pub fn begin(&mut self, out: &mut Vec<Action<B>>) {
+    /// Asks every follower to create its replica.
+    pub fn start(&mut self, out: &mut Vec<Action<B>>) {
         for (index, follower) in self.followers.iter().enumerate() {
-            out.push(ask(index, follower, Ask::Create { rebuilding: false }));
+            out.push(request_action(index, follower, FollowerRequest::Create { rebuilding: false }));
         }
     }
 
-    /// The own copy is there, and empty.
-    pub fn own_created(&mut self) {
+    /// Records that the empty local replica now exists.
+    pub fn on_local_created(&mut self) {
         self.synced_end = Some(self.base);
         self.quorum.report(0, self.base);
     }
 
-    /// A batch was given its place, behind the one before. `batch` is asked for only when somebody may need it.
-    pub fn appended(&mut self, piece: Piece, batch: impl FnOnce() -> B, out: &mut Vec<Action<B>>) {
-        assert!(piece.from == self.appended_end && piece.end > piece.from, "offsets are given out in order");
-        self.appended_end = piece.end;
+    /// Replicates a batch that directly follows the previous one. Calls `batch` only if there are followers.
+    pub fn on_append(&mut self, span: BatchSpan, batch: impl FnOnce() -> B, out: &mut Vec<Action<B>>) {
+        assert!(span.from == self.appended_end && span.end > span.from, "offsets must be assigned in order");
+        self.appended_end = span.end;
         if self.followers.is_empty() {
             return;
         }
-        self.held_bytes += piece.bytes;
-        self.marks.note(piece.end, piece.bytes);
-        self.held.push_back(Held { piece, batch: batch() });
+        self.buffered_bytes += span.bytes;
+        self.lag_index.record(span.end, span.bytes);
+        self.buffer.push_back(BufferedBatch { span, batch: batch() });
         for index in 0..self.followers.len() {
-            self.feed(index, out);
+            self.replicate_to(index, out);
         }
     }
 
-    /// The own copy durably holds everything below `end`.
-    pub fn own_synced(&mut self, now: Instant, end: Offset, out: &mut Vec<Action<B>>) {
-        assert!(end <= self.appended_end, "the copy holds what it was given");
+    /// Records that the local replica has fsynced everything below `end`.
+    pub fn on_local_synced(&mut self, now: Instant, end: Offset, out: &mut Vec<Action<B>>) {
+        assert!(end <= self.appended_end, "cannot sync past the appended end");
         self.synced_end = self.synced_end.max(Some(end));
         self.quorum.report(0, end);
         if self.followers.is_empty() {
             return;
         }
-        self.advanced(now);
+        self.update_progress(now);
         for index in 0..self.followers.len() {
-            self.feed(index, out);
+            self.replicate_to(index, out);
         }
     }
 
-    /// A follower can be reached again. Whatever it said before, its process may be another one now.
-    pub fn up(&mut self, now: Instant, follower: usize, out: &mut Vec<Action<B>>) {
+    /// Inspects a follower after it reconnects, because it may have restarted.
+    pub fn on_connected(&mut self, now: Instant, follower: usize, out: &mut Vec<Action<B>>) {
         let Some(index) = self.index(follower) else { return };
-        if !matches!(self.followers[index].stand, Stand::Out(_)) {
-            self.inquire(now, index, out);
+        if !matches!(self.followers[index].state, FollowerState::Excluded(_)) {
+            self.inspect(now, index, out);
         }
     }
 
-    /// A follower cannot be reached.
-    pub fn down(&mut self, now: Instant, follower: usize) {
+    pub fn on_disconnected(&mut self, now: Instant, follower: usize) {
         let Some(index) = self.index(follower) else { return };
-        if !matches!(self.followers[index].stand, Stand::Out(_)) {
-            self.away(now, index);
+        if !matches!(self.followers[index].state, FollowerState::Excluded(_)) {
+            self.back_off(now, index);
         }
     }
 
-    /// Does what is due.
+    /// Retries followers whose backoff has expired and resumes stalled replication.
     pub fn tick(&mut self, now: Instant, out: &mut Vec<Action<B>>) {
         for index in 0..self.followers.len() {
-            let due = matches!(self.followers[index].stand, Stand::Away { retry_at } if retry_at <= now);
+            let due =
+                matches!(self.followers[index].state, FollowerState::Backoff { retry_at } if retry_at <= now);
             if due {
-                self.inquire(now, index, out);
+                self.inspect(now, index, out);
             }
-            self.feed(index, out);
+            self.replicate_to(index, out);
             self.probe(index, out);
         }
-        self.advanced(now);
+        self.update_progress(now);
     }
 
-    /// How the copies stand.
     #[must_use]
-    pub fn standing(&self, now: Instant) -> Standing {
+    pub fn status(&self, now: Instant) -> ReplicationStatus {
         let committed = self.committed().unwrap_or(self.base);
-        let is_out = |why| self.followers.iter().any(|follower| follower.stand == Stand::Out(why));
-        let behind = self.followers.iter().filter_map(|follower| follower.behind_since(committed)).min();
-        Standing {
-            superseded: is_out(Out::Superseded),
-            failed: is_out(Out::Failed),
-            there: 1 + self.followers.iter().filter(|follower| follower.is_there()).count(),
-            behind: behind.map_or(Duration::ZERO, |since| now.since(since)),
-            own_behind: if self.synced_end.unwrap_or(self.base) < self.own_mark.0.min(committed) {
-                now.since(self.own_mark.1)
+        let any_excluded =
+            |reason| self.followers.iter().any(|follower| follower.state == FollowerState::Excluded(reason));
+        let lagging_since =
+            self.followers.iter().filter_map(|follower| follower.lagging_since(committed)).min();
+        ReplicationStatus {
+            superseded: any_excluded(ExclusionReason::Superseded),
+            failed: any_excluded(ExclusionReason::Failed),
+            responsive: 1 + self.followers.iter().filter(|follower| follower.is_responsive()).count(),
+            follower_lag: lagging_since.map_or(Duration::ZERO, |since| now.since(since)),
+            local_lag: if self.synced_end.unwrap_or(self.base) < self.local_lag_checkpoint.0.min(committed) {
+                now.since(self.local_lag_checkpoint.1)
             } else {
                 Duration::ZERO
             },
         }
     }
 
-    /// What a follower is at; `None` for a number that is no follower's.
+    /// Returns `None` if `follower` is not a valid follower index.
     #[must_use]
-    pub fn doing(&self, follower: usize) -> Option<Doing> {
+    pub fn follower_activity(&self, follower: usize) -> Option<FollowerActivity> {
         let follower = &self.followers[self.index(follower)?];
-        Some(match follower.stand {
-            Stand::Making => Doing::Making,
-            Stand::Asking => Doing::Asking,
-            Stand::Following if follower.rebuilding => Doing::Rebuilding,
-            Stand::Following => Doing::Following,
-            Stand::Away { .. } => Doing::Away,
-            Stand::Out(Out::Failed) => Doing::Failed,
-            Stand::Out(Out::Superseded) => Doing::Superseded,
+        Some(match follower.state {
+            FollowerState::Creating => FollowerActivity::Creating,
+            FollowerState::Inspecting => FollowerActivity::Inspecting,
+            FollowerState::Replicating if follower.rebuilding => FollowerActivity::Rebuilding,
+            FollowerState::Replicating => FollowerActivity::Replicating,
+            FollowerState::Backoff { .. } => FollowerActivity::Backoff,
+            FollowerState::Excluded(ExclusionReason::Failed) => FollowerActivity::Failed,
+            FollowerState::Excluded(ExclusionReason::Superseded) => FollowerActivity::Superseded,
         })
     }
 
-    /// Which followers have lacked something for so long, do not answer, or lack more than so many bytes.
-    pub fn behind(&self, now: Instant, longer: Duration, bytes_max: u64) -> impl Iterator<Item = usize> {
+    /// Followers that have been lagging or unresponsive for at least `lag_max`, or are more than `bytes_max`
+    /// behind.
+    pub fn lagging_followers(
+        &self,
+        now: Instant,
+        lag_max: Duration,
+        bytes_max: u64,
+    ) -> impl Iterator<Item = usize> {
         let committed = self.committed().unwrap_or(self.base);
-        let late = move |follower: &Follower| {
-            let long = follower.behind_since(committed).is_some_and(|since| now.since(since) >= longer);
-            long || self.marks.behind(follower.held) > bytes_max
+        let is_lagging = move |follower: &Follower| {
+            let lagged_too_long =
+                follower.lagging_since(committed).is_some_and(|since| now.since(since) >= lag_max);
+            lagged_too_long || self.lag_index.bytes_behind(follower.durable_end) > bytes_max
         };
         self.followers
             .iter()
             .enumerate()
-            .filter(move |(_, follower)| late(follower))
+            .filter(move |(_, follower)| is_lagging(follower))
             .map(|(index, _)| index + 1)
     }
 
-    /// Which followers have a copy that is out of service.
-    pub fn failed(&self) -> impl Iterator<Item = usize> {
-        let is_out = |follower: &Follower| follower.stand == Stand::Out(Out::Failed);
+    /// Followers whose replica is out of service.
+    pub fn failed_followers(&self) -> impl Iterator<Item = usize> {
+        let has_failed =
+            |follower: &Follower| follower.state == FollowerState::Excluded(ExclusionReason::Failed);
         self.followers
             .iter()
             .enumerate()
-            .filter(move |(_, follower)| is_out(follower))
+            .filter(move |(_, follower)| has_failed(follower))
             .map(|(index, _)| index + 1)
     }
 
-    /// Copies of the set, the own one included.
+    /// Size of the replica set, including the primary.
     #[must_use]
     pub fn replicas(&self) -> usize {
         self.quorum.replicas()
     }
 
-    /// Exclusive end of what a copy is known to hold, counted in the order of the set.
+    /// Exclusive end that a replica has acknowledged, like Raft's `matchIndex`. The primary is replica 0.
     #[must_use]
     pub fn matched(&self, replica: usize) -> Option<Offset> {
         self.quorum.matched(replica)
     }
 
-    /// A follower answered, or did not.
-    pub fn answered(
+    pub fn on_reply(
         &mut self,
         now: Instant,
         follower: usize,
         round: u32,
-        answer: Answer,
+        reply: FollowerReply,
         out: &mut Vec<Action<B>>,
     ) {
         let Some(index) = self.index(follower).filter(|index| self.followers[*index].round == round) else {
             return;
         };
-        if matches!(self.followers[index].stand, Stand::Out(_)) {
+        if matches!(self.followers[index].state, FollowerState::Excluded(_)) {
             return;
         }
-        match answer {
-            Answer::Created => self.created(now, index),
-            Answer::Exists => self.inquire(now, index, out),
-            Answer::Missing => self.missing(now, index, out),
-            Answer::Appended { end } => self.holds(now, index, end),
-            Answer::OutOfSync { end } => self.out_of_sync(now, index, end),
-            Answer::Superseded => self.out(now, index, Out::Superseded),
-            Answer::Stands { takes: false, .. } | Answer::Failed => self.out(now, index, Out::Failed),
-            Answer::Stands { end, rebuilding, takes: true } => self.stands(now, index, end, rebuilding),
-            Answer::Rebuilt => self.rebuilt(now, index),
-            Answer::Busy | Answer::Unreachable | Answer::Unanswered => self.away(now, index),
+        match reply {
+            FollowerReply::Created => self.on_created(now, index),
+            FollowerReply::Exists => self.inspect(now, index, out),
+            FollowerReply::Missing => self.on_missing(now, index, out),
+            FollowerReply::Appended { end } => self.on_acked(now, index, end),
+            FollowerReply::OutOfSync { end } => self.on_out_of_sync(now, index, end),
+            FollowerReply::Superseded => self.exclude(now, index, ExclusionReason::Superseded),
+            FollowerReply::Status { writable: false, .. } | FollowerReply::Failed => {
+                self.exclude(now, index, ExclusionReason::Failed)
+            }
+            FollowerReply::Status { end, rebuilding, writable: true } => {
+                self.on_status(now, index, end, rebuilding)
+            }
+            FollowerReply::Rebuilt => self.on_rebuilt(now, index),
+            FollowerReply::Busy | FollowerReply::Unreachable | FollowerReply::NoReply => {
+                self.back_off(now, index)
+            }
         }
-        self.feed(index, out);
-        self.advanced(now);
+        self.replicate_to(index, out);
+        self.update_progress(now);
     }
 
-    /// What was read for a follower: batches in order, the first of which holds the offset asked for; or none, when
-    /// the read failed. Gives how many of them to send, and how.
-    pub fn read(&mut self, now: Instant, follower: usize, round: u32, pieces: &[Piece]) -> (usize, Lane) {
+    /// Handles a completed catch-up read and returns how many of the batches to send, and at which priority.
+    ///
+    /// `spans` lists the batches in order, starting at the requested offset. It is empty if the read failed.
+    pub fn on_catch_up_read(
+        &mut self,
+        now: Instant,
+        follower: usize,
+        round: u32,
+        spans: &[BatchSpan],
+    ) -> (usize, Priority) {
         let Some(index) = self.index(follower).filter(|index| self.followers[*index].round == round) else {
-            return (0, Lane::Bulk);
+            return (0, Priority::Bulk);
         };
-        let (window, retry_at) = (self.rules.window, now.plus(self.rules.retry_after));
-        let near = pieces.last().is_some_and(|last| Some(last.end) >= self.synced_end);
+        let (window, retry_at) = (self.config.window, now.plus(self.config.retry_after));
+        let closes_gap = spans.last().is_some_and(|last| Some(last.end) >= self.synced_end);
         let follower = &mut self.followers[index];
         follower.reading = false;
-        if pieces.first().is_none_or(|first| first.from != follower.next) {
-            // The own copy did not give it. Whether that copy is still good is for the node to find out.
-            follower.begin_round(follower.held);
-            follower.stands(Stand::Away { retry_at }, now);
-            return (0, Lane::Bulk);
+        if spans.first().is_none_or(|first| first.from != follower.next) {
+            // The local read failed. The caller is responsible for checking the local replica's health.
+            follower.begin_round(follower.durable_end);
+            follower.set_state(FollowerState::Backoff { retry_at }, now);
+            return (0, Priority::Bulk);
         }
-        // What closes the gap goes with what comes live behind it; both lanes at once would overtake each other.
-        let lane = follower.lane().unwrap_or(if near { Lane::Live } else { Lane::Bulk });
+        // Send the last catch-up batches at live priority, so that the live batches after them cannot
+        // overtake them.
+        let priority =
+            follower.priority().unwrap_or(if closes_gap { Priority::Live } else { Priority::Bulk });
         let mut count = 0;
-        for piece in pieces {
-            if piece.from != follower.next || !follower.has_room(window, lane, piece.bytes) {
+        for span in spans {
+            if span.from != follower.next || !follower.can_send(window, priority, span.bytes) {
                 break;
             }
-            follower.sends(lane, piece.end, piece.bytes);
+            follower.on_sent(priority, span.end, span.bytes);
             count += 1;
         }
-        (count, lane)
+        (count, priority)
     }
 
-    /// Goes on feeding a follower after what was read for it was sent.
-    pub fn go_on(&mut self, follower: usize, out: &mut Vec<Action<B>>) {
+    /// Continues replicating to a follower after the caller has sent the batches of a catch-up read.
+    pub fn resume(&mut self, follower: usize, out: &mut Vec<Action<B>>) {
         if let Some(index) = self.index(follower) {
-            self.feed(index, out);
+            self.replicate_to(index, out);
         }
     }
 
@@ -463,172 +462,179 @@ impl<B: Clone> Primary<B> {
         follower.checked_sub(1).filter(|index| *index < self.followers.len())
     }
 
-    /// Asks a follower where it stands.
-    fn inquire(&mut self, now: Instant, index: usize, out: &mut Vec<Action<B>>) {
+    fn inspect(&mut self, now: Instant, index: usize, out: &mut Vec<Action<B>>) {
         let follower = &mut self.followers[index];
-        follower.begin_round(follower.held);
-        follower.stands(Stand::Asking, now);
-        out.push(ask(index, follower, Ask::Inspect));
+        follower.begin_round(follower.durable_end);
+        follower.set_state(FollowerState::Inspecting, now);
+        out.push(request_action(index, follower, FollowerRequest::Inspect));
     }
 
-    fn away(&mut self, now: Instant, index: usize) {
-        let retry_at = now.plus(self.rules.retry_after);
+    fn back_off(&mut self, now: Instant, index: usize) {
+        let retry_at = now.plus(self.config.retry_after);
         let follower = &mut self.followers[index];
-        follower.begin_round(follower.held);
-        follower.stands(Stand::Away { retry_at }, now);
+        follower.begin_round(follower.durable_end);
+        follower.set_state(FollowerState::Backoff { retry_at }, now);
     }
 
-    fn out(&mut self, now: Instant, index: usize, why: Out) {
+    fn exclude(&mut self, now: Instant, index: usize, reason: ExclusionReason) {
         let follower = &mut self.followers[index];
-        follower.begin_round(follower.held);
-        follower.stands(Stand::Out(why), now);
+        follower.begin_round(follower.durable_end);
+        follower.set_state(FollowerState::Excluded(reason), now);
     }
 
-    fn created(&mut self, now: Instant, index: usize) {
+    fn on_created(&mut self, now: Instant, index: usize) {
         let follower = &mut self.followers[index];
-        if follower.stand != Stand::Making {
+        if follower.state != FollowerState::Creating {
             return;
         }
-        follower.made = true;
-        (follower.next, follower.held) = (self.base, self.base);
-        follower.stands(Stand::Following, now);
+        follower.created = true;
+        (follower.next, follower.durable_end) = (self.base, self.base);
+        follower.set_state(FollowerState::Replicating, now);
         if !follower.rebuilding {
             self.quorum.report(index + 1, self.base);
         }
     }
 
-    /// There is no copy where there was one, or where one was asked for.
-    fn missing(&mut self, now: Instant, index: usize, out: &mut Vec<Action<B>>) {
+    /// Recreates a replica that was lost or never created.
+    fn on_missing(&mut self, now: Instant, index: usize, out: &mut Vec<Action<B>>) {
         let follower = &mut self.followers[index];
-        if follower.stand == Stand::Making {
-            // One is being removed.
-            return self.away(now, index);
+        if follower.state == FollowerState::Creating {
+            // The follower is still deleting an earlier replica.
+            return self.back_off(now, index);
         }
-        follower.rebuilding = follower.made;
-        follower.held = self.base;
+        follower.rebuilding = follower.created;
+        follower.durable_end = self.base;
         follower.begin_round(self.base);
-        follower.stands(Stand::Making, now);
+        follower.set_state(FollowerState::Creating, now);
         self.quorum.forget(index + 1);
-        out.push(ask(index, follower, Ask::Create { rebuilding: follower.rebuilding }));
+        out.push(request_action(
+            index,
+            follower,
+            FollowerRequest::Create { rebuilding: follower.rebuilding },
+        ));
     }
 
-    fn holds(&mut self, now: Instant, index: usize, end: Offset) {
+    fn on_acked(&mut self, now: Instant, index: usize, end: Offset) {
         let follower = &mut self.followers[index];
         if end > follower.next || end < self.base {
-            return self.out(now, index, Out::Failed);
+            return self.exclude(now, index, ExclusionReason::Failed);
         }
-        follower.holds(end);
+        follower.on_acked(end);
         if !follower.rebuilding {
             self.quorum.report(index + 1, end);
         }
     }
 
-    /// It goes on from there. What it has accepted is counted once it says that it is durable.
-    fn out_of_sync(&mut self, now: Instant, index: usize, end: Offset) {
+    /// Resumes from the follower's `end`. Records below it count only once the follower reports them durable.
+    fn on_out_of_sync(&mut self, now: Instant, index: usize, end: Offset) {
         if end < self.base || end > self.appended_end {
-            return self.out(now, index, Out::Failed);
+            return self.exclude(now, index, ExclusionReason::Failed);
         }
         let follower = &mut self.followers[index];
-        follower.missteps += 1;
-        if follower.missteps > MISSTEPS_MAX {
-            follower.missteps = 0;
-            return self.away(now, index);
+        follower.mismatches += 1;
+        if follower.mismatches > MISMATCHES_MAX {
+            follower.mismatches = 0;
+            return self.back_off(now, index);
         }
         follower.begin_round(end);
     }
 
-    fn stands(&mut self, now: Instant, index: usize, end: Offset, rebuilding: bool) {
+    fn on_status(&mut self, now: Instant, index: usize, end: Offset, rebuilding: bool) {
         let follower = &mut self.followers[index];
         let probed = std::mem::take(&mut follower.probing);
-        // A copy that holds less than it acknowledged is not the copy it was.
+        // A replica that holds less than it acknowledged has lost data.
         let lost = !rebuilding && end < self.quorum.matched(index + 1).unwrap_or(self.base);
         if lost || end < self.base || end > self.appended_end || (probed && end > follower.next) {
-            return self.out(now, index, Out::Failed);
+            return self.exclude(now, index, ExclusionReason::Failed);
         }
         if rebuilding {
             self.quorum.forget(index + 1);
         }
-        (follower.made, follower.rebuilding) = (true, rebuilding);
+        (follower.created, follower.rebuilding) = (true, rebuilding);
         if !probed {
-            follower.held = end;
+            follower.durable_end = end;
             follower.next = end;
-            follower.stands(Stand::Following, now);
+            follower.set_state(FollowerState::Replicating, now);
         }
-        self.holds(now, index, end);
+        self.on_acked(now, index, end);
     }
 
-    fn rebuilt(&mut self, now: Instant, index: usize) {
+    fn on_rebuilt(&mut self, now: Instant, index: usize) {
         let follower = &mut self.followers[index];
-        (follower.rebuilding, follower.telling) = (false, false);
-        let held = follower.held;
-        self.holds(now, index, held);
+        (follower.rebuilding, follower.marking_rebuilt) = (false, false);
+        let durable_end = follower.durable_end;
+        self.on_acked(now, index, durable_end);
     }
 
-    /// Asks a follower that has nothing more to get how far it is, if that is not known.
+    /// Requests the durable end of a follower that has unacknowledged records but nothing in flight.
     fn probe(&mut self, index: usize, out: &mut Vec<Action<B>>) {
         let follower = &mut self.followers[index];
-        let unsure = follower.stand == Stand::Following
-            && follower.is_quiet()
-            && follower.held < follower.next
-            && !(follower.reading || follower.probing || follower.telling);
-        if unsure {
+        let needs_probe = follower.state == FollowerState::Replicating
+            && follower.is_idle()
+            && follower.durable_end < follower.next
+            && !(follower.reading || follower.probing || follower.marking_rebuilt);
+        if needs_probe {
             follower.probing = true;
-            out.push(ask(index, follower, Ask::Inspect));
+            out.push(request_action(index, follower, FollowerRequest::Inspect));
         }
     }
 
-    /// Sends a follower what it may get now.
-    fn feed(&mut self, index: usize, out: &mut Vec<Action<B>>) {
-        let window = self.rules.window;
+    /// Sends as much as the follower's window allows, or starts a catch-up read.
+    fn replicate_to(&mut self, index: usize, out: &mut Vec<Action<B>>) {
+        let window = self.config.window;
         let follower = &mut self.followers[index];
-        if follower.stand != Stand::Following {
+        if follower.state != FollowerState::Replicating {
             return;
         }
-        if follower.rebuilding && !follower.telling && Some(follower.held) >= self.quorum.committed() {
-            follower.telling = true;
-            out.push(ask(index, follower, Ask::Rebuilt));
+        if follower.rebuilding
+            && !follower.marking_rebuilt
+            && Some(follower.durable_end) >= self.quorum.committed()
+        {
+            follower.marking_rebuilt = true;
+            out.push(request_action(index, follower, FollowerRequest::MarkRebuilt));
         }
-        let first = self.held.partition_point(|held| held.piece.from < follower.next);
-        let mut live = self.held.iter().skip(first).peekable();
-        if live.peek().is_some_and(|held| held.piece.from == follower.next) {
-            for Held { piece, batch } in live {
-                if !follower.has_room(window, Lane::Live, piece.bytes) {
+        let first = self.buffer.partition_point(|entry| entry.span.from < follower.next);
+        let mut live = self.buffer.iter().skip(first).peekable();
+        if live.peek().is_some_and(|entry| entry.span.from == follower.next) {
+            for BufferedBatch { span, batch } in live {
+                if !follower.can_send(window, Priority::Live, span.bytes) {
                     break;
                 }
-                follower.sends(Lane::Live, piece.end, piece.bytes);
+                follower.on_sent(Priority::Live, span.end, span.bytes);
                 out.push(Action::Send { follower: index + 1, round: follower.round, batch: batch.clone() });
             }
             return;
         }
-        let room = follower.bytes_left(window);
-        // Half a window at least: reading for every byte that becomes free costs more than it brings.
-        let worth = follower.is_quiet() || room >= window.bytes / 2;
-        if Some(follower.next) < self.synced_end && worth && !follower.reading {
+        let capacity = follower.bytes_left(window);
+        // Wait until half the window is free, to avoid many small reads.
+        let worth_reading = follower.is_idle() || capacity >= window.bytes / 2;
+        if Some(follower.next) < self.synced_end && worth_reading && !follower.reading {
             follower.reading = true;
-            let bytes_max = self.rules.read_bytes.min(usize::try_from(room).unwrap_or(usize::MAX)).max(1);
+            let bytes_max =
+                self.config.read_bytes.min(usize::try_from(capacity).unwrap_or(usize::MAX)).max(1);
             let (round, from) = (follower.round, follower.next);
             out.push(Action::Read { follower: index + 1, round, from, bytes_max });
         }
     }
 
-    /// Forgets what nobody needs from memory any more, and takes note of how far the copies are.
-    fn advanced(&mut self, now: Instant) {
+    /// Drops buffered batches that are no longer needed and updates the lag checkpoints.
+    fn update_progress(&mut self, now: Instant) {
         let end = self.readable_end();
-        while self.held.front().is_some_and(|held| held.piece.end <= end) {
-            self.held_bytes -= self.held.pop_front().map_or(0, |held| held.piece.bytes);
+        while self.buffer.front().is_some_and(|entry| entry.span.end <= end) {
+            self.buffered_bytes -= self.buffer.pop_front().map_or(0, |entry| entry.span.bytes);
         }
         let committed = self.committed().unwrap_or(self.base);
-        if self.synced_end.unwrap_or(self.base) >= self.own_mark.0 {
-            self.own_mark = (committed, now);
+        if self.synced_end.unwrap_or(self.base) >= self.local_lag_checkpoint.0 {
+            self.local_lag_checkpoint = (committed, now);
         }
         for follower in &mut self.followers {
-            follower.note_committed(committed, now);
+            follower.update_lag_checkpoint(committed, now);
         }
     }
 }
 
-fn ask<B>(index: usize, follower: &Follower, ask: Ask) -> Action<B> {
-    Action::Ask { follower: index + 1, round: follower.round, ask }
+fn request_action<B>(index: usize, follower: &Follower, rpc: FollowerRequest) -> Action<B> {
+    Action::Request { follower: index + 1, round: follower.round, request: rpc }
 }
 
 #[cfg(test)]

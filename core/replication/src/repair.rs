@@ -1,364 +1,358 @@
-//! How one copy of a sealed segment is made whole: made where there is none, filled where it is short, ended at the
-//! recorded length, replaced where its bytes are damaged.
+//! Repairs one replica of a sealed segment.
 //!
-//! Owns the order of steps for one copy. Does not choose which copies a segment should have, and changes no table:
-//! whoever drives it puts a copy into a set only once it is whole.
+//! A missing replica is created, an incomplete one is backfilled, and a corrupt one is rebuilt. The replica
+//! is then sealed at the length recorded in the metadata. The caller chooses the target node and adds it to
+//! the replica set only after the repair succeeds.
 //!
 //! ```text
-//! Fencing ─▶ (Making ─▶) Filling ─▶ Verifying ─▶ Ending ─▶ whole
-//!    └ damaged ─▶ Proving (another copy) ─▶ Removing ─▶ Making
+//! Fencing ─▶ (Creating ─▶) Backfilling ─▶ Verifying ─▶ Sealing ─▶ Done
+//!    └ corrupt ─▶ VerifyingSource ─▶ Removing ─▶ Creating
 //! ```
 //!
 //! Invariants:
-//! - nothing is removed before another copy was read through and found to hold exactly what was recorded;
-//! - a copy that was made here or was filled is called whole only after it was read through itself;
-//! - a copy that holds every record in other bytes than recorded is left as it is, and told.
+//! - A replica is removed only after another replica has been read in full and matches the metadata exactly.
+//! - A created or backfilled replica is reported complete only after it has been verified itself.
+//! - A replica with the right record count but the wrong byte size is reported and left untouched.
 
 use std::collections::VecDeque;
 
 use types::{Epoch, NodeId, Offset};
 
-use crate::standing::{Health, Standing};
+use crate::status::{Health, ReplicaStatus};
 
-/// What the tables say of a sealed segment.
+/// The extent of a sealed segment according to the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recorded {
-    /// Offset of its first record.
+pub struct SealedExtent {
+    /// Offset of the first record.
     pub base: Offset,
-    /// Exclusive.
+    /// End offset, exclusive.
     pub end: Offset,
-    /// Bytes of its frames.
+    /// Total size of the stored frames.
     pub bytes: u64,
 }
 
-impl Recorded {
-    /// What there is to do about a copy that stands there.
+impl SealedExtent {
+    /// Compares a replica's status with this extent.
     #[must_use]
-    pub fn judge(&self, standing: &Standing) -> Judgement {
-        let exact = (standing.end, standing.bytes) == (self.end, self.bytes);
-        match standing.health {
-            Health::OutOfService => Judgement::Replace,
-            Health::Damaged => Judgement::Rebuild,
-            Health::Sealed if exact => Judgement::Whole,
-            Health::Sealed => Judgement::Suspect,
-            Health::Open | Health::Stopped if standing.end > self.end || exact => Judgement::End,
-            Health::Rebuilding if standing.end > self.end || exact => Judgement::Verify,
-            Health::Open | Health::Stopped | Health::Rebuilding if standing.end == self.end => {
-                Judgement::Suspect
+    pub fn diagnose(&self, status: &ReplicaStatus) -> Diagnosis {
+        let exact = (status.end, status.bytes) == (self.end, self.bytes);
+        match status.health {
+            Health::OutOfService => Diagnosis::Replace,
+            Health::Damaged => Diagnosis::Rebuild,
+            Health::Sealed if exact => Diagnosis::Complete,
+            Health::Sealed => Diagnosis::Inconsistent,
+            Health::Open | Health::Stopped if status.end > self.end || exact => Diagnosis::Seal,
+            Health::Rebuilding if status.end > self.end || exact => Diagnosis::Verify,
+            Health::Open | Health::Stopped | Health::Rebuilding if status.end == self.end => {
+                Diagnosis::Inconsistent
             }
-            Health::Open | Health::Rebuilding => Judgement::Fill,
-            // It takes nothing for now.
-            Health::Stopped => Judgement::Replace,
+            Health::Open | Health::Rebuilding => Diagnosis::Backfill,
+            // A stopped replica accepts no appends, so it cannot be backfilled.
+            Health::Stopped => Diagnosis::Replace,
         }
     }
 }
 
-/// What there is to do about a copy.
+/// The repair that a replica needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judgement {
-    /// Nothing.
-    Whole,
-    /// It holds everything, and perhaps more, and is to be ended at the recorded length.
-    End,
-    /// The same, after it was read through.
+pub enum Diagnosis {
+    /// No repair is needed.
+    Complete,
+    /// The replica has every record, and possibly extra ones. Seal it at the recorded length.
+    Seal,
+    /// A rebuilt replica has every record. Verify it, then seal it.
     Verify,
-    /// It lacks records.
-    Fill,
-    /// Its bytes are damaged.
+    /// The replica is missing records.
+    Backfill,
+    /// The replica is corrupt.
     Rebuild,
-    /// It can be neither filled nor trusted: another node should have one instead.
+    /// The replica can be neither backfilled nor trusted. Create one on another node instead.
     Replace,
-    /// It contradicts what was recorded.
-    Suspect,
+    /// The replica contradicts the metadata.
+    Inconsistent,
 }
 
-/// One copy being made whole.
+/// The repair of one replica.
 #[derive(Clone, Debug)]
 pub struct Repair {
-    recorded: Recorded,
+    expected: SealedExtent,
     target: NodeId,
-    /// Those not tried yet, in order.
+    /// Source nodes not tried yet, in order of preference.
     sources: VecDeque<NodeId>,
     epoch: Epoch,
     stage: Stage,
-    /// Its bytes were removed once; that is not done again.
+    /// The target has already been recreated once and will not be removed again.
     removed: bool,
-    /// One that can be neither filled nor trusted is made anew where it is.
-    anew: bool,
+    /// Treat [`Diagnosis::Replace`] like [`Diagnosis::Rebuild`].
+    rebuild_in_place: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Fencing,
-    Proving(NodeId),
+    VerifyingSource(NodeId),
     Removing,
-    Making,
-    Filling(NodeId),
+    Creating,
+    Backfilling(NodeId),
     Verifying,
-    Ending,
-    Over,
+    Sealing,
+    Done,
 }
 
-/// What to do next.
+/// The next step for the caller, who passes its result to [`Repair::on_reply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
-    /// Fence the copy.
+pub enum RepairAction {
     Fence {
-        /// Where.
         node: NodeId,
-        /// Under which epoch.
         epoch: Epoch,
     },
-    /// Make the copy, rebuilding.
-    Make {
-        /// Where.
+    /// Create an empty replica with the rebuilding flag set.
+    Create {
         node: NodeId,
-        /// Under which epoch.
         epoch: Epoch,
     },
-    /// Remove the copy.
     Remove {
-        /// Where.
         node: NodeId,
     },
-    /// Carry records from one copy to another.
-    Fill {
-        /// Who holds them.
+    /// Copy records from one replica to another.
+    Backfill {
         from: NodeId,
-        /// Who lacks them.
         to: NodeId,
-        /// First record it lacks; the copy itself knows better.
+        /// First missing offset. Only a hint: the target's actual end takes precedence.
         at: Offset,
-        /// Under which epoch they are appended.
         epoch: Epoch,
     },
-    /// Read a copy through.
+    /// Read the entire replica and check its checksums.
     Verify {
-        /// Whose.
         node: NodeId,
     },
-    /// End the copy at the recorded length.
+    /// Seal the replica at the recorded length.
     Seal {
-        /// Where.
         node: NodeId,
     },
-    /// The copy is whole; nothing more is asked.
-    Whole,
-    /// It is not; nothing more is asked.
+    /// The repair succeeded. No further actions follow.
+    Complete,
+    /// The repair failed. No further actions follow.
     Failed(Failure),
 }
 
-/// Why a copy was not made whole.
+/// Why a repair failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
-    /// No other copy could give what it lacks.
+    /// No other replica could supply the missing records.
     NoSource,
-    /// It did not do what it was asked to.
+    /// A request to the target failed.
     Target,
-    /// Its device takes no writes, or it was declared out of service.
+    /// The target's device rejects writes, or the replica was taken out of service.
     OutOfService,
-    /// It contradicts what was recorded.
-    Suspect,
+    /// The target contradicts the metadata.
+    Inconsistent,
 }
 
-/// What came of what was asked.
+/// The result of a [`RepairAction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// It was fenced, filled or ended, and stands there.
-    Stands(Standing),
-    /// A higher epoch was accepted before.
+pub enum RepairReply {
+    /// The replica's status after a fence, backfill or seal.
+    Status(ReplicaStatus),
+    /// The replica has already accepted this higher epoch.
     Refused {
-        /// It.
         epoch: Epoch,
     },
-    /// There is no copy, or none any more.
+    /// The replica does not exist or has been removed.
     Missing,
-    /// It was made.
-    Made,
-    /// It was to be made and is there.
+    Created,
+    /// The replica to be created already exists.
     Exists,
-    /// It was read through: records and bytes before the first damage.
+    /// The number of intact records and bytes before the first corruption, if any.
     Verified {
-        /// Records.
         records: u64,
-        /// Bytes.
         bytes: u64,
     },
-    /// Whoever was to give records did not.
+    /// The backfill source could not supply the records.
     SourceFailed,
-    /// Damaged beyond telling.
+    /// The replica is too corrupt to report a status.
     Unreadable,
-    /// Nothing, or a failure.
-    Silent,
+    /// The request timed out or failed.
+    NoReply,
 }
 
 impl Repair {
-    /// A copy to be made whole. `sources` are other nodes whose copies may be whole, the best first; `epoch` is higher
-    /// than any the segment's primary appended under.
+    /// Prepares a repair of the replica on `target`.
+    ///
+    /// `sources` lists the nodes that may have a complete replica, best first. `epoch` must exceed every
+    /// epoch that the segment's primary used.
     #[must_use]
     pub fn new(
-        recorded: Recorded,
+        expected: SealedExtent,
         target: NodeId,
         sources: impl IntoIterator<Item = NodeId>,
         epoch: Epoch,
     ) -> Self {
         let sources = sources.into_iter().filter(|node| *node != target).collect();
-        Self { recorded, target, sources, epoch, stage: Stage::Fencing, removed: false, anew: false }
+        Self {
+            expected,
+            target,
+            sources,
+            epoch,
+            stage: Stage::Fencing,
+            removed: false,
+            rebuild_in_place: false,
+        }
     }
 
-    /// A copy that should be replaced, and that no other node can take the place of: it is made anew where it is, like
-    /// one whose bytes are damaged.
+    /// Rebuilds an unusable replica on the same node, as if it were corrupt. Use this when no other node can
+    /// host a replacement.
     #[must_use]
-    pub fn anew(self) -> Self {
-        Self { anew: true, ..self }
+    pub fn rebuild_in_place(self) -> Self {
+        Self { rebuild_in_place: true, ..self }
     }
 
-    /// The first thing to do.
+    /// Returns the first action.
     #[must_use]
-    pub fn begin(&mut self) -> Ask {
+    pub fn start(&mut self) -> RepairAction {
         self.stage = Stage::Fencing;
-        Ask::Fence { node: self.target, epoch: self.epoch }
+        RepairAction::Fence { node: self.target, epoch: self.epoch }
     }
 
-    /// What to do after what was asked last was answered.
+    /// Takes the result of the previous action and returns the next one.
     #[must_use]
-    pub fn answered(&mut self, answer: Answer) -> Ask {
-        match (self.stage, answer) {
-            (Stage::Fencing, Answer::Stands(standing)) => self.fenced(standing),
-            (Stage::Fencing, Answer::Missing) => self.make(),
-            (Stage::Fencing | Stage::Filling(_), Answer::Refused { epoch }) if epoch > self.epoch => {
-                self.epoch = epoch;
-                self.begin()
-            }
-            (Stage::Fencing, Answer::Unreadable) => self.prove(),
-            (Stage::Proving(_), Answer::Verified { records, bytes }) if self.is_all(records, bytes) => {
-                self.stage = Stage::Removing;
-                Ask::Remove { node: self.target }
-            }
-            (Stage::Proving(_), _) => self.prove(),
-            // What cannot be read is no copy that could be removed: making one writes over it.
-            (Stage::Removing, Answer::Missing | Answer::Unreadable) => {
-                self.removed = true;
-                self.make()
-            }
-            (Stage::Making, Answer::Made) => {
-                self.removed = true;
-                self.fill(self.recorded.base)
-            }
-            (Stage::Making, Answer::Exists) => self.begin(),
-            (Stage::Filling(_), Answer::Stands(standing)) => self.filled(standing),
-            (Stage::Filling(_), Answer::SourceFailed) => self.fill(self.recorded.base),
-            (Stage::Verifying, Answer::Verified { records, bytes }) if self.is_all(records, bytes) => {
-                self.end()
-            }
-            (Stage::Verifying, Answer::Verified { .. }) => self.fail(Failure::Suspect),
-            (Stage::Ending, Answer::Stands(standing))
-                if self.recorded.judge(&standing) == Judgement::Whole =>
+    pub fn on_reply(&mut self, reply: RepairReply) -> RepairAction {
+        match (self.stage, reply) {
+            (Stage::Fencing, RepairReply::Status(status)) => self.on_fenced(status),
+            (Stage::Fencing, RepairReply::Missing) => self.create(),
+            (Stage::Fencing | Stage::Backfilling(_), RepairReply::Refused { epoch })
+                if epoch > self.epoch =>
             {
-                self.stage = Stage::Over;
-                Ask::Whole
+                self.epoch = epoch;
+                self.start()
+            }
+            (Stage::Fencing, RepairReply::Unreadable) => self.verify_next_source(),
+            (Stage::VerifyingSource(_), RepairReply::Verified { records, bytes })
+                if self.matches_expected(records, bytes) =>
+            {
+                self.stage = Stage::Removing;
+                RepairAction::Remove { node: self.target }
+            }
+            (Stage::VerifyingSource(_), _) => self.verify_next_source(),
+            // An unreadable replica cannot be removed, but creating a new one overwrites it.
+            (Stage::Removing, RepairReply::Missing | RepairReply::Unreadable) => {
+                self.removed = true;
+                self.create()
+            }
+            (Stage::Creating, RepairReply::Created) => {
+                self.removed = true;
+                self.backfill(self.expected.base)
+            }
+            (Stage::Creating, RepairReply::Exists) => self.start(),
+            (Stage::Backfilling(_), RepairReply::Status(status)) => self.on_backfilled(status),
+            (Stage::Backfilling(_), RepairReply::SourceFailed) => self.backfill(self.expected.base),
+            (Stage::Verifying, RepairReply::Verified { records, bytes })
+                if self.matches_expected(records, bytes) =>
+            {
+                self.seal()
+            }
+            (Stage::Verifying, RepairReply::Verified { .. }) => self.fail(Failure::Inconsistent),
+            (Stage::Sealing, RepairReply::Status(status))
+                if self.expected.diagnose(&status) == Diagnosis::Complete =>
+            {
+                self.stage = Stage::Done;
+                RepairAction::Complete
             }
             (
                 Stage::Fencing
                 | Stage::Removing
-                | Stage::Making
-                | Stage::Filling(_)
+                | Stage::Creating
+                | Stage::Backfilling(_)
                 | Stage::Verifying
-                | Stage::Ending
-                | Stage::Over,
+                | Stage::Sealing
+                | Stage::Done,
                 _,
             ) => self.fail(Failure::Target),
         }
     }
 
-    fn is_all(&self, records: u64, bytes: u64) -> bool {
-        records == self.recorded.end.since(self.recorded.base) && bytes == self.recorded.bytes
+    fn matches_expected(&self, records: u64, bytes: u64) -> bool {
+        records == self.expected.end.since(self.expected.base) && bytes == self.expected.bytes
     }
 
-    fn fenced(&mut self, standing: Standing) -> Ask {
-        self.epoch = self.epoch.max(standing.epoch);
-        match self.recorded.judge(&standing) {
-            Judgement::Whole => {
-                self.stage = Stage::Over;
-                Ask::Whole
+    fn on_fenced(&mut self, status: ReplicaStatus) -> RepairAction {
+        self.epoch = self.epoch.max(status.epoch);
+        match self.expected.diagnose(&status) {
+            Diagnosis::Complete => {
+                self.stage = Stage::Done;
+                RepairAction::Complete
             }
-            Judgement::End => self.end(),
-            Judgement::Verify if standing.end == self.recorded.end => self.verify(),
-            // What it has too much of cannot be told from what it should have until it is cut off.
-            Judgement::Verify => self.end(),
-            Judgement::Fill => self.fill(standing.end),
-            Judgement::Rebuild => self.prove(),
-            Judgement::Replace if self.anew && !self.removed => self.prove(),
-            Judgement::Replace => self.fail(Failure::OutOfService),
-            Judgement::Suspect => self.fail(Failure::Suspect),
+            Diagnosis::Seal => self.seal(),
+            Diagnosis::Verify if status.end == self.expected.end => self.verify(),
+            // Verification cannot tell excess records from expected ones until the seal truncates them.
+            Diagnosis::Verify => self.seal(),
+            Diagnosis::Backfill => self.backfill(status.end),
+            Diagnosis::Rebuild => self.verify_next_source(),
+            Diagnosis::Replace if self.rebuild_in_place && !self.removed => self.verify_next_source(),
+            Diagnosis::Replace => self.fail(Failure::OutOfService),
+            Diagnosis::Inconsistent => self.fail(Failure::Inconsistent),
         }
     }
 
-    fn filled(&mut self, standing: Standing) -> Ask {
-        match self.recorded.judge(&standing) {
-            Judgement::Whole | Judgement::End | Judgement::Verify => self.verify(),
-            // Whoever gave records had no more; perhaps another has.
-            Judgement::Fill => self.fill(standing.end),
-            Judgement::Rebuild | Judgement::Replace => self.fail(Failure::Target),
-            Judgement::Suspect => self.fail(Failure::Suspect),
+    fn on_backfilled(&mut self, status: ReplicaStatus) -> RepairAction {
+        match self.expected.diagnose(&status) {
+            Diagnosis::Complete | Diagnosis::Seal | Diagnosis::Verify => self.verify(),
+            // This source ran out of records. Try the next one.
+            Diagnosis::Backfill => self.backfill(status.end),
+            Diagnosis::Rebuild | Diagnosis::Replace => self.fail(Failure::Target),
+            Diagnosis::Inconsistent => self.fail(Failure::Inconsistent),
         }
     }
 
-    fn fill(&mut self, at: Offset) -> Ask {
-        if self.recorded.base == self.recorded.end {
+    fn backfill(&mut self, at: Offset) -> RepairAction {
+        if self.expected.base == self.expected.end {
             return self.verify();
         }
         let Some(from) = self.sources.pop_front() else { return self.fail(Failure::NoSource) };
-        self.stage = Stage::Filling(from);
-        Ask::Fill { from, to: self.target, at, epoch: self.epoch }
+        self.stage = Stage::Backfilling(from);
+        RepairAction::Backfill { from, to: self.target, at, epoch: self.epoch }
     }
 
-    /// The next that may show that the damaged copy is not needed.
-    fn prove(&mut self) -> Ask {
+    /// Looks for an intact source, which makes it safe to remove the corrupt target.
+    fn verify_next_source(&mut self) -> RepairAction {
         if self.removed {
             return self.fail(Failure::Target);
         }
         let last = match self.stage {
-            Stage::Proving(node) => Some(node),
-            Stage::Fencing
-            | Stage::Removing
-            | Stage::Making
-            | Stage::Filling(_)
-            | Stage::Verifying
-            | Stage::Ending
-            | Stage::Over => None,
+            Stage::VerifyingSource(node) => Some(node),
+            _ => None,
         };
-        // The one that fails here is no source later.
+        // A source that failed verification must not be used for the backfill.
         if let Some(last) = last {
             self.sources.retain(|node| *node != last);
         }
         let Some(node) = self.sources.front().copied() else { return self.fail(Failure::NoSource) };
-        self.stage = Stage::Proving(node);
-        Ask::Verify { node }
+        self.stage = Stage::VerifyingSource(node);
+        RepairAction::Verify { node }
     }
 
-    fn make(&mut self) -> Ask {
-        // What would be made and could not be filled only stands in the way.
-        if self.sources.is_empty() && self.recorded.base != self.recorded.end {
+    fn create(&mut self) -> RepairAction {
+        // Do not leave behind an empty replica that cannot be backfilled.
+        if self.sources.is_empty() && self.expected.base != self.expected.end {
             return self.fail(Failure::NoSource);
         }
-        self.stage = Stage::Making;
-        Ask::Make { node: self.target, epoch: self.epoch }
+        self.stage = Stage::Creating;
+        RepairAction::Create { node: self.target, epoch: self.epoch }
     }
 
-    fn verify(&mut self) -> Ask {
+    fn verify(&mut self) -> RepairAction {
         self.stage = Stage::Verifying;
-        Ask::Verify { node: self.target }
+        RepairAction::Verify { node: self.target }
     }
 
-    fn end(&mut self) -> Ask {
-        self.stage = Stage::Ending;
-        Ask::Seal { node: self.target }
+    fn seal(&mut self) -> RepairAction {
+        self.stage = Stage::Sealing;
+        RepairAction::Seal { node: self.target }
     }
 
-    fn fail(&mut self, failure: Failure) -> Ask {
-        self.stage = Stage::Over;
-        Ask::Failed(failure)
+    fn fail(&mut self, failure: Failure) -> RepairAction {
+        self.stage = Stage::Done;
+        RepairAction::Failed(failure)
     }
 }
 

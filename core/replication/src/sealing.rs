@@ -1,393 +1,407 @@
-//! How a segment ends when its primary cannot end it: fence, find the end, fill, record.
+//! Seals a segment whose primary cannot: fences the replicas, chooses the end offset, backfills and commits.
 //!
-//! Owns whom to ask what, and which end is recorded. Does not know of records, tables or time: whoever drives it asks
-//! the copies, proposes the seal, and begins again later when it gave up.
+//! The caller sends the requests, proposes the seal to the metadata, and restarts the procedure if it gives
+//! up.
 //!
-//! With `N` copies a record is acknowledged when `Q = N/2+1` have it, so any `R = N-Q+1` fenced copies leave too few to
-//! acknowledge anything more, and one of them at least holds each record that ever was.
+//! With `N` replicas, a record is acknowledged once `Q = N/2+1` have it. Fencing any `R = N-Q+1` replicas
+//! therefore prevents further acknowledgements, and every acknowledged record is on at least one of those
+//! `R`.
 //!
 //! ```text
-//! begin ─▶ Fencing ── R count ──▶ Filling ── R hold the end ──▶ Committing
-//!             ▲ │                    │
-//!             │ └▶ gave up           │ its source failed: without it
-//!             └──────────────────────┘
+//! start ─▶ Fencing ── R fenced ──▶ Backfilling ── R reach the end ──▶ Committing
+//!             ▲ │                      │
+//!             │ └▶ GaveUp              │ source failed: retry without it
+//!             └────────────────────────┘
 //! ```
 //!
 //! Invariants:
-//! - an end is chosen only from `R` copies that are fenced, intact and were never made anew, with one exception;
-//! - a copy that never was acknowledged nothing, and counts once it is made; one that is gone, which its node can tell
-//!   from that, does not: a directory that somebody removed must not hide what it acknowledged;
-//! - the exception is when every copy answered, so that nobody is left who could know more: then the furthest of whatever
-//!   is left of them is the end. Where so many are not what they were that they may have acknowledged more among
-//!   themselves, the verdict says so;
-//! - the end is recorded only once `R` copies hold everything below it, or all that can be made to;
-//! - the fence never goes back; doing all of it twice, by two at once, changes no outcome but the first one recorded.
+//! - The end is chosen from `R` replicas that are fenced, intact and not rebuilt, except as a last resort.
+//! - A replica that never existed acknowledged nothing, so it counts once created. A replica that was deleted
+//!   does not count, because it may have acknowledged records. Its node can tell the two cases apart.
+//! - The last resort applies when every replica has replied, so no more data can turn up. The end is then the
+//!   highest surviving offset. If the replicas that lost data form a quorum, the decision is marked lossy.
+//! - The end is committed only after `R` replicas hold everything below it or, as a last resort, all replicas
+//!   that can.
+//! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
+//!   wins.
 
 use std::collections::BTreeMap;
 
 use types::{Epoch, NodeId, Offset, quorum};
 
-use crate::standing::{Health, Standing};
+use crate::status::{Health, ReplicaStatus};
 
-/// Fences that were refused for the sake of a higher epoch before it is left to another time.
-const RAISES_MAX: u32 = 16;
+/// How often one attempt restarts at a higher epoch before it gives up.
+const EPOCH_BUMPS_MAX: u32 = 16;
 
-/// One segment being ended.
+/// The state machine that seals one segment.
 #[derive(Clone, Debug)]
-pub struct Sealing {
+pub struct QuorumSealer {
     base: Offset,
-    /// All different, in the order of the tables.
+    /// Distinct nodes, in metadata order.
     replicas: Vec<NodeId>,
     epoch: Epoch,
-    /// Answers to what was asked in an earlier round say nothing.
+    /// Replies from earlier rounds are ignored.
     round: u32,
-    /// The same of carrying records, which may begin anew within a round.
-    fill_round: u32,
-    raises: u32,
-    copies: BTreeMap<NodeId, Copy>,
-    /// Whether all that may still answer are waited for.
-    is_patient: bool,
+    /// A separate round counter for backfills, which can restart within one fencing round.
+    backfill_round: u32,
+    epoch_bumps: u32,
+    states: BTreeMap<NodeId, ReplicaState>,
+    /// Wait for all outstanding replies even after `R` replicas are fenced.
+    waits_for_all: bool,
     stage: Stage,
 }
 
-/// What is known of a copy in this round.
+/// What the current round has learned about a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Copy {
-    /// It was asked for its fence, or is being made.
-    Asked,
-    /// Fenced, and counts.
-    Sound { end: Offset, bytes: u64, health: Health },
-    /// Fenced; what it once acknowledged may be gone. It takes what it lacks.
-    Blank { end: Offset, bytes: u64 },
-    /// It answered; what it once acknowledged may be gone, and it takes nothing. What is left of it reads up to `end`.
-    Ruined { end: Offset, bytes: u64 },
-    /// It answered nothing that counts, or does not answer.
-    Lost,
+enum ReplicaState {
+    /// A fence or create request is in flight.
+    Pending,
+    /// Fenced, and counts toward `R`.
+    Intact { end: Offset, bytes: u64, health: Health },
+    /// Fenced and writable, but may have lost acknowledged records.
+    Rebuilding { end: Offset, bytes: u64 },
+    /// Readable up to `end` and not writable. May have lost acknowledged records.
+    Corrupt { end: Offset, bytes: u64 },
+    /// Unresponsive or out of service.
+    Unavailable,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Fencing,
-    Filling { goal: Goal, source: NodeId, whole: Vec<NodeId>, left: Vec<NodeId> },
+    Backfilling { goal: BackfillGoal, source: NodeId, complete: Vec<NodeId>, pending: Vec<NodeId> },
     Committing,
     GaveUp,
 }
 
-/// What is filled up to where.
+/// The extent that replicas must reach before the seal is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Goal {
+struct BackfillGoal {
     end: Offset,
     bytes: u64,
-    /// Copies that have to hold all of it.
+    /// Number of replicas that must reach `end`.
     needed: usize,
     is_lossy: bool,
 }
 
-/// What to do next.
+/// Work for the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
-    /// Ask for the fence; the answer goes to [`Sealing::answered`].
-    Fence {
-        /// Whom.
-        node: NodeId,
-        /// Under which epoch.
-        epoch: Epoch,
-    },
-    /// Make the copy, which never was, fenced; the answer goes to [`Sealing::answered`].
-    Make {
-        /// Where.
-        node: NodeId,
-        /// Under which epoch.
-        epoch: Epoch,
-    },
-    /// Carry records from one copy to another; what came of it goes to [`Sealing::filled`].
-    Fill {
-        /// Who holds them.
+pub enum SealAction {
+    /// Fence the replica and pass the reply to [`QuorumSealer::on_reply`].
+    Fence { node: NodeId, epoch: Epoch },
+    /// Create a replica that never existed, already fenced, and pass the reply to [`QuorumSealer::on_reply`].
+    Create { node: NodeId, epoch: Epoch },
+    /// Copy records between replicas and pass the result to [`QuorumSealer::on_backfilled`].
+    Backfill {
         from: NodeId,
-        /// Who lacks them.
         to: NodeId,
-        /// First record it lacks; the copy itself knows better.
+        /// First missing offset. Only a hint: the target's actual end takes precedence.
         at: Offset,
-        /// Where to stop, exclusive.
+        /// End offset, exclusive.
         end: Offset,
-        /// Under which epoch they are appended.
         epoch: Epoch,
-        /// What the answer carries.
+        /// Pass this back with the result.
         round: u32,
     },
-    /// Record the end; nothing more is asked.
-    Commit(Verdict),
-    /// Begin again later; nothing more is asked until then.
-    GiveUp(Short),
+    /// Commit the seal to the metadata. No further actions follow.
+    Commit(SealDecision),
+    /// This attempt failed. Call [`QuorumSealer::start`] again later.
+    GiveUp(NoQuorum),
 }
 
-/// Where the segment ends.
+/// The final extent and replica order of the segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
-    /// Exclusive.
+pub struct SealDecision {
+    /// End offset, exclusive.
     pub end: Offset,
-    /// Bytes of the frames below it.
+    /// Total size of the frames below `end`.
     pub bytes: u64,
-    /// The replicas, those that hold everything first.
+    /// The replica set, complete replicas first.
     pub replicas: Vec<NodeId>,
-    /// How many do; at least `R`, unless nothing else is left of them.
-    pub whole: usize,
-    /// More may have been acknowledged: so many copies are not what they were that nobody can tell.
+    /// Number of complete replicas. At least `R`, except as a last resort.
+    pub complete: usize,
+    /// A quorum of replicas lost data, so records beyond `end` may have been acknowledged.
     pub is_lossy: bool,
 }
 
-/// Why no end could be chosen.
+/// Too few usable replicas replied to choose an end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Short {
-    /// Copies that counted.
+pub struct NoQuorum {
+    /// Number of usable replicas.
     pub counted: usize,
-    /// Copies that have to.
+    /// Number of replicas required (`R`).
     pub needed: usize,
 }
 
-/// What a copy answered to a fence, or to being made.
+/// A replica's reply to a fence or create request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The fence is durable, and the copy stands there.
-    Fenced(Standing),
-    /// A higher epoch was accepted before.
+pub enum FenceReply {
+    /// The fence is durable.
+    Fenced(ReplicaStatus),
+    /// The replica has already accepted this higher epoch.
     Refused {
-        /// It.
         epoch: Epoch,
     },
-    /// There is no copy, and never was.
+    /// The replica has never existed.
     Missing,
-    /// It was made.
-    Made,
-    /// It was to be made and is there.
+    Created,
+    /// The replica to be created already exists.
     Exists,
-    /// Damaged beyond telling, or gone.
+    /// The replica was deleted or is too corrupt to report a status.
     Unreadable,
-    /// Nothing, or a failure.
-    Silent,
+    /// The request timed out or failed.
+    NoReply,
 }
 
-/// What came of carrying records.
+/// The result of copying records between replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Filled {
-    /// Everything asked for is durable there, and it stands there.
-    Whole(Standing),
-    /// Whoever holds the records could not give them.
+pub enum BackfillResult {
+    /// All requested records are durable on the target.
+    Complete(ReplicaStatus),
+    /// The source could not supply the records.
     SourceFailed,
-    /// Whoever lacks them did not take them.
+    /// The target did not store the records.
     TargetFailed,
-    /// The same, for the sake of a higher epoch.
-    Refused {
-        /// It.
-        epoch: Epoch,
-    },
+    /// The target has already accepted this higher epoch.
+    Refused { epoch: Epoch },
 }
 
-impl Sealing {
-    /// A segment to be ended, of which nothing is known yet. `replicas` holds at least one node and each once; `epoch`
-    /// is higher than any its primary appends under.
+impl QuorumSealer {
+    /// Creates an idle sealer. `replicas` must be non-empty and free of duplicates. `epoch` must exceed every
+    /// epoch that the primary uses.
     #[must_use]
     pub fn new(base: Offset, replicas: Vec<NodeId>, epoch: Epoch) -> Self {
-        let copies = replicas.iter().map(|node| (*node, Copy::Lost)).collect();
+        let states = replicas.iter().map(|node| (*node, ReplicaState::Unavailable)).collect();
         let stage = Stage::GaveUp;
-        Self { base, replicas, epoch, round: 0, fill_round: 0, raises: 0, copies, is_patient: false, stage }
+        Self {
+            base,
+            replicas,
+            epoch,
+            round: 0,
+            backfill_round: 0,
+            epoch_bumps: 0,
+            states,
+            waits_for_all: false,
+            stage,
+        }
     }
 
-    /// The same, waiting for all that may answer until [`Sealing::go_on`]. `R` copies are enough as long as each holds
-    /// what it acknowledged; one that was cut short where nobody can see it, beside one that was behind, is no reason to
-    /// lose what the third has.
+    /// Waits for every replica instead of the first `R`, until [`QuorumSealer::stop_waiting`] is called.
+    ///
+    /// `R` replicas suffice only if each still has what it acknowledged. If one was silently truncated and
+    /// another was lagging, waiting for the third avoids losing records.
     #[must_use]
-    pub fn patient(mut self) -> Self {
-        self.is_patient = true;
+    pub fn wait_for_all(mut self) -> Self {
+        self.waits_for_all = true;
         self
     }
 
-    /// Whoever has not answered is not waited for any more, as soon as enough have.
+    /// Stops waiting for stragglers and proceeds as soon as `R` replicas are fenced.
     #[must_use]
-    pub fn go_on(&mut self) -> Vec<Ask> {
-        self.is_patient = false;
+    pub fn stop_waiting(&mut self) -> Vec<SealAction> {
+        self.waits_for_all = false;
         if self.stage == Stage::Fencing { self.decide() } else { Vec::new() }
     }
 
-    /// What the answers to fences and to being made carry, of those that are asked for from now on.
+    /// The round to pass to [`QuorumSealer::on_reply`] for requests sent from now on.
     #[must_use]
     pub fn round(&self) -> u32 {
         self.round
     }
 
-    /// The epoch of its fence; never goes back.
+    /// The fence epoch, which never decreases.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Begins, or begins again, at the fence.
+    /// Starts or restarts the procedure by fencing every replica.
     #[must_use]
-    pub fn begin(&mut self) -> Vec<Ask> {
-        self.raises = 0;
+    pub fn start(&mut self) -> Vec<SealAction> {
+        self.epoch_bumps = 0;
         self.fence()
     }
 
-    fn fence(&mut self) -> Vec<Ask> {
+    fn fence(&mut self) -> Vec<SealAction> {
         self.round += 1;
         self.stage = Stage::Fencing;
-        self.copies.values_mut().for_each(|copy| *copy = Copy::Asked);
+        self.states.values_mut().for_each(|state| *state = ReplicaState::Pending);
         let epoch = self.epoch;
-        self.replicas.iter().map(|node| Ask::Fence { node: *node, epoch }).collect()
+        self.replicas.iter().map(|node| SealAction::Fence { node: *node, epoch }).collect()
     }
 
-    /// A copy answered, or will not.
     #[must_use]
-    pub fn answered(&mut self, round: u32, node: NodeId, answer: Answer) -> Vec<Ask> {
-        if round != self.round || self.copies.get(&node) != Some(&Copy::Asked) {
+    pub fn on_reply(&mut self, round: u32, node: NodeId, reply: FenceReply) -> Vec<SealAction> {
+        if round != self.round || self.states.get(&node) != Some(&ReplicaState::Pending) {
             return Vec::new();
         }
         let epoch = self.epoch;
-        let copy = match answer {
-            Answer::Fenced(standing) => copy_of(standing),
-            Answer::Refused { epoch } => return self.raise(epoch),
-            Answer::Missing => return vec![Ask::Make { node, epoch }],
-            Answer::Exists => return vec![Ask::Fence { node, epoch }],
-            Answer::Made => Copy::Sound { end: self.base, bytes: 0, health: Health::Open },
-            Answer::Unreadable => Copy::Ruined { end: self.base, bytes: 0 },
-            Answer::Silent => Copy::Lost,
+        let state = match reply {
+            FenceReply::Fenced(status) => replica_state(status),
+            FenceReply::Refused { epoch } => return self.bump_epoch(epoch),
+            FenceReply::Missing => return vec![SealAction::Create { node, epoch }],
+            FenceReply::Exists => return vec![SealAction::Fence { node, epoch }],
+            FenceReply::Created => ReplicaState::Intact { end: self.base, bytes: 0, health: Health::Open },
+            FenceReply::Unreadable => ReplicaState::Corrupt { end: self.base, bytes: 0 },
+            FenceReply::NoReply => ReplicaState::Unavailable,
         };
-        self.copies.insert(node, copy);
+        self.states.insert(node, state);
         if self.stage == Stage::Fencing { self.decide() } else { Vec::new() }
     }
 
-    /// The same epoch as another's serves both: what matters is that it is above the primary's.
-    fn raise(&mut self, epoch: Epoch) -> Vec<Ask> {
+    /// Adopts a competing sealer's epoch. Sharing it is safe, because the epoch only has to exceed the
+    /// primary's.
+    fn bump_epoch(&mut self, epoch: Epoch) -> Vec<SealAction> {
         match self.stage {
-            Stage::Fencing | Stage::Filling { .. } => {}
+            Stage::Fencing | Stage::Backfilling { .. } => {}
             Stage::Committing | Stage::GaveUp => return Vec::new(),
         }
         self.epoch = self.epoch.max(epoch);
-        self.raises += 1;
-        if self.raises > RAISES_MAX { self.give_up(0) } else { self.fence() }
+        self.epoch_bumps += 1;
+        if self.epoch_bumps > EPOCH_BUMPS_MAX { self.give_up(0) } else { self.fence() }
     }
 
-    /// Copies that were asked for their fence and have not answered.
-    pub fn unanswered(&self) -> impl Iterator<Item = NodeId> {
-        self.copies.iter().filter(|(_, copy)| **copy == Copy::Asked).map(|(node, _)| *node)
+    /// Replicas that have not replied to the fence yet.
+    pub fn pending_replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.states.iter().filter(|(_, state)| **state == ReplicaState::Pending).map(|(node, _)| *node)
     }
 
     fn needed(&self) -> usize {
         quorum::seal_count(self.replicas.len())
     }
 
-    fn give_up(&mut self, counted: usize) -> Vec<Ask> {
+    fn give_up(&mut self, counted: usize) -> Vec<SealAction> {
         self.stage = Stage::GaveUp;
         self.round += 1;
-        vec![Ask::GiveUp(Short { counted, needed: self.needed() })]
+        vec![SealAction::GiveUp(NoQuorum { counted, needed: self.needed() })]
     }
 
-    /// Chooses the end, once that can be done.
-    fn decide(&mut self) -> Vec<Ask> {
+    /// Chooses the end offset if enough replicas have replied.
+    fn decide(&mut self) -> Vec<SealAction> {
         let needed = self.needed();
-        let sound = self.held(|copy| matches!(copy, Copy::Sound { .. }));
-        if sound.len() >= needed && !(self.is_patient && self.is_answering()) {
-            return self.choose(&sound, false);
+        let intact = self.candidates(|state| matches!(state, ReplicaState::Intact { .. }));
+        if intact.len() >= needed && !(self.waits_for_all && self.has_pending_replies()) {
+            return self.choose_end(&intact, false);
         }
-        if self.is_answering() {
+        if self.has_pending_replies() {
             return Vec::new();
         }
-        // Everybody has to have answered: nothing more can turn up then.
-        let all = self.held(|_| true);
+        // The last resort requires a reply from every replica, so that no more data can turn up.
+        let all = self.candidates(|_| true);
         if all.len() < self.replicas.len() {
-            return self.give_up(sound.len());
+            return self.give_up(intact.len());
         }
-        self.choose(&all, true)
+        self.choose_end(&all, true)
     }
 
-    fn is_answering(&self) -> bool {
-        self.copies.values().any(|copy| *copy == Copy::Asked)
+    fn has_pending_replies(&self) -> bool {
+        self.states.values().any(|state| *state == ReplicaState::Pending)
     }
 
-    fn held(&self, counts: impl Fn(&Copy) -> bool) -> Vec<Held> {
-        let held = |node: &NodeId| match self.copies.get(node).filter(|copy| counts(copy)) {
-            Some(Copy::Sound { end, bytes, health }) => {
-                let takes = matches!(health, Health::Open);
-                Some(Held { node: *node, end: *end, bytes: *bytes, takes })
+    fn candidates(&self, include: impl Fn(&ReplicaState) -> bool) -> Vec<Candidate> {
+        let to_candidate = |node: &NodeId| match self.states.get(node).filter(|state| include(state)) {
+            Some(ReplicaState::Intact { end, bytes, health }) => {
+                let writable = matches!(health, Health::Open);
+                Some(Candidate { node: *node, end: *end, bytes: *bytes, writable })
             }
-            Some(Copy::Blank { end, bytes }) => {
-                Some(Held { node: *node, end: *end, bytes: *bytes, takes: true })
+            Some(ReplicaState::Rebuilding { end, bytes }) => {
+                Some(Candidate { node: *node, end: *end, bytes: *bytes, writable: true })
             }
-            Some(Copy::Ruined { end, bytes }) => {
-                Some(Held { node: *node, end: *end, bytes: *bytes, takes: false })
+            Some(ReplicaState::Corrupt { end, bytes }) => {
+                Some(Candidate { node: *node, end: *end, bytes: *bytes, writable: false })
             }
-            Some(Copy::Asked | Copy::Lost) | None => None,
+            Some(ReplicaState::Pending | ReplicaState::Unavailable) | None => None,
         };
-        self.replicas.iter().filter_map(held).collect()
+        self.replicas.iter().filter_map(to_candidate).collect()
     }
 
-    /// Chooses among copies that count. When nothing else is left, `is_last`, as many as can be made to hold the end do.
-    fn choose(&mut self, counted: &[Held], is_last: bool) -> Vec<Ask> {
-        // The first of those that reach furthest: the primary, when it is one of them.
-        let Some(mut source) = counted.iter().rev().max_by_key(|held| held.end).copied() else {
+    /// Chooses the end offset and starts the backfills. With `is_last_resort`, fewer than `R` replicas may
+    /// suffice.
+    fn choose_end(&mut self, candidates: &[Candidate], is_last_resort: bool) -> Vec<SealAction> {
+        // Ties go to the earliest replica, which favours the primary.
+        let Some(mut source) = candidates.iter().rev().max_by_key(|candidate| candidate.end).copied() else {
             return self.give_up(0);
         };
-        if !is_last && !self.is_answering() {
-            source = self.furthest_that_can_be_held(counted).unwrap_or(source);
+        if !is_last_resort && !self.has_pending_replies() {
+            source = self.highest_reachable_end(candidates).unwrap_or(source);
         }
         let (end, bytes) = (source.end, source.bytes);
-        let is_whole = |held: &&Held| held.end >= end;
-        let whole: Vec<NodeId> = counted.iter().filter(is_whole).map(|held| held.node).collect();
-        let short: Vec<Held> = counted.iter().filter(|held| held.end < end && held.takes).copied().collect();
-        let can_hold = whole.len() + short.len();
-        let needed = if is_last { self.needed().min(can_hold) } else { self.needed() };
+        let is_complete = |candidate: &&Candidate| candidate.end >= end;
+        let complete: Vec<NodeId> =
+            candidates.iter().filter(is_complete).map(|candidate| candidate.node).collect();
+        let lagging: Vec<Candidate> = candidates
+            .iter()
+            .filter(|candidate| candidate.end < end && candidate.writable)
+            .copied()
+            .collect();
+        let can_hold = complete.len() + lagging.len();
+        let needed = if is_last_resort { self.needed().min(can_hold) } else { self.needed() };
         if can_hold < needed {
-            return if self.is_answering() { Vec::new() } else { self.give_up(can_hold) };
+            return if self.has_pending_replies() { Vec::new() } else { self.give_up(can_hold) };
         }
-        let left = short.iter().map(|held| held.node).collect();
+        let pending = lagging.iter().map(|candidate| candidate.node).collect();
         let (epoch, from) = (self.epoch, source.node);
-        let doubtful = |copy: &&Copy| matches!(copy, Copy::Blank { .. } | Copy::Ruined { .. });
-        let doubtful = self.copies.values().filter(doubtful).count();
-        let is_lossy = is_last && doubtful >= quorum::ack_count(self.replicas.len());
-        let goal = Goal { end, bytes, needed, is_lossy };
-        self.stage = Stage::Filling { goal, source: from, whole, left };
-        self.fill_round += 1;
-        let commit = self.commit_when_held();
+        let lost_data = |state: &&ReplicaState| {
+            matches!(state, ReplicaState::Rebuilding { .. } | ReplicaState::Corrupt { .. })
+        };
+        let lost_data_count = self.states.values().filter(lost_data).count();
+        let is_lossy = is_last_resort && lost_data_count >= quorum::ack_count(self.replicas.len());
+        let goal = BackfillGoal { end, bytes, needed, is_lossy };
+        self.stage = Stage::Backfilling { goal, source: from, complete, pending };
+        self.backfill_round += 1;
+        let commit = self.commit_if_replicated();
         if !commit.is_empty() {
             return commit;
         }
-        let round = self.fill_round;
-        let fill = |held: &Held| Ask::Fill { from, to: held.node, at: held.end, end, epoch, round };
-        short.iter().map(fill).collect()
-    }
-
-    /// Copies whose volumes were full take nothing more. What `R` sound copies lack was never acknowledged, so the end may
-    /// lie before that of the furthest.
-    fn furthest_that_can_be_held(&self, sound: &[Held]) -> Option<Held> {
-        let may_end_at = |at: &&Held| {
-            let hold = sound.iter().filter(|held| held.end >= at.end || held.takes).count();
-            let lack_the_rest = sound.iter().filter(|held| held.end <= at.end).count();
-            hold.min(lack_the_rest) >= self.needed()
+        let round = self.backfill_round;
+        let backfill = |candidate: &Candidate| SealAction::Backfill {
+            from,
+            to: candidate.node,
+            at: candidate.end,
+            end,
+            epoch,
+            round,
         };
-        sound.iter().rev().filter(may_end_at).max_by_key(|held| held.end).copied()
+        lagging.iter().map(backfill).collect()
     }
 
-    /// Records were carried to a copy, or not.
+    /// The highest safe end offset that `R` replicas have or can be backfilled to.
+    ///
+    /// Replicas on full volumes cannot be backfilled. A record missing from `R` intact replicas was never
+    /// acknowledged, so the end may be lower than that of the longest replica.
+    fn highest_reachable_end(&self, intact: &[Candidate]) -> Option<Candidate> {
+        let may_end_at = |at: &&Candidate| {
+            let can_reach =
+                intact.iter().filter(|candidate| candidate.end >= at.end || candidate.writable).count();
+            let not_beyond = intact.iter().filter(|candidate| candidate.end <= at.end).count();
+            can_reach.min(not_beyond) >= self.needed()
+        };
+        intact.iter().rev().filter(may_end_at).max_by_key(|candidate| candidate.end).copied()
+    }
+
     #[must_use]
-    pub fn filled(&mut self, round: u32, to: NodeId, result: Filled) -> Vec<Ask> {
-        let Stage::Filling { goal, source, whole, left } = &mut self.stage else { return Vec::new() };
-        if round != self.fill_round || !left.contains(&to) {
+    pub fn on_backfilled(&mut self, round: u32, to: NodeId, result: BackfillResult) -> Vec<SealAction> {
+        let Stage::Backfilling { goal, source, complete, pending } = &mut self.stage else {
+            return Vec::new();
+        };
+        if round != self.backfill_round || !pending.contains(&to) {
             return Vec::new();
         }
-        left.retain(|node| *node != to);
+        pending.retain(|node| *node != to);
         match result {
-            Filled::Whole(standing) if (standing.end, standing.bytes) == (goal.end, goal.bytes) => {
-                whole.push(to);
-                self.copies.insert(to, copy_of(standing));
-                return self.commit_when_held();
+            BackfillResult::Complete(status) if (status.end, status.bytes) == (goal.end, goal.bytes) => {
+                complete.push(to);
+                self.states.insert(to, replica_state(status));
+                return self.commit_if_replicated();
             }
-            Filled::Refused { epoch } => return self.raise(epoch),
-            // What only it held was never acknowledged: those that are left are enough, or they are not.
-            Filled::SourceFailed => drop(self.copies.insert(*source, Copy::Lost)),
-            // Another length at the same end is damage that no checksum shows.
-            Filled::Whole(_) | Filled::TargetFailed => {
-                self.copies.insert(to, Copy::Lost);
-                let enough = whole.len() + left.len() >= goal.needed;
+            BackfillResult::Refused { epoch } => return self.bump_epoch(epoch),
+            // Decide again without the source. Records that only it held were never acknowledged.
+            BackfillResult::SourceFailed => drop(self.states.insert(*source, ReplicaState::Unavailable)),
+            // A different byte size at the same end offset is corruption that checksums cannot detect.
+            BackfillResult::Complete(_) | BackfillResult::TargetFailed => {
+                self.states.insert(to, ReplicaState::Unavailable);
+                let enough = complete.len() + pending.len() >= goal.needed;
                 if enough {
                     return Vec::new();
                 }
@@ -397,38 +411,38 @@ impl Sealing {
         self.decide()
     }
 
-    fn commit_when_held(&mut self) -> Vec<Ask> {
-        let Stage::Filling { goal, whole, .. } = &self.stage else { return Vec::new() };
-        if whole.len() < goal.needed {
+    fn commit_if_replicated(&mut self) -> Vec<SealAction> {
+        let Stage::Backfilling { goal, complete, .. } = &self.stage else { return Vec::new() };
+        if complete.len() < goal.needed {
             return Vec::new();
         }
-        let (Goal { end, bytes, is_lossy, .. }, count) = (*goal, whole.len());
+        let (BackfillGoal { end, bytes, is_lossy, .. }, count) = (*goal, complete.len());
         let mut replicas: Vec<NodeId> = self.replicas.clone();
-        // A stable order: among equals the earlier.
-        replicas.sort_by_key(|node| !whole.contains(node));
+        // The sort is stable, so the metadata order is otherwise preserved.
+        replicas.sort_by_key(|node| !complete.contains(node));
         self.stage = Stage::Committing;
         self.round += 1;
-        vec![Ask::Commit(Verdict { end, bytes, replicas, whole: count, is_lossy })]
+        vec![SealAction::Commit(SealDecision { end, bytes, replicas, complete: count, is_lossy })]
     }
 }
 
-/// A copy that counts.
+/// A replica that takes part in choosing the end offset.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct Candidate {
     node: NodeId,
     end: Offset,
     bytes: u64,
-    /// Whether it takes what it lacks.
-    takes: bool,
+    /// Whether the replica can be backfilled.
+    writable: bool,
 }
 
-fn copy_of(standing: Standing) -> Copy {
-    let Standing { end, bytes, health, .. } = standing;
+fn replica_state(status: ReplicaStatus) -> ReplicaState {
+    let ReplicaStatus { end, bytes, health, .. } = status;
     match health {
-        Health::Open | Health::Stopped | Health::Sealed => Copy::Sound { end, bytes, health },
-        Health::Rebuilding => Copy::Blank { end, bytes },
-        Health::Damaged => Copy::Ruined { end, bytes },
-        Health::OutOfService => Copy::Lost,
+        Health::Open | Health::Stopped | Health::Sealed => ReplicaState::Intact { end, bytes, health },
+        Health::Rebuilding => ReplicaState::Rebuilding { end, bytes },
+        Health::Damaged => ReplicaState::Corrupt { end, bytes },
+        Health::OutOfService => ReplicaState::Unavailable,
     }
 }
 

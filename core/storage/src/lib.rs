@@ -1,12 +1,15 @@
-//! Segments and Raft logs as bytes, over a small [`disk::Disk`] trait.
+//! Segment and Raft log storage on top of the small [`disk::Disk`] trait.
 //!
-//! Everything here is a state machine that emits disk jobs and consumes their completions; it never waits,
-//! and it knows neither quorums nor topics.
+//! Each component is a state machine that emits disk jobs and consumes their completions. Nothing here blocks
+//! or knows about quorums or topics.
 
 pub mod disk;
 pub mod format;
-pub mod planted;
+pub mod mutants;
 pub mod raft_log;
 mod recovery;
 pub mod segment;
 pub mod store;
+
+/// Whether this build contains the deliberate bugs that test the simulator.
+pub const HAS_MUTANTS: bool = cfg!(feature = "mutants");

@@ -1,31 +1,32 @@
-//! After a crash: where one unsealed copy really ends, and whether it may go on.
+//! Crash recovery for one unsealed replica: finds the true end of its log and decides whether it can stay in
+//! service.
 //!
 //! ```text
-//!            S = max(durable before of any header of ours, copy.meta)
+//!            S = synced watermark = max(`durable before` of any valid header, copy.meta)
 //!            │
-//! ├─frames───┼──frames──┤bad├──?──?──┤        bad at or above S: the flush it belongs to never completed, so
-//!            S          P                     nothing in it was acknowledged: torn, dropped
+//! ├─frames───┼──frames──┤bad├──?──?──┤        bad at or above S: its flush never completed, so nothing in it
+//!            S          P                     was acknowledged. This is a torn tail and is dropped.
 //!
-//! ├─frames──┤bad├──frames──┼──?──┤            bad below S: it was synced once, perhaps acknowledged: rot,
-//!           P              S                  kept as it is, and the copy leaves service
+//! ├─frames──┤bad├──frames──┼──?──┤            bad below S: it was fsynced and may have been acknowledged. This
+//!           P              S                  is corruption: the bytes are kept and the replica is quarantined.
 //! ```
 //!
-//! The journal testifies too. What it holds of a copy was put there when everything before it was durable, in the
-//! file or in the journal (see `store::copy::log`), so bad bytes before any of it are rot as well. That says
-//! nothing of the file itself: only the file's own `S` counts for what need not be synced again.
+//! The journal provides a watermark too. Frames are journaled only when everything before them is durable in
+//! the log file or the journal (see `store::replica::log`), so bad bytes before a journaled frame are also
+//! corruption. That proves nothing about the log file itself, so only the file's own `S` determines what
+//! needs another fsync.
 //!
-//! Rules, each held by an invariant of the simulator:
-//! - Rot is never truncated and never written over (INV-22), and only a torn tail is ever dropped (INV-23).
-//! - Frames between `S` and the end are in the page cache, which proves nothing: they may have been written by
-//!   a process that was killed before its sync, or have survived a sync that failed. They are written again and
-//!   synced before the end is told to anybody.
-//! - A dropped tail is zeroed and synced before the copy may be appended to: otherwise a later recovery could
-//!   take leftovers of it for frames that follow the new ones.
-//! - Where the log stops and the journal has the frames that follow, they are put in their place first.
-//! - A copy that is damaged or latched is only read, but for frames that nothing except the journal has: they
-//!   are put where they belong, so that they can be salvaged with the rest.
+//! Rules, each checked by a simulator invariant:
+//! - Corrupt data is never truncated or overwritten (INV-22). Only a torn tail is dropped (INV-23).
+//! - Frames between `S` and the end may exist only in the page cache, if the process was killed before its
+//!   fsync or the fsync failed. They are rewritten and fsynced before the end is reported.
+//! - A dropped tail is zeroed and fsynced before the replica accepts appends. Otherwise a later recovery
+//!   could mistake its remains for frames that follow the new ones.
+//! - If the journal has the frames that follow the end of the log, they are replayed first.
+//! - A corrupt or quarantined replica is not modified, except that frames found only in the journal are
+//!   written back so that they can be salvaged with the rest.
 //!
-//! Memory is one window, whatever the size of the file and its frames.
+//! Memory use is one scan window, regardless of file and frame sizes.
 
 use bytes::Bytes;
 use types::limits::SCAN_WINDOW_BYTES;
@@ -34,67 +35,67 @@ use types::{Offset, WallTime};
 use crate::disk::{FileId, Step};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::meta::Meta;
-use crate::planted::Bug;
-use crate::segment::index::Sparse;
+use crate::mutants::Mutant;
+use crate::segment::index::SparseIndex;
 use crate::segment::scan::{Scan, Stop, TailSearch};
-use crate::store::replay::{Owed, Patch};
+use crate::store::replay::{JournalReplay, Patch};
 use crate::store::{Config, Damage, DamageClass};
 
-/// What recovery found, once nothing is left to do.
+/// The outcome of a completed recovery.
 #[derive(Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct RecoveryResult {
     /// Exclusive durable end.
     pub(crate) end: Offset,
-    /// Its byte position.
+    /// Byte position of `end`.
     pub(crate) position: u64,
     /// When the last frame was appended.
     pub(crate) last_time: WallTime,
-    /// The sparse index of what is intact.
-    pub(crate) index: Sparse,
+    /// Sparse index of the intact frames.
+    pub(crate) index: SparseIndex,
     /// Bytes of torn frames that were dropped.
     pub(crate) torn_bytes: u64,
-    /// Damage that must be kept; the copy may not go on.
+    /// Corruption that must be preserved. If set, the replica must be taken out of service.
     pub(crate) damage: Option<Damage>,
 }
 
-/// What the machine needs next.
+/// The I/O that recovery needs next.
 #[derive(Debug)]
-pub(crate) enum Next {
-    /// These bytes of the log.
+pub(crate) enum RecoveryStep {
+    /// Read the log at this position and length.
     Read(u64, usize),
-    /// These steps, as one job.
+    /// Run these steps as one job.
     Run(Vec<Step>),
-    /// Nothing: the verdict is ready.
+    /// The result is ready.
     Done,
 }
 
-/// Recovery of one unsealed copy's log file, open as `file`.
+/// Recovery state machine for one unsealed replica's log, open as `file`.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     meta: Meta,
     file: FileId,
     file_len: u64,
-    truncate_rot: bool,
+    truncate_corruption: bool,
     keep_tail: bool,
-    doubt_journal: bool,
+    ignore_journal_watermark: bool,
     stage: Stage,
     scan: Scan,
-    testimony: u64,
-    /// What the journal holds for this copy and is not in its place.
-    owed: Owed,
+    synced_watermark: u64,
+    /// Journaled frames of this replica that have not been written back to its log.
+    replay: JournalReplay,
     patched: bool,
-    verdict: Verdict,
+    result: RecoveryResult,
 }
 
 #[derive(Debug)]
 enum Stage {
     Scan,
-    /// A run of frames from the journal is being put in its place.
+    /// Writing journaled frames back to the log.
     Patch(Patch),
     Tail(Box<TailSearch>),
-    /// What the journal has for a copy that is out of service is being put where it belongs.
+    /// Writing journaled frames back to the log of a replica that is out of service.
     Salvage,
-    /// Writing `[at, position)` again.
+    /// Rewriting `[at, position)`.
     Rewrite {
         at: u64,
         read: Option<Bytes>,
@@ -105,73 +106,80 @@ enum Stage {
 }
 
 impl Recovery {
-    /// Starts on a log file of `file_len` bytes.
+    /// Starts recovery of a log file of `file_len` bytes.
     #[must_use]
-    pub(crate) fn new(config: &Config, meta: Meta, file: FileId, file_len: u64, owed: Owed) -> Self {
-        let verdict = Verdict {
+    pub(crate) fn new(
+        config: &Config,
+        meta: Meta,
+        file: FileId,
+        file_len: u64,
+        replay: JournalReplay,
+    ) -> Self {
+        let result = RecoveryResult {
             end: meta.base,
             position: 0,
             last_time: WallTime::default(),
-            index: Sparse::default(),
+            index: SparseIndex::default(),
             torn_bytes: 0,
             damage: None,
         };
         let scan = Scan::new(meta.identity(), 0, meta.base, file_len);
-        let (truncate_rot, keep_tail) = (config.has_bug(Bug::TruncateRot), config.has_bug(Bug::KeepTornTail));
-        let testimony = meta.durable_position;
+        let (truncate_corruption, keep_tail) =
+            (config.has_mutant(Mutant::TruncateCorruption), config.has_mutant(Mutant::KeepTornTail));
+        let synced_watermark = meta.durable_position;
         let mut recovery = Self {
             meta,
             file,
             file_len,
-            truncate_rot,
+            truncate_corruption,
             keep_tail,
-            doubt_journal: config.has_bug(Bug::DoubtJournal),
+            ignore_journal_watermark: config.has_mutant(Mutant::IgnoreJournalWatermark),
             stage: Stage::Scan,
             scan,
-            testimony,
-            // An earlier life may have put some in their place and been killed before its sync.
-            patched: !owed.patches.is_empty(),
-            owed,
-            verdict,
+            synced_watermark,
+            // A previous process may have replayed some patches and been killed before its fsync.
+            patched: !replay.patches.is_empty(),
+            replay,
+            result,
         };
         recovery.after_scan();
         recovery
     }
 
-    /// What to do now. Call again after each [`read`](Self::read) and after each job has succeeded.
+    /// Returns the next step. Call again after each [`on_read`](Self::on_read) and each successful job.
     #[must_use]
-    pub(crate) fn advance(&mut self) -> Next {
+    pub(crate) fn advance(&mut self) -> RecoveryStep {
         let file = self.file;
         match &mut self.stage {
-            Stage::Scan => wanted(self.scan.wants()),
+            Stage::Scan => read_step(self.scan.next_read()),
             Stage::Patch(patch) => {
                 let write = Step::Write { file, at: patch.position, data: vec![patch.bytes.clone()] };
                 self.file_len = self.file_len.max(patch.position + patch.bytes.len() as u64);
                 self.patched = true;
-                let (position, end) = (self.verdict.position, self.verdict.end);
+                let (position, end) = (self.result.position, self.result.end);
                 self.scan = Scan::new(self.meta.identity(), position, end, self.file_len);
                 self.stage = Stage::Scan;
-                Next::Run(vec![write])
+                RecoveryStep::Run(vec![write])
             }
-            Stage::Tail(search) => wanted(search.wants()),
+            Stage::Tail(search) => read_step(search.next_read()),
             Stage::Salvage => {
                 self.stage = Stage::Done;
                 let write = |patch: Patch| Step::Write { file, at: patch.position, data: vec![patch.bytes] };
                 let mut steps: Vec<Step> =
-                    std::mem::take(&mut self.owed.patches).into_iter().map(write).collect();
+                    std::mem::take(&mut self.replay.patches).into_iter().map(write).collect();
                 steps.push(Step::Sync(file));
-                Next::Run(steps)
+                RecoveryStep::Run(steps)
             }
-            Stage::Rewrite { at, read: None, .. } if *at < self.verdict.position => {
-                let left = usize::try_from(self.verdict.position - *at).unwrap_or(usize::MAX);
-                Next::Read(*at, left.min(SCAN_WINDOW_BYTES))
+            Stage::Rewrite { at, read: None, .. } if *at < self.result.position => {
+                let remaining = usize::try_from(self.result.position - *at).unwrap_or(usize::MAX);
+                RecoveryStep::Read(*at, remaining.min(SCAN_WINDOW_BYTES))
             }
             Stage::Rewrite { at, read: Some(data), .. } => {
                 let write = Step::Write { file, at: *at, data: vec![data.clone()] };
                 *at += data.len() as u64;
                 let Stage::Rewrite { read, .. } = &mut self.stage else { unreachable!("matched above") };
                 *read = None;
-                Next::Run(vec![write])
+                RecoveryStep::Run(vec![write])
             }
             Stage::Rewrite { read: None, erase: (from, to), .. } => {
                 let (at, len) = (*from, *to - *from);
@@ -180,40 +188,40 @@ impl Recovery {
                 if len == 0 {
                     steps.remove(0);
                 }
-                Next::Run(steps)
+                RecoveryStep::Run(steps)
             }
             Stage::Sync => {
                 self.stage = Stage::Done;
-                Next::Done
+                RecoveryStep::Done
             }
-            Stage::Done => Next::Done,
+            Stage::Done => RecoveryStep::Done,
         }
     }
 
-    /// Takes the bytes last wanted.
-    pub(crate) fn read(&mut self, data: Bytes) {
+    /// Consumes the result of the last requested read.
+    pub(crate) fn on_read(&mut self, data: Bytes) {
         match &mut self.stage {
             Stage::Scan => {
-                let (index, testimony) = (&mut self.verdict.index, &mut self.testimony);
-                let last_time = &mut self.verdict.last_time;
+                let (index, synced_watermark) = (&mut self.result.index, &mut self.synced_watermark);
+                let last_time = &mut self.result.last_time;
                 self.scan.feed(data, &mut |found| {
-                    *testimony = (*testimony).max(found.durable_before);
+                    *synced_watermark = (*synced_watermark).max(found.durable_before);
                     *last_time = (*last_time).max(found.header.append_time);
-                    index.note(found.entry());
+                    index.add_frame(found.entry());
                     true
                 });
                 self.after_scan();
             }
             Stage::Tail(search) => {
                 search.feed(&data);
-                if search.wants().is_none() {
+                if search.next_read().is_none() {
                     self.after_tail();
                 }
             }
             Stage::Rewrite { read, at, .. } => {
                 if data.is_empty() {
-                    // The file shrank under us; what is left of the range cannot be made durable.
-                    *at = self.verdict.position;
+                    // The file shrank unexpectedly, so the rest of the range cannot be made durable.
+                    *at = self.result.position;
                 }
                 *read = Some(data).filter(|data| !data.is_empty());
             }
@@ -221,16 +229,15 @@ impl Recovery {
         }
     }
 
-    /// Bytes of the log file.
     #[must_use]
     pub(crate) fn file_len(&self) -> u64 {
         self.file_len
     }
 
-    /// The verdict. Only after [`Next::Done`].
+    /// Valid only after [`RecoveryStep::Done`].
     #[must_use]
-    pub(crate) fn into_verdict(self) -> Verdict {
-        self.verdict
+    pub(crate) fn into_result(self) -> RecoveryResult {
+        self.result
     }
 
     fn after_scan(&mut self) {
@@ -239,12 +246,12 @@ impl Recovery {
             Some(Stop::Limit { position, end }) => (position, end),
             Some(Stop::Bad(damage)) => (damage.position, damage.offset),
         };
-        self.verdict.position = position;
-        self.verdict.end = end;
+        self.result.position = position;
+        self.result.end = end;
         let covers =
             |patch: &Patch| (patch.position..patch.position + patch.bytes.len() as u64).contains(&position);
-        if let Some(at) = self.owed.patches.iter().position(covers) {
-            self.stage = Stage::Patch(self.owed.patches.remove(at));
+        if let Some(at) = self.replay.patches.iter().position(covers) {
+            self.stage = Stage::Patch(self.replay.patches.remove(at));
             return;
         }
         self.stage = Stage::Tail(Box::new(TailSearch::new(self.meta.identity(), position, self.file_len)));
@@ -255,45 +262,46 @@ impl Recovery {
 
     fn after_tail(&mut self) {
         let Stage::Tail(search) = std::mem::replace(&mut self.stage, Stage::Done) else { return };
-        let synced = self.testimony.max(search.testimony);
-        let position = self.verdict.position;
+        let synced = self.synced_watermark.max(search.synced_watermark);
+        let position = self.result.position;
         let class = match self.scan.stop() {
             Some(Stop::Bad(damage)) => damage.class,
-            Some(Stop::Limit { .. }) | None => DamageClass::Short,
+            Some(Stop::Limit { .. }) | None => DamageClass::Truncated,
         };
-        let journaled = if self.doubt_journal { 0 } else { self.journaled() };
-        let rotten = position < synced.max(journaled) && !self.truncate_rot;
-        if rotten || class == DamageClass::Unsupported {
-            self.verdict.damage = Some(Damage { position, offset: self.verdict.end, class, resumes: None });
-            self.stage = self.salvage();
+        let journal_watermark = if self.ignore_journal_watermark { 0 } else { self.journal_watermark() };
+        let corrupt = position < synced.max(journal_watermark) && !self.truncate_corruption;
+        if corrupt || class == DamageClass::Unsupported {
+            self.result.damage = Some(Damage { position, offset: self.result.end, class, resume_at: None });
+            self.stage = self.salvage_stage();
             return;
         }
-        self.verdict.torn_bytes = search.reach - position;
-        if self.meta.latched.is_some() {
-            self.stage = self.salvage();
+        self.result.torn_bytes = search.frames_end - position;
+        if self.meta.quarantined.is_some() {
+            self.stage = self.salvage_stage();
             return;
         }
-        if position <= synced && search.clean && search.reach == position && !self.patched {
+        if position <= synced && search.clean && search.frames_end == position && !self.patched {
             return;
         }
-        // A header cut by the crash decodes nowhere, but is not left to confuse a person either.
+        // A torn header never decodes, but erase it anyway so that it does not confuse manual inspection.
         let header_end =
             if search.clean { position } else { self.file_len.min(position + HEADER_BYTES as u64) };
-        let erase_to = if self.keep_tail { position } else { search.reach.max(header_end) };
+        let erase_to = if self.keep_tail { position } else { search.frames_end.max(header_end) };
         self.stage = Stage::Rewrite { at: synced.min(position), read: None, erase: (position, erase_to) };
     }
 
-    /// How far the journal says that the log was durable, in one place or the other.
-    fn journaled(&self) -> u64 {
-        let before = self.owed.patches.iter().map(|patch| patch.position);
-        before.max().unwrap_or(0).max(self.owed.must_reach)
+    /// The log position below which the journal proves the data was durable, in either the log file or the
+    /// journal.
+    fn journal_watermark(&self) -> u64 {
+        let starts = self.replay.patches.iter().map(|patch| patch.position);
+        starts.max().unwrap_or(0).max(self.replay.durable_end)
     }
 
-    fn salvage(&self) -> Stage {
-        if self.owed.patches.is_empty() && !self.patched { Stage::Done } else { Stage::Salvage }
+    fn salvage_stage(&self) -> Stage {
+        if self.replay.patches.is_empty() && !self.patched { Stage::Done } else { Stage::Salvage }
     }
 }
 
-fn wanted(bytes: Option<(u64, usize)>) -> Next {
-    bytes.map_or(Next::Done, |(at, len)| Next::Read(at, len))
+fn read_step(bytes: Option<(u64, usize)>) -> RecoveryStep {
+    bytes.map_or(RecoveryStep::Done, |(at, len)| RecoveryStep::Read(at, len))
 }

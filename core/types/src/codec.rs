@@ -1,21 +1,19 @@
-//! Bounds-checked reading and writing of bytes, big-endian everywhere.
+//! Bounds-checked big-endian encoding and decoding.
 //!
-//! A [`Reader`] never allocates for a length or count it has not checked against the bytes that remain, and
-//! a decoder ends with [`Reader::finish`], so that it consumes its input exactly. Shared by the client
-//! protocol, the disk formats and the replicated state.
+//! A [`Reader`] checks every length and count against the remaining input before anything is allocated for
+//! it. Decoders end with [`Reader::finish`] to reject trailing bytes. The client protocol, the disk formats
+//! and the replicated state all use this module.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The input ends inside a field.
     #[error("the input ends inside a field")]
-    Short,
-    /// Bytes are left over after the last field.
+    Truncated,
     #[error("bytes are left over after the last field")]
     Trailing,
-    /// A tag, length or value that is not allowed where it stands.
+    /// The named tag, length or value is not allowed at this position.
     #[error("{0} is not valid")]
     Invalid(&'static str),
 }
@@ -27,74 +25,68 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// A reader over all of `bytes`.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         Self { rest: bytes }
     }
 
-    /// Bytes not read yet.
+    /// Number of unread bytes.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// Succeeds only when everything was read.
+    /// Fails with [`Error::Trailing`] unless all input was consumed.
     pub fn finish(self) -> Result<(), Error> {
         if self.rest.is_empty() { Ok(()) } else { Err(Error::Trailing) }
     }
 
-    fn need(&self, len: usize) -> Result<(), Error> {
-        if self.rest.len() < len { Err(Error::Short) } else { Ok(()) }
+    fn require(&self, len: usize) -> Result<(), Error> {
+        if self.rest.len() < len { Err(Error::Truncated) } else { Ok(()) }
     }
 
-    /// One byte.
     pub fn u8(&mut self) -> Result<u8, Error> {
-        self.need(1)?;
+        self.require(1)?;
         Ok(self.rest.get_u8())
     }
 
-    /// Two bytes.
     pub fn u16(&mut self) -> Result<u16, Error> {
-        self.need(2)?;
+        self.require(2)?;
         Ok(self.rest.get_u16())
     }
 
-    /// Four bytes.
     pub fn u32(&mut self) -> Result<u32, Error> {
-        self.need(4)?;
+        self.require(4)?;
         Ok(self.rest.get_u32())
     }
 
-    /// Eight bytes.
     pub fn u64(&mut self) -> Result<u64, Error> {
-        self.need(8)?;
+        self.require(8)?;
         Ok(self.rest.get_u64())
     }
 
-    /// Sixteen bytes.
     pub fn u128(&mut self) -> Result<u128, Error> {
-        self.need(16)?;
+        self.require(16)?;
         Ok(self.rest.get_u128())
     }
 
-    /// A byte that must be 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     pub fn bool(&mut self) -> Result<bool, Error> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Error::Invalid("a truth value")),
+            _ => Err(Error::Invalid("a boolean")),
         }
     }
 
-    /// An unsigned integer of 1 to 10 bytes, seven bits each, lowest first; only the shortest form is valid,
-    /// so a value has one encoding.
+    /// Reads an unsigned LEB128 integer of 1 to 10 bytes. Only the shortest form is valid, so each value has
+    /// one encoding.
     pub fn varint(&mut self) -> Result<u64, Error> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
             let byte = self.u8()?;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
+            // The tenth byte holds only one bit.
             if shift == 63 && bits > 1 {
                 return Err(Error::Invalid("a varint"));
             }
@@ -107,25 +99,25 @@ impl Reader {
         Err(Error::Invalid("a varint"))
     }
 
-    /// The next `len` bytes as a shared slice.
+    /// Returns the next `len` bytes without copying.
     pub fn take(&mut self, len: usize) -> Result<Bytes, Error> {
-        self.need(len)?;
+        self.require(len)?;
         Ok(self.rest.split_to(len))
     }
 
-    /// `length:u32` and that many bytes.
+    /// Reads `length:u32 bytes`.
     pub fn blob(&mut self) -> Result<Bytes, Error> {
         let len = self.u32()? as usize;
         self.take(len)
     }
 
-    /// `00` for null, or `01 length:u32 bytes`.
+    /// Reads `00` (null) or `01 length:u32 bytes`.
     pub fn opt_blob(&mut self) -> Result<Option<Bytes>, Error> {
         if self.bool()? { self.blob().map(Some) } else { Ok(None) }
     }
 
-    /// A `u32` count of items that take at least `item_bytes_min` bytes each; a count the remaining bytes
-    /// cannot hold is refused, so the caller may allocate for it.
+    /// Reads a `u32` count of items that are each at least `item_bytes_min` bytes long. Rejects a count that
+    /// cannot fit in the remaining input, so the caller can safely allocate for it.
     pub fn count(&mut self, item_bytes_min: usize) -> Result<usize, Error> {
         let count = self.u32()? as usize;
         match count.checked_mul(item_bytes_min.max(1)) {
@@ -135,17 +127,17 @@ impl Reader {
     }
 }
 
-/// Writes fields to the end of a growing buffer.
+/// Appends fields to a buffer.
 pub trait Writer {
-    /// `length:u32` and the bytes. Panics above 4 GiB, which every caller's limit excludes.
+    /// Writes `length:u32 bytes`. Panics above 4 GiB, which every caller's limits rule out.
     fn put_blob(&mut self, bytes: &[u8]);
-    /// `00` for null, or `01 length:u32 bytes`.
+    /// Writes `00` (null) or `01 length:u32 bytes`.
     fn put_opt_blob(&mut self, bytes: Option<&[u8]>);
-    /// A list's `u32` count.
+    /// Writes a list length as a `u32`.
     fn put_count(&mut self, count: usize);
-    /// The shortest form of what [`Reader::varint`] reads.
+    /// Writes the shortest LEB128 encoding; see [`Reader::varint`].
     fn put_varint(&mut self, value: u64);
-    /// `00` or `01`.
+    /// Writes `00` or `01`.
     fn put_bool(&mut self, value: bool);
 }
 
@@ -187,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_the_rest_cannot_hold_is_refused_before_it_is_used() {
+    fn count_larger_than_input_is_rejected() {
         let mut reader = Reader::new(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 1, 2, 3]));
         assert_eq!(reader.count(17), Err(Error::Invalid("a count")));
     }
@@ -212,16 +204,16 @@ mod tests {
             assert_eq!(reader.varint(), Ok(value));
             assert_eq!(reader.finish(), Ok(()));
         }
-        let refused: [&'static [u8]; 4] = [&[0x80, 0], &[0xff, 0x80, 0], &[0xff; 11], &[0xff; 9]];
-        for bytes in refused {
+        let invalid: [&'static [u8]; 4] = [&[0x80, 0], &[0xff, 0x80, 0], &[0xff; 11], &[0xff; 9]];
+        for bytes in invalid {
             assert!(Reader::new(Bytes::from_static(bytes)).varint().is_err(), "{bytes:?}");
         }
     }
 
     #[test]
-    fn leftovers_and_other_tags_are_refused() {
+    fn trailing_bytes_and_unknown_tags_are_rejected() {
         assert_eq!(Reader::new(Bytes::from_static(&[0])).finish(), Err(Error::Trailing));
         assert!(Reader::new(Bytes::from_static(&[2])).opt_blob().is_err());
-        assert_eq!(Reader::new(Bytes::from_static(&[1, 0, 0, 0, 5, 1])).opt_blob(), Err(Error::Short));
+        assert_eq!(Reader::new(Bytes::from_static(&[1, 0, 0, 0, 5, 1])).opt_blob(), Err(Error::Truncated));
     }
 }

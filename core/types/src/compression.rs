@@ -1,24 +1,24 @@
-//! How the records of a batch are packed: named here, done elsewhere (`core/compression`).
+//! Compression codec identifiers. The codecs themselves are in `core/compression`.
 
-/// How the records of one batch are packed, on the wire and where they are stored.
+/// The compression codec of a batch, both on the wire and on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Compression {
-    /// They lie as they are.
+    /// Uncompressed.
     #[default]
     None,
-    /// One block of LZ4: little work, for a small gain.
+    /// One LZ4 block: low CPU cost, lower ratio.
     Lz4,
-    /// One frame of Zstandard: more work, for a greater gain.
+    /// One Zstandard frame: higher CPU cost, higher ratio.
     Zstd,
 }
 
 impl Compression {
-    /// Every way, by number.
+    /// All codecs, indexed by id.
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
-    /// The bits of a batch's flags that hold the number.
+    /// The bits of a batch's flags that hold the codec id.
     pub const MASK: u8 = 0b111;
 
-    /// The number, on the wire and on disk: below 8, never changed and never used again for another way.
+    /// The codec id on the wire and on disk. Ids are below 8 and are never changed or reused.
     #[must_use]
     pub const fn id(self) -> u8 {
         match self {
@@ -28,13 +28,13 @@ impl Compression {
         }
     }
 
-    /// The way with that number, if this build knows it.
+    /// Returns the codec with this id, or `None` if this build does not support it.
     #[must_use]
     pub fn from_id(id: u8) -> Option<Self> {
         Self::ALL.get(usize::from(id)).copied()
     }
 
-    /// What it is called in options and documents.
+    /// The name used in options and documentation.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -44,7 +44,6 @@ impl Compression {
         }
     }
 
-    /// Whether the records lie as they are.
     #[must_use]
     pub fn is_none(self) -> bool {
         self == Self::None
@@ -56,13 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_frozen_and_match_both_ways() {
-        let frozen: Vec<(u8, &str)> = Compression::ALL.iter().map(|way| (way.id(), way.name())).collect();
+    fn codec_ids_are_stable_and_round_trip() {
+        let frozen: Vec<(u8, &str)> =
+            Compression::ALL.iter().map(|codec| (codec.id(), codec.name())).collect();
         assert_eq!(frozen, [(0, "none"), (1, "lz4"), (2, "zstd")]);
         for id in 0..=u8::MAX {
-            let known = Compression::ALL.into_iter().find(|way| way.id() == id);
+            let known = Compression::ALL.into_iter().find(|codec| codec.id() == id);
             assert_eq!(Compression::from_id(id), known);
-            assert!(known.is_none_or(|way| way.id() & !Compression::MASK == 0));
+            assert!(known.is_none_or(|codec| codec.id() & !Compression::MASK == 0));
         }
     }
 }

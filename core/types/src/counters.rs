@@ -1,4 +1,4 @@
-//! Counters that order decisions: one newtype each, so that none is ever compared with another kind.
+//! Monotonic counters. Each is a distinct newtype, so different kinds cannot be compared by accident.
 
 use std::fmt;
 
@@ -9,13 +9,13 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The value nothing has counted up yet.
+            /// The initial value.
             pub const ZERO: Self = Self(0);
 
-            /// The next value. Panics on overflow: 2^64 steps are not reached by counting.
+            /// Returns the next value. Panics on overflow, which increments of one cannot reach in practice.
             #[must_use]
             pub fn next(self) -> Self {
-                Self(self.0.checked_add(1).expect("a counter that steps by one never reaches 2^64"))
+                Self(self.0.checked_add(1).expect("a counter incremented by one never reaches 2^64"))
             }
         }
 
@@ -36,11 +36,11 @@ counter! {
     RaftIndex
 }
 counter! {
-    /// A segment's epoch: registration gives 1, each fence raises it, and a copy refuses lower ones.
+    /// A segment's epoch. It is 1 at registration and each fence raises it. Replicas reject lower epochs.
     Epoch
 }
 counter! {
-    /// Life of a node as its peers see it; survives restarts and only grows.
+    /// A node's incarnation number as seen by its peers. It only increases, including across restarts.
     Incarnation
 }
 counter! {

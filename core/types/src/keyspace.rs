@@ -1,15 +1,14 @@
-//! Keys to positions, and slices of the keyspace: which range a key belongs to, before and after any split
-//! or merge.
+//! Key hashing and keyspace spans, which determine the range that owns a key across splits and merges.
 //!
-//! The key hash is **xxHash32 with seed 0 over the raw key bytes** ([`KeyHash::Xxh32`], identifier 1). It is
-//! frozen: routing and the filtering of an ancestor's records both depend on it, so another hash would be a
-//! new identifier stored in the topics that use it.
+//! The key hash is **xxHash32 with seed 0 over the raw key bytes** ([`KeyHash::Xxh32`], identifier 1). It
+//! must never change, because both routing and the filtering of an ancestor range's records depend on it. A
+//! different hash would need a new identifier, stored in the topics that use it.
 
 use std::fmt;
 
 use xxhash_rust::xxh32::xxh32;
 
-/// Which hash places a topic's keys; stored with the topic and fixed for its life.
+/// The hash function that partitions a topic's keys. It is stored with the topic and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyHash {
     /// xxHash32, seed 0.
@@ -25,7 +24,7 @@ impl KeyHash {
         }
     }
 
-    /// The hash with that identifier, if this build knows it.
+    /// Returns the hash with this identifier, or `None` if this build does not support it.
     #[must_use]
     pub fn from_id(id: u8) -> Option<Self> {
         (id == 1).then_some(Self::Xxh32)
@@ -40,18 +39,18 @@ impl KeyHash {
     }
 }
 
-/// A place in a keyspace: `0 <= position < size`.
+/// A hash slot in a keyspace: `0 <= position < size`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u32);
 
-/// A topic's keyspace: a power of two of positions, 2 to 2^32.
+/// A topic's keyspace. The number of positions is a power of two from 2 to 2^32.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Keyspace {
     bits: u8,
 }
 
 impl Keyspace {
-    /// Width used when the creator names none.
+    /// Width used when the create request does not specify one.
     pub const DEFAULT_BITS: u8 = 16;
 
     /// A keyspace of `2^bits` positions; `None` unless `bits` is 1 to 32.
@@ -60,7 +59,7 @@ impl Keyspace {
         (1..=32).contains(&bits).then_some(Self { bits })
     }
 
-    /// The keyspace a client asked for: 0 means the default width; `None` above 32.
+    /// Interprets a client-requested width: 0 selects the default, and values above 32 return `None`.
     #[must_use]
     pub fn requested(bits: u8) -> Option<Self> {
         Self::from_bits(if bits == 0 { Self::DEFAULT_BITS } else { bits })
@@ -78,13 +77,13 @@ impl Keyspace {
         1 << self.bits
     }
 
-    /// The slice that covers every position.
+    /// The span that covers every position.
     #[must_use]
-    pub fn whole(self) -> KeySpan {
+    pub fn full_span(self) -> KeySpan {
         KeySpan { start: 0, end: self.size() }
     }
 
-    /// Where a key lies. Null is not a key: see [`KeySpan::keyless_position`].
+    /// Hashes a key to its position. For null keys, see [`KeySpan::keyless_position`].
     #[must_use]
     pub fn position(self, hash: KeyHash, key: &[u8]) -> Position {
         let mask = u32::try_from(self.size() - 1).expect("a keyspace has at most 2^32 positions");
@@ -92,7 +91,7 @@ impl Keyspace {
     }
 }
 
-/// A half-open slice `[start, end)` of a keyspace: a power-of-two block aligned to its own size.
+/// A half-open interval `[start, end)` of a keyspace: a power-of-two block aligned to its own size.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeySpan {
     start: u64,
@@ -100,8 +99,7 @@ pub struct KeySpan {
 }
 
 impl KeySpan {
-    /// The block `[start, end)`; `None` unless it is a non-empty power-of-two size, aligned to it, and inside
-    /// `2^32` positions.
+    /// Returns `None` unless the size is a power of two, `start` is aligned to it, and `end <= 2^32`.
     #[must_use]
     pub fn new(start: u64, end: u64) -> Option<Self> {
         let size = end.checked_sub(start)?;
@@ -127,13 +125,12 @@ impl KeySpan {
         self.end - self.start
     }
 
-    /// Whether `position` lies inside.
     #[must_use]
     pub fn contains(self, position: Position) -> bool {
         (self.start..self.end).contains(&u64::from(position.0))
     }
 
-    /// Whether every position of `other` lies inside.
+    /// Whether this span contains every position of `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         self.start <= other.start && other.end <= self.end
@@ -149,14 +146,14 @@ impl KeySpan {
         Some((Self { start: self.start, end: middle }, Self { start: middle, end: self.end }))
     }
 
-    /// The block that it is a half of; `None` for all `2^32` positions.
+    /// The span of which this is one half, or `None` if this span covers all `2^32` positions.
     #[must_use]
-    pub fn doubled(self) -> Option<Self> {
+    pub fn parent(self) -> Option<Self> {
         let start = self.start & !self.size();
         Self::new(start, start + 2 * self.size())
     }
 
-    /// Whether the two are the halves of one aligned block. Symmetric; nothing is its own buddy.
+    /// Whether the spans are the two halves of one aligned block. The relation is symmetric and irreflexive.
     #[must_use]
     pub fn is_buddy_of(self, other: Self) -> bool {
         self.size() == other.size() && self.start ^ self.size() == other.start
@@ -169,12 +166,13 @@ impl KeySpan {
             .then(|| Self { start: self.start.min(other.start), end: self.end.max(other.end) })
     }
 
-    /// Where a record without a key counts as lying, for the filter of later splits: it depends only on
-    /// stored facts (this slice, the record's offset), so exactly one descendant owns the record.
+    /// The position assigned to a keyless record when filtering after a split. It depends only on this span
+    /// and the record's offset, both of which are persistent, so exactly one descendant range owns the
+    /// record.
     #[must_use]
     pub fn keyless_position(self, hash: KeyHash, offset: crate::Offset) -> Position {
-        let spread = u64::from(hash.of(&offset.0.to_be_bytes())) % self.size();
-        Position(u32::try_from(self.start + spread).expect("a position lies below 2^32"))
+        let slot = u64::from(hash.of(&offset.0.to_be_bytes())) % self.size();
+        Position(u32::try_from(self.start + slot).expect("a position is below 2^32"))
     }
 }
 
@@ -192,7 +190,8 @@ mod tests {
     use super::*;
     use crate::Offset;
 
-    /// Vectors published for xxHash32 with seed 0: a build that disagrees would lose records from view.
+    /// Published xxHash32 test vectors for seed 0. A build that hashed differently would hide records from
+    /// consumers.
     #[test]
     fn the_key_hash_is_frozen() {
         let vectors: [(&[u8], u32); 6] = [
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_stored_identifiers_name_a_hash() {
+    fn unknown_hash_ids_are_rejected() {
         assert_eq!(KeyHash::from_id(KeyHash::Xxh32.id()), Some(KeyHash::Xxh32));
         for id in (0..=u8::MAX).filter(|id| *id != 1) {
             assert_eq!(KeyHash::from_id(id), None);
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn widths_are_1_to_32_and_0_asks_for_the_default() {
+    fn widths_are_1_to_32_and_0_selects_the_default() {
         assert_eq!(Keyspace::from_bits(0), None);
         assert_eq!(Keyspace::from_bits(33), None);
         assert_eq!(Keyspace::requested(33), None);
@@ -243,14 +242,15 @@ mod tests {
     }
 
     fn span() -> impl Strategy<Value = KeySpan> {
-        (0_u32..=32).prop_flat_map(|log| {
-            (0_u64..1 << (32 - log)).prop_map(move |at| KeySpan::new(at << log, (at + 1) << log).unwrap())
+        (0_u32..=32).prop_flat_map(|size_log2| {
+            (0_u64..1 << (32 - size_log2))
+                .prop_map(move |at| KeySpan::new(at << size_log2, (at + 1) << size_log2).unwrap())
         })
     }
 
     proptest! {
         #[test]
-        fn halves_tile_the_block_and_merge_back(span in span(), at in any::<u64>()) {
+        fn halves_partition_the_span_and_merge_back(span in span(), at in any::<u64>()) {
             prop_assume!(span.size() > 1);
             let (low, high) = span.split().unwrap();
             prop_assert_eq!((low.start(), low.end(), high.end()), (span.start(), high.start(), span.end()));
@@ -274,26 +274,26 @@ mod tests {
         }
 
         #[test]
-        fn nothing_is_its_own_buddy_and_every_lesser_block_has_one(span in span()) {
+        fn every_span_except_the_root_has_a_distinct_buddy(span in span()) {
             prop_assert!(!span.is_buddy_of(span));
             let buddy = KeySpan::new(span.start() ^ span.size(), (span.start() ^ span.size()) + span.size());
             prop_assert_eq!(buddy.is_some_and(|buddy| span.is_buddy_of(buddy)), span.size() < 1 << 32);
         }
 
         #[test]
-        fn blocks_nest_or_lie_apart(a in span(), b in span()) {
-            let apart = a.end() <= b.start() || b.end() <= a.start();
-            prop_assert!(apart || a.covers(b) || b.covers(a));
+        fn spans_are_nested_or_disjoint(a in span(), b in span()) {
+            let disjoint = a.end() <= b.start() || b.end() <= a.start();
+            prop_assert!(disjoint || a.covers(b) || b.covers(a));
         }
 
         #[test]
         fn every_key_has_one_position_in_the_keyspace(keyspace in keyspace(), key in any::<Vec<u8>>()) {
             let position = keyspace.position(KeyHash::Xxh32, &key);
-            prop_assert!(keyspace.whole().contains(position));
+            prop_assert!(keyspace.full_span().contains(position));
             prop_assert_eq!(u64::from(position.0), u64::from(xxh32(&key, 0)) % keyspace.size());
         }
 
-        // A record without a key stays inside its range, so at every level of splitting one child owns it.
+        // A keyless record's position is inside its range, so exactly one child owns it after each split.
         #[test]
         fn a_keyless_record_has_one_owner_at_every_level(span in span(), offset in any::<u64>()) {
             let position = span.keyless_position(KeyHash::Xxh32, Offset(offset));

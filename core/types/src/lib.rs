@@ -1,8 +1,8 @@
-//! The words every other crate uses.
+//! Basic types shared by all other crates.
 //!
-//! Owns names and numbers of things, the arithmetic of keyspaces, quorums and offsets, the client's
-//! cursor, and bounds-checked reading and writing of bytes. Knows nothing of protocols, files or time
-//! sources. Sees no other crate of the product.
+//! Contains names and ids, keyspace, quorum and offset arithmetic, the client cursor, and a bounds-checked
+//! byte codec. This crate knows nothing about protocols, files or clocks, and depends on no other workspace
+//! crate.
 
 pub mod codec;
 pub mod compression;
@@ -26,6 +26,6 @@ pub use ids::{
 };
 pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
-pub use producer::{ProducerEpoch, ProducerId, Stamp};
-pub use ring::{Ring, RingArc};
+pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
+pub use ring::{Ring, TokenRange};
 pub use time::{Instant, WallTime};

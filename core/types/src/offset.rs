@@ -1,8 +1,9 @@
-//! Places inside a range.
+//! Record offsets within a range.
 
 use std::fmt;
 
-/// A record's place in its range, from 0, contiguous across the range's segments. Never shown to a client.
+/// A record's offset in its range. Offsets start at 0, are contiguous across segments, and are never exposed
+/// to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(pub u64);
 
@@ -10,19 +11,19 @@ impl Offset {
     /// The first record of every range.
     pub const ZERO: Self = Self(0);
 
-    /// The offset `count` records further on, or `None` past the end of what can be counted.
+    /// Advances by `count` records, or returns `None` on overflow.
     #[must_use]
     pub fn checked_add(self, count: u64) -> Option<Self> {
         self.0.checked_add(count).map(Self)
     }
 
-    /// The offset `count` records further on. Panics on overflow; for counts that were already accepted.
+    /// Advances by `count` records. Panics on overflow, so use it only for validated counts.
     #[must_use]
     pub fn plus(self, count: u64) -> Self {
-        self.checked_add(count).expect("offsets that were assigned by counting records do not overflow")
+        self.checked_add(count).expect("validated record counts do not overflow an offset")
     }
 
-    /// How many records lie in `[earlier, self)`; 0 when `earlier` is not earlier.
+    /// Number of records in `[earlier, self)`, saturating at 0.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

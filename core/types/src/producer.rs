@@ -1,53 +1,54 @@
-//! Who produced a batch, and which of its batches it is: what lets a broker tell a repetition from a new request.
+//! Idempotent producer ids and sequence numbers, which let a broker distinguish a retry from a new request.
 //!
-//! Owns the words and the arithmetic on them. What is remembered of producers, and for how long, is the broker's;
-//! `docs/idempotence.md` says why it is enough.
+//! The broker owns the deduplication state and its expiry. `docs/developers/idempotence.md` explains why that state is
+//! sufficient.
 
 use crate::WallTime;
 use crate::keyspace::{Keyspace, Position};
 
-/// A producer. Drawn at random, so that nobody can guess another's; 0 is nobody.
+/// Identifies a producer. Ids are random so that they cannot be guessed; 0 means no producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerId(pub u64);
 
-/// The life of a producer, chosen by it: once a later one was seen, an earlier one is refused.
+/// A producer-chosen epoch. Once a broker has seen an epoch, it rejects lower ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerEpoch(pub u32);
 
-/// One request of a producer. Whatever carries the same producer, epoch and `first` is the same request, sent again.
+/// Identifies one request of an idempotent producer. Requests with the same producer, epoch and `first` are
+/// duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
-    /// Who.
+pub struct ProducerSequence {
     pub producer: ProducerId,
-    /// In which life.
     pub epoch: ProducerEpoch,
-    /// Sequence number of its first record; the records of a life are numbered on and on, whatever ranges they go to.
+    /// Sequence number of the first record. Records are numbered consecutively within an epoch, across all
+    /// ranges.
     pub first: u32,
-    /// Every request below this number has an outcome and is never sent again. At most `first`.
-    pub settled: u32,
-    /// When it was sent for the first time, by the clock that a broker gave its producer. Never later than the append
-    /// time of a frame of it.
-    pub born: WallTime,
-    /// The `first` of an earlier request that must not be overtaken: a range takes this one only if it has that one.
-    /// May differ between repetitions.
+    /// Every request below this sequence number has an outcome and will not be retried. At most `first`.
+    pub resolved_below: u32,
+    /// When the request was first sent, by the broker-supplied clock. Never later than the append time of any
+    /// of its frames.
+    pub first_sent_at: WallTime,
+    /// The `first` of an earlier request that must precede this one: a range accepts this request only if it
+    /// already has that one. May differ between retries.
     pub after: Option<u32>,
 }
 
-impl Stamp {
-    /// Whether a request of so many records can bear it.
+impl ProducerSequence {
+    /// Whether the fields are valid for a request of `count` records.
     #[must_use]
-    pub fn fits(&self, count: u32) -> bool {
+    pub fn is_valid_for(&self, count: u32) -> bool {
         self.producer.0 != 0
-            && self.settled <= self.first
+            && self.resolved_below <= self.first
             && self.first.checked_add(count).is_some()
-            && self.born > WallTime(0)
+            && self.first_sent_at > WallTime(0)
             && self.after.is_none_or(|after| after < self.first)
     }
 
-    /// Where its records without a key go: the same place however often and wherever it is placed.
+    /// The keyspace position for the request's keyless records. It is the same on every retry and on every
+    /// node.
     #[must_use]
     pub fn keyless_position(&self, keyspace: Keyspace) -> Position {
-        // SplitMix64's finalizer: neighbouring sequences must not lie together.
+        // The SplitMix64 finalizer spreads adjacent sequence numbers across the keyspace.
         let mut mixed = self.producer.0 ^ u64::from(self.first).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -61,28 +62,36 @@ impl Stamp {
 mod tests {
     use super::*;
 
-    fn stamp(first: u32) -> Stamp {
+    fn sequence(first: u32) -> ProducerSequence {
         let (producer, epoch) = (ProducerId(7), ProducerEpoch(1));
-        Stamp { after: None, producer, epoch, first, settled: 0, born: WallTime(1) }
+        ProducerSequence {
+            after: None,
+            producer,
+            epoch,
+            first,
+            resolved_below: 0,
+            first_sent_at: WallTime(1),
+        }
     }
 
     #[test]
-    fn a_stamp_that_cannot_be_is_seen() {
-        assert!(stamp(5).fits(3) && stamp(u32::MAX - 3).fits(3));
-        assert!(!stamp(u32::MAX - 3).fits(4));
-        assert!(!Stamp { producer: ProducerId(0), ..stamp(5) }.fits(1));
-        assert!(!Stamp { settled: 6, ..stamp(5) }.fits(1));
-        assert!(!Stamp { born: WallTime(0), ..stamp(5) }.fits(1));
+    fn invalid_sequences_are_detected() {
+        assert!(sequence(5).is_valid_for(3) && sequence(u32::MAX - 3).is_valid_for(3));
+        assert!(!sequence(u32::MAX - 3).is_valid_for(4));
+        assert!(!ProducerSequence { producer: ProducerId(0), ..sequence(5) }.is_valid_for(1));
+        assert!(!ProducerSequence { resolved_below: 6, ..sequence(5) }.is_valid_for(1));
+        assert!(!ProducerSequence { first_sent_at: WallTime(0), ..sequence(5) }.is_valid_for(1));
     }
 
     #[test]
-    fn records_without_a_key_are_spread_and_stay_where_they_are() {
+    fn keyless_positions_are_uniform_and_stable_across_retries() {
         let keyspace = Keyspace::from_bits(3).unwrap();
         let mut hits = [0; 8];
         for first in 0..8000 {
-            let at = stamp(first).keyless_position(keyspace);
-            let again = Stamp { settled: first, born: WallTime(9), ..stamp(first) };
-            assert_eq!(again.keyless_position(keyspace), at);
+            let at = sequence(first).keyless_position(keyspace);
+            let retry =
+                ProducerSequence { resolved_below: first, first_sent_at: WallTime(9), ..sequence(first) };
+            assert_eq!(retry.keyless_position(keyspace), at);
             hits[usize::try_from(at.0).unwrap()] += 1;
         }
         assert!(hits.iter().all(|hits| (800..1200).contains(hits)), "{hits:?}");

@@ -1,4 +1,5 @@
-//! Records in wire encoding, which is also how they are stored: walked, never decoded and encoded again.
+//! The record encoding, shared by the wire and the disk. The broker scans records in place and never
+//! re-encodes them.
 //!
 //! ```text
 //! record = key:str  value:blob  timestamp:u64  headers:list<name:str value:str>
@@ -10,7 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{Error, Reader, Writer};
 use crate::limits;
 
-/// One record. All fields are opaque bytes; `timestamp` is the client's own.
+/// One record. Keys, values and headers are opaque bytes, and the client sets `timestamp`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Null and empty are different keys.
@@ -73,41 +74,40 @@ impl Record {
     }
 }
 
-/// One record found by [`Walk`]: where its bytes lie and its key, without copying anything.
+/// The location and key of one record found by [`RecordScanner`], borrowed from the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span<'a> {
-    /// First byte, relative to the start of the walk.
+    /// First byte, relative to the start of the input.
     pub start: usize,
     /// One past the last byte.
     pub end: usize,
     /// The key; `None` is null.
     pub key: Option<&'a [u8]>,
-    /// Bytes of the value alone.
+    /// Length of the value.
     pub value_bytes: usize,
 }
 
-/// Walks records laid back to back, checking every length; ends with an error at the first that does not fit.
+/// Iterates over concatenated records, checking every length. Stops after yielding the first error.
 #[derive(Clone, Debug)]
-pub struct Walk<'a> {
+pub struct RecordScanner<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Walk<'a> {
-    /// A walk over all of `bytes`.
+impl<'a> RecordScanner<'a> {
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
-    /// Bytes walked so far.
+    /// Bytes scanned so far.
     #[must_use]
     pub fn position(&self) -> usize {
         self.at
     }
 
     #[inline]
-    fn step(&self) -> Result<Span<'a>, Error> {
+    fn parse_next(&self) -> Result<Span<'a>, Error> {
         let start = self.at;
         let mut at = start;
         let key = self.opt_blob(&mut at)?;
@@ -123,7 +123,7 @@ impl<'a> Walk<'a> {
 
     #[inline]
     fn fixed<const N: usize>(&self, at: &mut usize) -> Result<&'a [u8; N], Error> {
-        let bytes = self.bytes[*at..].first_chunk::<N>().ok_or(Error::Short)?;
+        let bytes = self.bytes[*at..].first_chunk::<N>().ok_or(Error::Truncated)?;
         *at += N;
         Ok(bytes)
     }
@@ -131,7 +131,7 @@ impl<'a> Walk<'a> {
     #[inline]
     fn blob(&self, at: &mut usize) -> Result<&'a [u8], Error> {
         let len = u32::from_be_bytes(*self.fixed::<4>(at)?) as usize;
-        let bytes = self.bytes[*at..].get(..len).ok_or(Error::Short)?;
+        let bytes = self.bytes[*at..].get(..len).ok_or(Error::Truncated)?;
         *at += len;
         Ok(bytes)
     }
@@ -141,12 +141,12 @@ impl<'a> Walk<'a> {
         match self.fixed::<1>(at)?[0] {
             0 => Ok(None),
             1 => self.blob(at).map(Some),
-            _ => Err(Error::Invalid("a truth value")),
+            _ => Err(Error::Invalid("a boolean")),
         }
     }
 }
 
-impl<'a> Iterator for Walk<'a> {
+impl<'a> Iterator for RecordScanner<'a> {
     type Item = Result<Span<'a>, Error>;
 
     #[inline]
@@ -154,10 +154,10 @@ impl<'a> Iterator for Walk<'a> {
         if self.at >= self.bytes.len() {
             return None;
         }
-        let step = self.step();
-        // After an error nothing that follows can be trusted to be a record.
-        self.at = step.as_ref().map_or(self.bytes.len(), |span| span.end);
-        Some(step)
+        let parsed = self.parse_next();
+        // Record boundaries are unknown after an error.
+        self.at = parsed.as_ref().map_or(self.bytes.len(), |span| span.end);
+        Some(parsed)
     }
 }
 
@@ -206,11 +206,11 @@ mod tests {
         Ok(records)
     }
 
-    /// What the walk finds must be what decoding finds, whether the bytes are good or not.
-    fn walk_agrees_with_decode(bytes: &Bytes) {
-        let spans: Result<Vec<_>, _> = Walk::new(bytes).collect();
+    /// Checks that scanning and decoding agree, for both valid and invalid input.
+    fn assert_scan_matches_decode(bytes: &Bytes) {
+        let spans: Result<Vec<_>, _> = RecordScanner::new(bytes).collect();
         let records = decode(bytes);
-        assert_eq!(spans.is_ok(), records.is_ok(), "walk {spans:?}, decode {records:?}");
+        assert_eq!(spans.is_ok(), records.is_ok(), "scan {spans:?}, decode {records:?}");
         let (Ok(spans), Ok(records)) = (spans, records) else { return };
         assert_eq!(spans.len(), records.len());
         let mut at = 0;
@@ -236,22 +236,22 @@ mod tests {
         let null_name = head(&[0, 1, 0, 0, 0, 4, 9, 9, 9, 9]);
         let null_value = head(&[1, 0, 0, 0, 4, 9, 9, 9, 9, 0]);
         for bytes in [null_name, null_value] {
-            assert!(matches!(Walk::new(&bytes).next(), Some(Err(Error::Invalid(_)))));
+            assert!(matches!(RecordScanner::new(&bytes).next(), Some(Err(Error::Invalid(_)))));
             assert!(matches!(decode(&bytes), Err(Error::Invalid(_))));
         }
     }
 
     #[test]
-    fn a_walk_ends_at_the_first_error() {
-        let mut walk = Walk::new(&[7; 40]);
-        assert_eq!(walk.next(), Some(Err(Error::Invalid("a truth value"))));
-        assert_eq!(walk.next(), None);
+    fn scan_stops_at_the_first_error() {
+        let mut scanner = RecordScanner::new(&[7; 40]);
+        assert_eq!(scanner.next(), Some(Err(Error::Invalid("a boolean"))));
+        assert_eq!(scanner.next(), None);
     }
 
     #[test]
-    fn a_header_count_nothing_backs_is_refused_at_once() {
+    fn oversized_header_count_is_rejected() {
         let bytes = Bytes::from([&[0; 13][..], &[0xff; 4]].concat());
-        assert_eq!(Walk::new(&bytes).next(), Some(Err(Error::Short)));
+        assert_eq!(RecordScanner::new(&bytes).next(), Some(Err(Error::Truncated)));
         assert!(decode(&bytes).is_err());
     }
 
@@ -269,12 +269,12 @@ mod tests {
         }
 
         #[test]
-        fn walk_agrees_on_good_records(records in prop::collection::vec(record(), 0..6)) {
-            walk_agrees_with_decode(&encode(&records));
+        fn scan_matches_decode_on_valid_records(records in prop::collection::vec(record(), 0..6)) {
+            assert_scan_matches_decode(&encode(&records));
         }
 
         #[test]
-        fn walk_agrees_on_changed_records(
+        fn scan_matches_decode_on_corrupt_records(
             records in prop::collection::vec(record(), 1..6),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
             cut in any::<prop::sample::Index>(),
@@ -284,14 +284,14 @@ mod tests {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }
-            walk_agrees_with_decode(&Bytes::from(bytes.clone()));
+            assert_scan_matches_decode(&Bytes::from(bytes.clone()));
             bytes.truncate(cut.index(bytes.len()));
-            walk_agrees_with_decode(&Bytes::from(bytes));
+            assert_scan_matches_decode(&Bytes::from(bytes));
         }
 
         #[test]
-        fn walk_agrees_on_anything(bytes in prop::collection::vec(0_u8..3, 0..120)) {
-            walk_agrees_with_decode(&Bytes::from(bytes));
+        fn scan_matches_decode_on_arbitrary_bytes(bytes in prop::collection::vec(0_u8..3, 0..120)) {
+            assert_scan_matches_decode(&Bytes::from(bytes));
         }
     }
 }

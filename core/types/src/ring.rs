@@ -1,57 +1,56 @@
-//! The hash ring: which vnode a topic's metadata belongs to.
+//! The consistent hash ring that maps each topic's metadata to a vnode.
 //!
-//! Owns the arithmetic of places, tokens and arcs, and nothing that changes by agreement: the ring that holds is
-//! a replicated table, and who may change it is decided there.
+//! This module contains only the arithmetic of hash slots, tokens and token ranges. The authoritative ring,
+//! and the rules for changing it, are part of the replicated metadata.
 //!
 //! Invariants:
-//! - a vnode has one token and a token one vnode, for as long as the vnode is on the ring;
-//! - the arcs of a ring tile it: every hash is covered by exactly one, that of the vnode it routes to;
-//! - adding a vnode takes hashes from one vnode only, and removing one gives hashes to one vnode only.
+//! - Vnodes and tokens map one to one for as long as the vnode is on the ring.
+//! - Token ranges partition the ring: each hash is in exactly one, that of the vnode it routes to.
+//! - Adding a vnode takes hashes from exactly one vnode, and removing one gives hashes to exactly one.
 
 use std::collections::BTreeMap;
 
 use crate::VnodeId;
 
-/// Number of places on the ring.
-pub const PLACES: u64 = 1 << 32;
+/// Number of hash slots on the ring.
+pub const HASH_SLOTS: u64 = 1 << 32;
 
-/// A slice of the ring of 32-bit hashes: from `after`, exclusive, to `upto`, inclusive, over the end of the
-/// ring and on from its start where need be. Equal bounds are the whole ring.
+/// The interval `(after, upto]` of 32-bit hashes, wrapping around if necessary. Equal bounds mean the whole
+/// ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RingArc {
-    /// Place of the vnode before this one; exclusive.
+pub struct TokenRange {
+    /// The previous vnode's token; exclusive.
     pub after: u32,
-    /// Place of this vnode; inclusive.
+    /// This vnode's token; inclusive.
     pub upto: u32,
 }
 
-impl RingArc {
-    /// Whether a place on the ring lies inside.
+impl TokenRange {
     #[must_use]
     pub fn covers(self, hash: u32) -> bool {
-        // Distance from the first place of the arc: the place before it is the farthest.
-        let from_first = |place: u32| place.wrapping_sub(self.after).wrapping_sub(1);
+        // Measure from the first slot of the range, so that `after` is the farthest.
+        let from_first = |slot: u32| slot.wrapping_sub(self.after).wrapping_sub(1);
         from_first(hash) <= from_first(self.upto)
     }
 
-    /// How many places it has: 1 to [`PLACES`].
+    /// Number of hash slots, from 1 to [`HASH_SLOTS`].
     #[must_use]
-    pub fn places(self) -> u64 {
+    pub fn slot_count(self) -> u64 {
         u64::from(self.upto.wrapping_sub(self.after).wrapping_sub(1)) + 1
     }
 
-    /// The place that halves it; `None` for an arc of one place.
+    /// The token that halves the range, or `None` if it has a single slot.
     #[must_use]
-    pub fn middle(self) -> Option<u32> {
-        let half = u32::try_from(self.places() / 2).expect("half of the ring counts in 32 bits");
-        (half > 0).then(|| self.after.wrapping_add(half))
+    pub fn midpoint(self) -> Option<u32> {
+        let file_index = u32::try_from(self.slot_count() / 2).expect("half the ring fits in 32 bits");
+        (file_index > 0).then(|| self.after.wrapping_add(file_index))
     }
 }
 
 /// Why a vnode was not added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum AddError {
-    /// The vnode has a token.
+    /// The vnode is already on the ring.
     #[error("already_present")]
     AlreadyPresent,
     /// Another vnode has that token.
@@ -64,7 +63,7 @@ pub enum AddError {
 #[error("not_found")]
 pub struct NotFound;
 
-/// Vnodes and their tokens. A token is the last place of its vnode's arc.
+/// Vnodes and their tokens. A token is the last hash slot of its vnode's token range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring {
     by_token: BTreeMap<u32, VnodeId>,
@@ -72,19 +71,19 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// The ring a cluster begins with: vnodes 0 to `count`, exclusive, as far apart as they can be. `None` for
-    /// no vnode.
+    /// A new cluster's ring: vnodes `0..count`, evenly spaced. Returns `None` if `count` is 0.
     #[must_use]
-    pub fn boot(count: u32) -> Option<Self> {
+    pub fn initial(count: u32) -> Option<Self> {
         let mut ring = Self::default();
         for i in 0..u64::from(count) {
-            let token = u32::try_from(i * PLACES / u64::from(count)).expect("below the number of places");
-            ring.add(VnodeId(i), token).expect("both grow with every step");
+            let token =
+                u32::try_from(i * HASH_SLOTS / u64::from(count)).expect("the token is below HASH_SLOTS");
+            ring.add(VnodeId(i), token).expect("ids and tokens strictly increase");
         }
         (count > 0).then_some(ring)
     }
 
-    /// Adds a vnode. It takes the places from the token before its own up to its own.
+    /// Adds a vnode, which takes over the slots between the previous token and its own.
     pub fn add(&mut self, vnode: VnodeId, token: u32) -> Result<(), AddError> {
         if self.tokens.contains_key(&vnode) {
             return Err(AddError::AlreadyPresent);
@@ -97,58 +96,57 @@ impl Ring {
         Ok(())
     }
 
-    /// Removes a vnode and gives its token. Its places go to the vnode behind it.
+    /// Removes a vnode and returns its token. Its slots pass to its successor.
     pub fn remove(&mut self, vnode: VnodeId) -> Result<u32, NotFound> {
         let token = self.tokens.remove(&vnode).ok_or(NotFound)?;
         self.by_token.remove(&token);
         Ok(token)
     }
 
-    /// The vnode a hash belongs to: the first with a token at or behind it, round the end of the ring. `None`
-    /// on an empty ring.
+    /// The vnode that owns `hash`: the first with a token at or after it, wrapping around. `None` on an empty
+    /// ring.
     #[must_use]
     pub fn route(&self, hash: u32) -> Option<VnodeId> {
-        let behind = self.by_token.range(hash..).next().or_else(|| self.by_token.iter().next());
-        behind.map(|(_, vnode)| *vnode)
+        let owner = self.by_token.range(hash..).next().or_else(|| self.by_token.iter().next());
+        owner.map(|(_, vnode)| *vnode)
     }
 
-    /// A vnode's token.
     #[must_use]
     pub fn token(&self, vnode: VnodeId) -> Option<u32> {
         self.tokens.get(&vnode).copied()
     }
 
-    /// The slice a vnode owns; the whole ring when it is alone.
-    pub fn arc(&self, vnode: VnodeId) -> Result<RingArc, NotFound> {
+    /// The token range that a vnode owns. A sole vnode owns the whole ring.
+    pub fn token_range(&self, vnode: VnodeId) -> Result<TokenRange, NotFound> {
         let upto = self.token(vnode).ok_or(NotFound)?;
         let before = self.by_token.range(..upto).next_back().or_else(|| self.by_token.iter().next_back());
-        before.map(|(after, _)| RingArc { after: *after, upto }).ok_or(NotFound)
+        before.map(|(after, _)| TokenRange { after: *after, upto }).ok_or(NotFound)
     }
 
-    /// The vnode that takes over when this one is removed: the next behind it, round the end of the ring. `None`
-    /// when the vnode is alone or not there.
+    /// The next vnode on the ring, which takes over if this one is removed. `None` if `vnode` is absent or
+    /// the only one.
     #[must_use]
     pub fn successor(&self, vnode: VnodeId) -> Option<VnodeId> {
         let next = self.route(self.token(vnode)?.wrapping_add(1))?;
         (next != vnode).then_some(next)
     }
 
-    /// The vnode with the largest arc, the larger id among equals. `None` on an empty ring.
+    /// The vnode with the largest token range; ties go to the larger id. `None` on an empty ring.
     #[must_use]
-    pub fn largest(&self) -> Option<(VnodeId, RingArc)> {
-        self.arcs().max_by_key(|(vnode, arc)| (arc.places(), *vnode))
+    pub fn largest(&self) -> Option<(VnodeId, TokenRange)> {
+        self.token_ranges().max_by_key(|(vnode, range)| (range.slot_count(), *vnode))
     }
 
-    /// Every vnode with its arc, in the order of tokens.
-    pub fn arcs(&self) -> impl Iterator<Item = (VnodeId, RingArc)> {
+    /// Every vnode with its token range, in token order.
+    pub fn token_ranges(&self) -> impl Iterator<Item = (VnodeId, TokenRange)> {
         let last = self.by_token.keys().next_back().copied();
         self.by_token.iter().scan(last, |before, (upto, vnode)| {
             let after = before.replace(*upto)?;
-            Some((*vnode, RingArc { after, upto: *upto }))
+            Some((*vnode, TokenRange { after, upto: *upto }))
         })
     }
 
-    /// Every vnode with its token, in the order of ids.
+    /// Every vnode with its token, in id order.
     pub fn iter(&self) -> impl Iterator<Item = (VnodeId, u32)> {
         self.tokens.iter().map(|(vnode, token)| (*vnode, *token))
     }
@@ -159,7 +157,6 @@ impl Ring {
         self.tokens.len()
     }
 
-    /// Whether there is no vnode.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty()
@@ -173,23 +170,26 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_first_ring_is_cut_evenly() {
-        assert_eq!(Ring::boot(0), None);
-        let tokens = |count| Ring::boot(count).unwrap().iter().map(|(_, token)| token).collect::<Vec<_>>();
+    fn initial_ring_is_evenly_spaced() {
+        assert_eq!(Ring::initial(0), None);
+        let tokens = |count| Ring::initial(count).unwrap().iter().map(|(_, token)| token).collect::<Vec<_>>();
         assert_eq!(tokens(1), [0]);
         assert_eq!(tokens(3), [0, 1_431_655_765, 2_863_311_530]);
         assert_eq!(tokens(4), [0, 1 << 30, 2 << 30, 3 << 30]);
     }
 
     #[test]
-    fn adding_and_removing_say_why_not() {
+    fn add_and_remove_report_errors() {
         let mut ring = Ring::default();
         assert_eq!((ring.route(7), ring.largest(), ring.successor(VnodeId(0))), (None, None, None));
-        assert_eq!(ring.arc(VnodeId(0)), Err(NotFound));
+        assert_eq!(ring.token_range(VnodeId(0)), Err(NotFound));
         ring.add(VnodeId(5), 9).unwrap();
-        assert_eq!(ring.arc(VnodeId(5)), Ok(RingArc { after: 9, upto: 9 }));
-        assert_eq!((ring.arc(VnodeId(5)).unwrap().places(), ring.successor(VnodeId(5))), (PLACES, None));
-        // The vnode is looked at before its token.
+        assert_eq!(ring.token_range(VnodeId(5)), Ok(TokenRange { after: 9, upto: 9 }));
+        assert_eq!(
+            (ring.token_range(VnodeId(5)).unwrap().slot_count(), ring.successor(VnodeId(5))),
+            (HASH_SLOTS, None)
+        );
+        // A duplicate vnode is reported before a duplicate token.
         assert_eq!(ring.add(VnodeId(5), 9), Err(AddError::AlreadyPresent));
         assert_eq!(ring.add(VnodeId(6), 9), Err(AddError::TokenTaken));
         assert_eq!(ring.remove(VnodeId(6)), Err(NotFound));
@@ -197,19 +197,19 @@ mod tests {
     }
 
     #[test]
-    fn an_arc_of_one_place_has_no_middle() {
-        assert_eq!(RingArc { after: 4, upto: 5 }.middle(), None);
-        assert_eq!(RingArc { after: u32::MAX, upto: 1 }.middle(), Some(0));
-        assert_eq!(RingArc { after: 7, upto: 7 }.middle(), Some(7 + (1 << 31)));
+    fn single_slot_range_has_no_midpoint() {
+        assert_eq!(TokenRange { after: 4, upto: 5 }.midpoint(), None);
+        assert_eq!(TokenRange { after: u32::MAX, upto: 1 }.midpoint(), Some(0));
+        assert_eq!(TokenRange { after: 7, upto: 7 }.midpoint(), Some(7 + (1 << 31)));
     }
 
-    /// Tokens crowd at the ends of the ring and around a few places, so that they meet.
-    fn a_place() -> impl Strategy<Value = u32> {
+    /// Biased towards both ends of the ring to provoke collisions and wraparound.
+    fn any_slot() -> impl Strategy<Value = u32> {
         prop_oneof![0..9_u32, u32::MAX - 9..=u32::MAX, any::<u32>()]
     }
 
-    fn a_ring() -> impl Strategy<Value = Ring> {
-        prop::collection::btree_set(a_place(), 1..12).prop_map(|tokens| {
+    fn any_ring() -> impl Strategy<Value = Ring> {
+        prop::collection::btree_set(any_slot(), 1..12).prop_map(|tokens| {
             let mut ring = Ring::default();
             for (i, token) in (0..).zip(tokens) {
                 ring.add(VnodeId(i * 7 % 13), token).unwrap();
@@ -218,8 +218,8 @@ mod tests {
         })
     }
 
-    /// From the text of the rule: tokens in a list, the first that is not smaller, else the first.
-    fn routed(ring: &Ring, hash: u32) -> VnodeId {
+    /// Reference implementation: the first sorted token that is not below `hash`, or else the lowest token.
+    fn reference_route(ring: &Ring, hash: u32) -> VnodeId {
         let mut tokens: Vec<(u32, VnodeId)> = ring.iter().map(|(vnode, token)| (token, vnode)).collect();
         tokens.sort_unstable();
         tokens.iter().find(|(token, _)| *token >= hash).unwrap_or(&tokens[0]).1
@@ -227,50 +227,50 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_hash_has_one_owner(ring in a_ring(), hash in a_place()) {
-            let owner = routed(&ring, hash);
+        fn every_hash_has_one_owner(ring in any_ring(), hash in any_slot()) {
+            let owner = reference_route(&ring, hash);
             prop_assert_eq!(ring.route(hash), Some(owner));
             let covering: Vec<VnodeId> =
-                ring.arcs().filter(|(_, arc)| arc.covers(hash)).map(|(vnode, _)| vnode).collect();
+                ring.token_ranges().filter(|(_, range)| range.covers(hash)).map(|(vnode, _)| vnode).collect();
             prop_assert_eq!(covering, [owner]);
-            for (vnode, arc) in ring.arcs() {
-                prop_assert_eq!(ring.arc(vnode), Ok(arc));
+            for (vnode, range) in ring.token_ranges() {
+                prop_assert_eq!(ring.token_range(vnode), Ok(range));
             }
-            prop_assert_eq!(ring.arcs().map(|(_, arc)| arc.places()).sum::<u64>(), PLACES);
+            prop_assert_eq!(ring.token_ranges().map(|(_, range)| range.slot_count()).sum::<u64>(), HASH_SLOTS);
         }
 
         #[test]
-        fn a_vnode_that_comes_takes_from_one_and_gives_back_to_it(
-            ring in a_ring(),
-            token in a_place(),
-            hashes in prop::collection::vec(a_place(), 1..40),
+        fn adding_and_removing_a_vnode_affects_one_neighbor(
+            ring in any_ring(),
+            token in any_slot(),
+            hashes in prop::collection::vec(any_slot(), 1..40),
         ) {
             let new = VnodeId(99);
             let mut grown = ring.clone();
             if grown.add(new, token).is_err() {
                 return Ok(());
             }
-            let (source, gained) = (routed(&ring, token), grown.arc(new).unwrap());
+            let (source, gained) = (reference_route(&ring, token), grown.token_range(new).unwrap());
             prop_assert_eq!(grown.successor(new), Some(source));
             for hash in hashes {
-                let expected = if gained.covers(hash) { new } else { routed(&ring, hash) };
+                let expected = if gained.covers(hash) { new } else { reference_route(&ring, hash) };
                 prop_assert_eq!(grown.route(hash), Some(expected));
-                prop_assert!(expected != new || routed(&ring, hash) == source);
+                prop_assert!(expected != new || reference_route(&ring, hash) == source);
             }
             prop_assert_eq!(grown.remove(new), Ok(token));
             prop_assert_eq!(grown, ring);
         }
 
         #[test]
-        fn halves_are_halves(after in a_place(), upto in a_place()) {
-            let arc = RingArc { after, upto };
-            let Some(middle) = arc.middle() else {
-                prop_assert_eq!(arc.places(), 1);
+        fn midpoint_splits_a_range_evenly(after in any_slot(), upto in any_slot()) {
+            let range = TokenRange { after, upto };
+            let Some(midpoint) = range.midpoint() else {
+                prop_assert_eq!(range.slot_count(), 1);
                 return Ok(());
             };
-            let (low, high) = (RingArc { after, upto: middle }, RingArc { after: middle, upto });
-            prop_assert_eq!(low.places() + high.places(), arc.places());
-            prop_assert!(high.places() - low.places() <= 1);
+            let (low, high) = (TokenRange { after, upto: midpoint }, TokenRange { after: midpoint, upto });
+            prop_assert_eq!(low.slot_count() + high.slot_count(), range.slot_count());
+            prop_assert!(high.slot_count() - low.slot_count() <= 1);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Time as an argument: the core never reads a clock, the driver hands these in.
+//! Time types. The core never reads a clock; the driver passes these values in.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use std::time::Duration;
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// The instant `after` later; saturates at the end of the clock.
+    /// Adds a duration, saturating at `u64::MAX`.
     #[must_use]
     pub fn plus(self, after: Duration) -> Self {
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(micros))
     }
 
-    /// The earliest of those that there are. The end of the clock never comes, and counts as none.
+    /// The earliest of the given instants. A saturated instant means "never" and is treated as `None`.
     #[must_use]
     #[inline]
     pub fn earliest<const N: usize>(instants: [Option<Self>; N]) -> Option<Self> {
@@ -26,14 +26,14 @@ impl Instant {
         (earliest < u64::MAX).then_some(Self(earliest))
     }
 
-    /// Time passed since `earlier`; zero when `earlier` is not earlier.
+    /// Time elapsed since `earlier`, saturating at zero.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Milliseconds since the Unix epoch. May step; only for values people and retention read.
+/// Milliseconds since the Unix epoch. Not monotonic, so use it only for display and retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub u64);
 

@@ -1,26 +1,26 @@
-//! The operations a client can ask for, by number. 17 to 30 are left free.
+//! API keys: the numbers that identify client operations. 17 to 30 are unassigned.
 
-/// An operation. The numbers are never changed and never used again for another one.
+/// A client operation. Numbers are never changed or reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum ApiKey {
     /// Password authentication; first frame only.
     Auth = 0,
-    /// Makes a topic.
+    /// Creates a topic.
     CreateTopic = 1,
     /// Appends records.
     Produce = 2,
     /// Reads records.
     Fetch = 3,
-    /// Stores a group's positions.
+    /// Commits a consumer group's positions.
     Commit = 4,
     /// Turns the connection into a push stream.
     Subscribe = 5,
     /// Commits and returns credit on a push stream.
     StreamAck = 6,
-    /// Takes a member out of its group.
+    /// Removes a member from its consumer group.
     LeaveGroup = 7,
-    /// Makes a user.
+    /// Creates a user.
     CreateUser = 8,
     /// Removes a user.
     DeleteUser = 9,
@@ -32,25 +32,25 @@ pub enum ApiKey {
     MtlsAuth = 12,
     /// Authentication by token; first frame only.
     TokenAuth = 13,
-    /// Gives a user a right on topics.
+    /// Grants a user an ACL entry on a topic pattern.
     GrantAcl = 14,
-    /// Takes it away.
+    /// Revokes an ACL entry.
     RevokeAcl = 15,
-    /// Lists a user's rights on topics.
+    /// Lists a user's ACL entries.
     ListAcls = 16,
-    /// Says what the client and the broker are.
+    /// Exchanges versions, feature bits and broker limits.
     Hello = 31,
-    /// Gives a user its role.
+    /// Sets a user's role.
     SetRole = 32,
     /// Lists users, their roles and their permissions.
     ListUsersV2 = 33,
-    /// Defines a storage policy, or puts another in its place.
+    /// Creates or replaces a storage policy.
     DefinePolicy = 34,
     /// Removes a storage policy.
     DeletePolicy = 35,
-    /// Points a topic at a storage policy, or at none.
+    /// Binds a topic to a storage policy, or unbinds it.
     BindTopicPolicy = 36,
-    /// What holds for a topic, and where it comes from.
+    /// Returns a topic's effective settings and the source of each.
     GetPolicy = 37,
     /// Lists storage policies.
     ListPolicies = 38,
@@ -58,72 +58,72 @@ pub enum ApiKey {
     ListTopics = 40,
     /// Describes a topic and its ranges.
     DescribeTopic = 41,
-    /// Ends a topic for writers.
+    /// Makes a topic permanently read-only.
     SealTopic = 42,
     /// Removes a topic.
     DeleteTopic = 43,
-    /// Replaces a range by its halves.
+    /// Splits a range into two halves.
     SplitRange = 44,
-    /// Replaces two buddies by one range.
+    /// Merges two buddy ranges (the two halves of one aligned block) into one.
     MergeRanges = 45,
     /// Appends records that carry their checksum.
     ProduceBatch = 46,
     /// Reads records with their checksums.
     FetchBatches = 47,
-    /// The cursor of a point in time.
+    /// Returns the cursor for a timestamp.
     SeekTime = 48,
-    /// Lists a topic's groups.
+    /// Lists a topic's consumer groups.
     ListGroups = 49,
-    /// Describes a group.
+    /// Describes a consumer group.
     DescribeGroup = 50,
-    /// Ends a user's lockouts.
+    /// Clears a user's login lockouts.
     UnlockUser = 51,
-    /// Lists users, their roles and their permissions, some at a time.
+    /// Lists one page of users with their roles and permissions.
     ListUsersPage = 52,
-    /// The nodes of the cluster and how it is.
+    /// Returns the cluster's status and its nodes.
     ClusterStatus = 53,
-    /// Drains a node, takes that back, or removes it.
+    /// Drains, undrains or removes a node.
     ChangeNode = 54,
     /// Lists the vnodes of the ring.
     DescribeRing = 55,
-    /// Gives the ring another number of vnodes.
+    /// Changes the number of vnodes.
     Reshard = 56,
-    /// Lists a topic's segments and their copies.
+    /// Lists a topic's segments and their replicas.
     ListSegments = 57,
-    /// Why something does or does not move.
+    /// Diagnoses a range, node or consumer group.
     Explain = 58,
-    /// Gives a producer its name and the time.
+    /// Allocates an idempotent producer id and returns the broker's time.
     NewProducer = 59,
-    /// Appends records unless they were appended already.
-    ProduceOnce = 60,
-    /// Puts a group somewhere else.
-    MoveGroup = 61,
-    /// Forgets a group.
+    /// Appends records, deduplicating retries by producer sequence.
+    ProduceIdempotent = 60,
+    /// Resets a consumer group's committed positions.
+    ResetGroup = 61,
+    /// Deletes a consumer group and its committed positions.
     DeleteGroup = 62,
-    /// Brings the members of vnodes to where they would be placed now.
+    /// Moves the Raft replicas of vnodes to their preferred nodes.
     Rebalance = 64,
-    /// The switches of the cluster.
+    /// Lists the cluster's feature flags.
     ListFlags = 65,
-    /// Puts one on, for good.
+    /// Enables a feature flag permanently.
     EnableFlag = 66,
-    /// Where the records of a topic go.
+    /// Returns the primary broker for each part of a topic's keyspace.
     Routes = 67,
-    /// What a group has not read yet.
+    /// Returns a consumer group's lag.
     GroupLag = 68,
-    /// Reads batches as they are stored, packed or not.
-    FetchPacked = 69,
-    /// Opens one of many push streams of a connection.
+    /// Reads batches as stored, without decompressing them.
+    FetchCompressed = 69,
+    /// Opens a multiplexed push stream.
     OpenStream = 70,
-    /// Commits and returns credit on such a stream.
+    /// Commits and returns credit on a multiplexed stream.
     AckStream = 71,
-    /// Ends such a stream.
+    /// Closes a multiplexed stream.
     CloseStream = 72,
-    /// `produce_once` behind an earlier request, or not at all.
+    /// An idempotent produce that is appended only if a given earlier request is stored.
     ProduceAfter = 73,
 }
 
 impl ApiKey {
-    /// Every operation, by number.
+    /// All operations, sorted by number.
     pub const ALL: [Self; 58] = [
         Self::Auth,
         Self::CreateTopic,
@@ -170,15 +170,15 @@ impl ApiKey {
         Self::ListSegments,
         Self::Explain,
         Self::NewProducer,
-        Self::ProduceOnce,
-        Self::MoveGroup,
+        Self::ProduceIdempotent,
+        Self::ResetGroup,
         Self::DeleteGroup,
         Self::Rebalance,
         Self::ListFlags,
         Self::EnableFlag,
         Self::Routes,
         Self::GroupLag,
-        Self::FetchPacked,
+        Self::FetchCompressed,
         Self::OpenStream,
         Self::AckStream,
         Self::CloseStream,
@@ -195,7 +195,7 @@ impl ApiKey {
     #[must_use]
     pub fn from_number(number: u16) -> Option<Self> {
         // `ALL` is sorted by number, which a test checks.
-        Self::ALL.binary_search_by_key(&number, |key| key.number()).ok().map(|at| Self::ALL[at])
+        Self::ALL.binary_search_by_key(&number, |key| key.number()).ok().map(|index| Self::ALL[index])
     }
 
     /// The operation's name in documents, logs and metrics.
@@ -247,25 +247,26 @@ impl ApiKey {
             Self::ListSegments => "list_segments",
             Self::Explain => "explain",
             Self::NewProducer => "new_producer",
-            Self::ProduceOnce => "produce_once",
+            Self::ProduceIdempotent => "produce_idempotent",
             Self::ProduceAfter => "produce_after",
-            Self::MoveGroup => "move_group",
+            Self::ResetGroup => "reset_group",
             Self::DeleteGroup => "delete_group",
             Self::Rebalance => "rebalance",
             Self::ListFlags => "list_flags",
             Self::EnableFlag => "enable_flag",
             Self::Routes => "routes",
             Self::GroupLag => "group_lag",
-            Self::FetchPacked => "fetch_packed",
+            Self::FetchCompressed => "fetch_compressed",
             Self::OpenStream => "open_stream",
             Self::AckStream => "ack_stream",
             Self::CloseStream => "close_stream",
         }
     }
 
-    /// Whether it may only be a connection's first frame, and nothing else may be.
+    /// Whether this is an authentication operation. A connection's first frame must be one, and later frames
+    /// must not.
     #[must_use]
-    pub fn authenticates(self) -> bool {
+    pub fn is_authentication(self) -> bool {
         matches!(self, Self::Auth | Self::MtlsAuth | Self::TokenAuth)
     }
 }
@@ -275,14 +276,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_operations_match_both_ways() {
+    fn api_key_numbers_round_trip_and_are_stable() {
         assert!(ApiKey::ALL.is_sorted_by(|a, b| a.number() < b.number()));
         for number in 0..=u16::MAX {
             let key = ApiKey::ALL.into_iter().find(|key| key.number() == number);
             assert_eq!(ApiKey::from_number(number), key);
         }
-        let frozen: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let known = (0..=16).chain(31..=38).chain(40..=62).chain(64..=73);
-        assert_eq!(frozen, known.collect::<Vec<_>>());
+        let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
+        let expected = (0..=16).chain(31..=38).chain(40..=62).chain(64..=73);
+        assert_eq!(actual, expected.collect::<Vec<_>>());
     }
 }

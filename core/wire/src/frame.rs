@@ -1,13 +1,12 @@
-//! Length-prefixed frames, refused by size before a byte of their body is kept.
+//! Length-prefixed framing. Oversized frames are rejected before their body is buffered.
 //!
 //! ```text
 //! frame = length:u32 body:[length bytes]        length counts the body alone
 //! ```
 //!
-//! Works on the buffer the socket is read into: a large body is split off as a shared slice and not copied. A small
-//! one is copied, because a shared slice keeps the whole buffer alive for as long as somebody has it: a record of a
-//! hundred bytes in a cache would cost what the buffer costs, and each read a new buffer. Does not read, and does
-//! not decide what a refused frame is answered with.
+//! These functions work on the socket's read buffer and do no I/O. A large body is split off as a shared
+//! slice without copying. A small body is copied, because a shared slice pins the whole buffer: a cached
+//! 100-byte record would hold all of it, and every read would allocate a new one.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -16,22 +15,22 @@ pub const PREFIX_BYTES: usize = 4;
 /// Largest body that is copied.
 const COPIED_BYTES_MAX: usize = 2 * 1024;
 
-/// A frame announced a body above the limit; nothing that follows on the connection can be read.
+/// A frame declared a body larger than the limit. The rest of the connection is unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {length} bytes, at most {limit} are allowed")]
+#[error("frame of {length} bytes exceeds the limit of {limit}")]
 pub struct TooLarge {
-    /// Bytes of body it announced.
+    /// Declared body length, in bytes.
     pub length: usize,
-    /// Most that were allowed.
+    /// Maximum body length in bytes, inclusive.
     pub limit: usize,
 }
 
-/// Splits the first whole frame's body off the front of `buffer`.
+/// Removes the first complete frame from `buffer` and returns its body.
 ///
-/// `None` when more bytes are needed; the buffer is then unchanged. `limit` is inclusive and judged as soon
-/// as the prefix is there.
+/// Returns `None` and leaves the buffer unchanged if more bytes are needed. `limit` is inclusive and is
+/// checked as soon as the prefix has arrived.
 pub fn take(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, TooLarge> {
-    let Some(length) = announced(buffer) else { return Ok(None) };
+    let Some(length) = declared_length(buffer) else { return Ok(None) };
     if length > limit {
         return Err(TooLarge { length, limit });
     }
@@ -47,14 +46,14 @@ pub fn take(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, TooLar
     Ok(Some(body))
 }
 
-/// Bytes still missing before [`take`] can give the first frame; 0 when it can, `None` before the prefix is
-/// whole. A peer's claim until the bytes arrive: bound what is reserved for it.
+/// Returns how many more bytes [`take`] needs for the first frame, or `None` if the prefix is incomplete. The
+/// value comes from the peer, so callers must bound what they reserve for it.
 #[must_use]
-pub fn missing(buffer: &[u8]) -> Option<usize> {
-    announced(buffer).map(|length| (PREFIX_BYTES + length).saturating_sub(buffer.len()))
+pub fn missing_bytes(buffer: &[u8]) -> Option<usize> {
+    declared_length(buffer).map(|length| (PREFIX_BYTES + length).saturating_sub(buffer.len()))
 }
 
-fn announced(buffer: &[u8]) -> Option<usize> {
+fn declared_length(buffer: &[u8]) -> Option<usize> {
     buffer.first_chunk::<PREFIX_BYTES>().map(|prefix| u32::from_be_bytes(*prefix) as usize)
 }
 
@@ -66,18 +65,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_inclusive_and_judged_by_the_prefix_alone() {
+    fn limit_is_inclusive_and_checked_on_the_prefix() {
         let mut at_limit = BytesMut::from(&[0, 0, 0, 3, 1, 2, 3][..]);
         assert_eq!(take(&mut at_limit, 3), Ok(Some(Bytes::from_static(&[1, 2, 3]))));
         let mut above = BytesMut::from(&[0, 0, 0, 4][..]);
         assert_eq!(take(&mut above, 3), Err(TooLarge { length: 4, limit: 3 }));
-        // G27
+        // Golden vector G27.
         let mut above = BytesMut::from(&[1, 0, 0, 1][..]);
         assert!(take(&mut above, 16 * 1024 * 1024).is_err());
     }
 
     #[test]
-    fn a_small_body_leaves_the_buffer_to_its_owner() {
+    fn small_body_does_not_pin_the_read_buffer() {
         let framed = |length: u32| {
             let mut frame = length.to_be_bytes().to_vec();
             frame.resize(PREFIX_BYTES + length as usize, 7);
@@ -101,17 +100,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_counted_once_the_prefix_is_whole() {
-        assert_eq!(missing(&[0, 0, 0]), None);
-        assert_eq!(missing(&[0, 0, 0, 5]), Some(5));
-        assert_eq!(missing(&[0, 0, 0, 2, 9, 9, 9]), Some(0));
+    fn missing_bytes_requires_a_complete_prefix() {
+        assert_eq!(missing_bytes(&[0, 0, 0]), None);
+        assert_eq!(missing_bytes(&[0, 0, 0, 5]), Some(5));
+        assert_eq!(missing_bytes(&[0, 0, 0, 2, 9, 9, 9]), Some(0));
     }
 
     proptest! {
         #[test]
-        fn frames_come_out_whole_however_they_arrive(
+        fn frames_are_reassembled_from_arbitrary_chunks(
             bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..8),
-            cuts in prop::collection::vec(1_usize..30, 1..60),
+            chunk_sizes in prop::collection::vec(1_usize..30, 1..60),
         ) {
             let mut sent = Vec::new();
             for body in &bodies {
@@ -119,10 +118,10 @@ mod tests {
                 sent.extend_from_slice(body);
             }
             let (mut buffer, mut received, mut rest) = (BytesMut::new(), Vec::new(), &sent[..]);
-            for cut in cuts.iter().cycle() {
-                let (now, later) = rest.split_at((*cut).min(rest.len()));
-                buffer.extend_from_slice(now);
-                rest = later;
+            for chunk_size in chunk_sizes.iter().cycle() {
+                let (chunk, tail) = rest.split_at((*chunk_size).min(rest.len()));
+                buffer.extend_from_slice(chunk);
+                rest = tail;
                 while let Some(body) = take(&mut buffer, 40).unwrap() {
                     received.push(body.to_vec());
                 }

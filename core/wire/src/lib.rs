@@ -1,34 +1,34 @@
-//! The client protocol: bytes to messages and back, nothing else.
+//! Encoding and decoding of the client protocol.
 //!
-//! Owns frames, requests, responses and the reasons a request can fail for (`docs/wire.md` lists them all).
-//! Does not know who is connected, what a topic is or whether an operation is allowed; opens no socket.
+//! This crate defines frames, requests, responses and error reasons (`docs/reference/protocol.md` lists them all). It does
+//! no I/O and knows nothing about sessions, topics or authorization.
 //!
 //! Invariants:
-//! - decoding is total: any bytes give a message or an error, never a panic, and nothing is allocated for a
-//!   length or a count that the bytes at hand do not back;
-//! - a decoder consumes its payload exactly, and `decode(encode(x)) == x`;
-//! - records pass through as shared slices: they are walked once when they come in and never built again.
+//! - Decoding never panics: any input yields a message or an error. Lengths and counts are checked against
+//!   the remaining input before anything is allocated.
+//! - A decoder consumes its whole payload, and `decode(encode(x)) == x`.
+//! - Records pass through as shared slices. They are validated once on arrival and never re-encoded.
 
 pub mod api_key;
 pub mod features;
 pub mod frame;
-pub mod gather;
 pub mod reason;
 pub mod request;
 pub mod response;
+pub mod vectored;
 
 pub use api_key::ApiKey;
-pub use gather::Gather;
 pub use reason::{Effect, Reason, Retry};
 pub use request::Request;
 pub use response::{BatchPage, Page, Payload, Response};
+pub use vectored::VectoredBuf;
 
 use bytes::Bytes;
 
-/// A byte string that may be null; null and empty differ, and the bytes need not be text.
+/// A nullable byte string. Null and empty are distinct, and the bytes need not be UTF-8.
 pub type Str = Option<Bytes>;
 
-/// The payload is not what its operation says it is.
+/// The payload is not a valid encoding for its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
 pub struct Malformed(#[from] pub types::codec::Error);

@@ -1,19 +1,21 @@
-//! Why a request failed, and what that means for whoever sent it.
+//! Error reasons, with the retry advice and possible side effects of each.
 //!
-//! Owns the tokens: clients compare them byte for byte, so a token is never renamed and never used again for
-//! another meaning. Where one token can come from several operations, the answers here are the safe ones
-//! for all of them.
+//! Clients compare reason tokens byte for byte, so a token is never renamed or reused. If several operations
+//! can return a token, its classification is the one that is safe for all of them.
 
+#![warn(clippy::wildcard_enum_match_arm, reason = "every reason must state its retry and effect semantics")]
+
+/// Each entry is `Name = token => next step`. Its doc comment is also the description that users see.
 macro_rules! reasons {
-    ($($(#[$doc:meta])* $name:ident = $token:literal,)*) => {
-        /// Why a request failed. `docs/wire.md` lists them for people, and a test compares the two lists.
+    ($($(#[doc = $doc:literal])+ $name:ident = $token:literal => $next_step:literal,)*) => {
+        /// Why a request failed. A test keeps the table in `docs/reference/protocol.md` in sync with this list.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Reason {
-            $($(#[$doc])* $name,)*
+            $($(#[doc = $doc])+ $name,)*
         }
 
         impl Reason {
-            /// Every reason, by token.
+            /// All reasons, sorted by token.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The token on the wire.
@@ -23,180 +25,249 @@ macro_rules! reasons {
                     $(Self::$name => $token,)*
                 }
             }
+
+            /// The cause, in full sentences. Unlike the token, the wording may change between releases.
+            #[must_use]
+            pub fn description(self) -> &'static str {
+                match self {
+                    $(Self::$name => concat!($($doc),+).trim_start(),)*
+                }
+            }
+
+            /// What a user or operator should do about the error.
+            #[must_use]
+            pub fn next_step(self) -> &'static str {
+                match self {
+                    $(Self::$name => $next_step,)*
+                }
+            }
         }
     };
 }
 
 reasons! {
-    /// Too many failed logins; wait until the lock ends.
-    AccountLocked = "account_locked",
-    /// The topic exists.
-    AlreadyExists = "already_exists",
-    /// The first frame did not authenticate.
-    AuthRequired = "auth_required",
-    /// The range is a single key position.
-    CannotSplit = "cannot_split",
-    /// This address has too many connections.
-    ConnectionLimitExceeded = "connection_limit_exceeded",
-    /// A node is not alive, or its build cannot honour the switch.
-    FlagUnsupported = "flag_unsupported",
-    /// The length prefix was above the limit.
-    FrameTooLarge = "frame_too_large",
-    /// The node has too many connections.
-    GlobalLimitExceeded = "global_limit_exceeded",
-    /// The group has members, and it was not asked for in spite of them.
-    GroupActive = "group_active",
-    /// Too few failure domains for a new segment under the placement policy.
-    InsufficientDomains = "insufficient_domains",
-    /// A failure inside the broker that nothing else names.
-    InternalError = "internal_error",
-    /// The pattern is not allowed.
-    InvalidAcl = "invalid_acl",
-    /// Unknown user, wrong password, or a certificate or token that names no user.
-    InvalidCredentials = "invalid_credentials",
-    /// Not a cursor that was issued for this topic.
-    InvalidCursor = "invalid_cursor",
-    /// Not the name of a switch.
-    InvalidFlag = "invalid_flag",
-    /// The group's name is null or too long.
-    InvalidGroup = "invalid_group",
-    /// The right is neither `produce` nor `consume`.
-    InvalidOperation = "invalid_operation",
-    /// The password is not allowed.
-    InvalidPassword = "invalid_password",
-    /// A permission is not one of the known ones.
-    InvalidPermissions = "invalid_permissions",
-    /// The storage policy is not allowed.
-    InvalidPolicy = "invalid_policy",
-    /// The role is not one of the known ones.
-    InvalidRole = "invalid_role",
-    /// The topic's name is not allowed.
-    InvalidTopicName = "invalid_topic_name",
-    /// The user's name is not allowed.
-    InvalidUsername = "invalid_username",
-    /// No vnode, or more than there may be.
-    InvalidVnodeCount = "invalid_vnode_count",
-    /// No other node is active: somebody has to hold what there is.
-    LastNode = "last_node",
-    /// The bytes are not what the operation says they are.
-    MalformedRequest = "malformed_request",
-    /// The topic's metadata is being moved.
-    Migrating = "migrating",
-    /// Authentication by certificate is switched off.
-    MtlsAuthDisabled = "mtls_auth_disabled",
+    /// The user is locked out after too many failed logins.
+    AccountLocked = "account_locked" =>
+        "Wait for the lockout to expire, or ask an administrator to run `malachi user unlock USER`.",
+    /// The topic already exists.
+    AlreadyExists = "already_exists" =>
+        "Use the existing topic or another name. `malachi topic create --if-not-exists` accepts an existing \
+         topic.",
+    /// The client sent a request before logging in.
+    AuthRequired = "auth_required" => "Authenticate in the first frame of the connection.",
+    /// The range covers a single hash value, so it cannot be split.
+    CannotSplit = "cannot_split" =>
+        "Spread the load over more keys, or create a topic with more `--keyspace-bits`.",
+    /// The broker has too many connections from this IP address.
+    ConnectionLimitExceeded = "connection_limit_exceeded" =>
+        "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP`.",
+    /// A node is down or its build does not support the feature flag.
+    FlagUnsupported = "flag_unsupported" =>
+        "Upgrade or restart those nodes, or remove them with `malachi cluster remove NODE`, then retry.",
+    /// The request exceeds the broker's maximum request size.
+    FrameTooLarge = "frame_too_large" =>
+        "Send smaller batches or records, or raise the broker's `MALACHI_MAX_FRAME_SIZE`.",
+    /// The broker has reached its connection limit.
+    GlobalLimitExceeded = "global_limit_exceeded" =>
+        "Connect to another broker, or raise `MALACHI_MAX_TOTAL_CONN`.",
+    /// The consumer group has active members.
+    GroupActive = "group_active" =>
+        "Stop the consumers shown by `malachi group describe TOPIC GROUP`, or use `--force`.",
+    /// Too few failure domains, such as racks, are available for a new segment's replicas.
+    InsufficientDomains = "insufficient_domains" =>
+        "Restore the missing nodes (see `malachi cluster status`), or lower `MALACHI_LOG_MIN_DOMAINS`.",
+    /// The broker failed unexpectedly.
+    InternalError = "internal_error" =>
+        "Retry. If it fails again, report a bug and include the broker's log.",
+    /// The ACL pattern is invalid.
+    InvalidAcl = "invalid_acl" =>
+        "Use a topic name, or a prefix followed by `*`. Quote the pattern in the shell.",
+    /// The user name or password is wrong.
+    InvalidCredentials = "invalid_credentials" =>
+        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`.",
+    /// The cursor (read position) is corrupt or was not issued for this topic.
+    InvalidCursor = "invalid_cursor" =>
+        "Restart the consumer without its saved cursor, or set a group's position with `malachi group \
+         reset`.",
+    /// The feature flag name is invalid.
+    InvalidFlag = "invalid_flag" => "Use a name from `malachi flag list`.",
+    /// The consumer group or member name is missing or too long.
+    InvalidGroup = "invalid_group" => "Use a name of at most 255 bytes.",
+    /// The ACL entry has an invalid operation (allowed: produce, consume).
+    InvalidOperation = "invalid_operation" => "Use one of the allowed operations.",
+    /// The new password is empty, too short or too common.
+    InvalidPassword = "invalid_password" =>
+        "Choose a stronger one. See the broker's `MALACHI_MIN_PASSWORD_LEN` and \
+         `MALACHI_REQUIRE_STRONG_PASSWORDS`.",
+    /// The request has invalid permissions (allowed: admin, produce, consume).
+    InvalidPermissions = "invalid_permissions" =>
+        "Pass a comma-separated list of allowed permissions to `--perms`.",
+    /// The storage policy has an invalid name or setting.
+    InvalidPolicy = "invalid_policy" =>
+        "Keep names within 128 bytes, and use `--read-max-age-ms` only with `--unread-max-age-ms`.",
+    /// The request has an invalid role (allowed: viewer, operator, admin, none).
+    InvalidRole = "invalid_role" => "Assign an allowed role with `malachi user role USER ROLE`.",
+    /// The topic name is invalid.
+    InvalidTopicName = "invalid_topic_name" =>
+        "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
+    /// The user name is invalid.
+    InvalidUsername = "invalid_username" => "Use 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`.",
+    /// The number of metadata shards (vnodes) is out of range.
+    InvalidVnodeCount = "invalid_vnode_count" => "Use 1 to 4096 vnodes.",
+    /// No other node is active to take over this node's data.
+    LastNode = "last_node" => "Add a node first; see `malachi cluster add`.",
+    /// The broker could not decode the request.
+    MalformedRequest = "malformed_request" =>
+        "Check that the client and broker versions are compatible. If they are, report a bug in the client.",
+    /// The topic's metadata is moving to another metadata shard.
+    Migrating = "migrating" => "Retry shortly. `malachi ring` shows the move.",
+    /// Certificate authentication is disabled.
+    MtlsAuthDisabled = "mtls_auth_disabled" => "Log in with a user name and password.",
     /// The listener does not check client certificates.
-    MtlsAuthUnavailable = "mtls_auth_unavailable",
-    /// No live broker to place a segment on.
-    NoBrokers = "no_brokers",
+    MtlsAuthUnavailable = "mtls_auth_unavailable" => "Log in with a user name and password.",
+    /// No live broker can store a new segment.
+    NoBrokers = "no_brokers" =>
+        "Look for dead, draining or full nodes with `malachi cluster status` and `malachi explain node \
+         NODE`.",
     /// The client presented no certificate.
-    NoPeerCertificate = "no_peer_certificate",
-    /// Too few replicas stored the batch.
-    NoQuorum = "no_quorum",
-    /// The cluster has no ring yet.
-    NoRing = "no_ring",
-    /// The topic has no group of that name that has committed.
-    NoSuchGroup = "no_such_group",
-    /// The cluster has no node of that id, or has it no more.
-    NoSuchNode = "no_such_node",
-    /// There is no storage policy of that name.
-    NoSuchPolicy = "no_such_policy",
-    /// The topic has no range of that number.
-    NoSuchRange = "no_such_range",
-    /// The connection has no open stream of that number.
-    NoSuchStream = "no_such_stream",
-    /// There is no topic of that name.
-    NoSuchTopic = "no_such_topic",
-    /// Something is on the node still, or it was not asked to hand it on.
-    NodeNotDrained = "node_not_drained",
-    /// The two ranges are not the halves of one block.
-    NotBuddies = "not_buddies",
-    /// The node asked is not the one that changes the ring.
-    NotLeaseHolder = "not_lease_holder",
-    /// The node asked no longer coordinates the member's group.
-    NotOwner = "not_owner",
-    /// Authentication by token is switched off.
-    OidcAuthDisabled = "oidc_auth_disabled",
-    /// Authentication by token is not set up.
-    OidcMisconfigured = "oidc_misconfigured",
-    /// The request that this one was to follow is not stored.
-    OutOfOrder = "out_of_order",
-    /// A part may be stored, and of the rest nobody remembers whether an earlier request with this stamp was.
-    OutOfWindow = "out_of_window",
-    /// The broker is saturated; nothing was stored.
-    Overloaded = "overloaded",
-    /// The user may not do that.
-    PermissionDenied = "permission_denied",
-    /// The user store did not commit.
-    PersistFailed = "persist_failed",
+    NoPeerCertificate = "no_peer_certificate" => "Present a client certificate, or log in with a password.",
+    /// A majority of the replicas did not acknowledge the write.
+    NoQuorum = "no_quorum" =>
+        "Restore the nodes that `malachi cluster status` shows as down, then retry. `malachi explain range \
+         TOPIC RANGE` shows what blocks writes.",
+    /// The cluster is still bootstrapping and has no metadata shards yet.
+    NoRing = "no_ring" => "Check that the nodes in `MALACHI_LOG_NODES` are running, then retry.",
+    /// No consumer group with that name has committed on the topic.
+    NoSuchGroup = "no_such_group" => "See `malachi group list TOPIC`.",
+    /// The node is unknown or was removed.
+    NoSuchNode = "no_such_node" => "See `malachi cluster status` for the list of nodes.",
+    /// The storage policy does not exist.
+    NoSuchPolicy = "no_such_policy" =>
+        "See `malachi policy list`, or create the policy with `malachi policy define`.",
+    /// The topic has no range with that ID.
+    NoSuchRange = "no_such_range" => "See `malachi range list TOPIC`.",
+    /// The connection has no open stream with that ID.
+    NoSuchStream = "no_such_stream" => "Subscribe again.",
+    /// The topic does not exist.
+    NoSuchTopic = "no_such_topic" =>
+        "See `malachi topic list`, or create the topic with `malachi topic create TOPIC`.",
+    /// The node was never drained or still holds replicas.
+    NodeNotDrained = "node_not_drained" =>
+        "Run `malachi cluster drain NODE --wait` first. Use `--force` only for a permanently dead node: \
+         data with no other replica is lost.",
+    /// The two ranges cannot be merged, because they are not the two halves of one split.
+    NotBuddies = "not_buddies" =>
+        "Choose two adjacent, equally sized halves from `malachi range list TOPIC`.",
+    /// This node does not hold the cluster Raft leader's lease for changing metadata shards.
+    NotLeaseHolder = "not_lease_holder" =>
+        "Retry, or connect to the leader shown by `malachi cluster status`.",
+    /// This node no longer coordinates the member's consumer group.
+    NotOwner = "not_owner" => "Retry shortly, to reach the new group coordinator.",
+    /// Token authentication is disabled.
+    OidcAuthDisabled = "oidc_auth_disabled" => "Log in with a user name and password.",
+    /// Token authentication is not configured.
+    OidcMisconfigured = "oidc_misconfigured" => "Log in with a user name and password.",
+    /// The producer's previous batch is not stored yet.
+    OutOfOrder = "out_of_order" => "Resend the unacknowledged batches in order.",
+    /// The retry is older than the deduplication window, so the broker cannot tell whether an earlier attempt
+    /// stored all of its records.
+    OutOfWindow = "out_of_window" =>
+        "Check which records the topic has, or resend them and accept duplicates.",
+    /// The broker is saturated or has reached a capacity limit; nothing was stored.
+    Overloaded = "overloaded" =>
+        "Retry with backoff, or reduce the load. At the limit of users, ACL entries, policies or group \
+         members, remove some first.",
+    /// The user lacks permission for the operation.
+    PermissionDenied = "permission_denied" =>
+        "Log in as another user with `--user`, or ask an administrator to check `malachi user list` and \
+         `malachi acl list USER`.",
+    /// The cluster could not commit the change to its metadata.
+    PersistFailed = "persist_failed" =>
+        "Check with `malachi cluster status` that a majority of the nodes is up, then retry.",
     /// A topic is bound to the storage policy.
-    PolicyInUse = "policy_in_use",
-    /// The producer has begun a later life.
-    ProducerFenced = "producer_fenced",
-    /// Nobody remembers far enough back whether an earlier request with this stamp was stored; this one was not.
-    ProducerForgotten = "producer_forgotten",
-    /// Too many logins from this address.
-    RateLimitExceeded = "rate_limit_exceeded",
-    /// The user is over its own allowance; nothing was stored.
-    RateLimited = "rate_limited",
-    /// The range was split or merged while the request ran, or is named and no longer active.
-    Sealed = "sealed",
-    /// The node is shutting down.
-    ServerShutdown = "server_shutdown",
-    /// A disk failed or holds damaged bytes.
-    Storage = "storage",
-    /// The stream ended because its client asked for that.
-    StreamClosed = "stream_closed",
-    /// An internal deadline passed.
-    Timeout = "timeout",
-    /// The topic has as many groups as it may.
-    TooManyGroups = "too_many_groups",
-    /// The topic has as many ranges as it may.
-    TooManyRanges = "too_many_ranges",
-    /// The connection has as many streams as it may.
-    TooManyStreams = "too_many_streams",
-    /// There are as many topics as there may be.
-    TooManyTopics = "too_many_topics",
-    /// The topic's metadata does not fit one entry: it stays on the vnode it is on.
-    TopicTooLarge = "topic_too_large",
-    /// The metadata could not be written now.
-    Unavailable = "unavailable",
-    /// An open stream takes no such frame.
-    UnexpectedFrame = "unexpected_frame",
-    /// No operation has that number.
-    UnknownApiKey = "unknown_api_key",
-    /// The segment's primary did not answer.
-    Unreachable = "unreachable",
-    /// No range takes the record: the topic is sealed.
-    Unroutable = "unroutable",
-    /// A feature the request asks for is not in this build.
-    Unsupported = "unsupported",
-    /// The cluster's upgrade is not finished.
-    UpgradePending = "upgrade_pending",
-    /// The user exists.
-    UserExists = "user_exists",
-    /// There is no user of that name.
-    UserNotFound = "user_not_found",
+    PolicyInUse = "policy_in_use" => "Run `malachi policy unbind` for each such topic, or use `--force`.",
+    /// A producer with the same ID and a newer epoch has replaced this one.
+    ProducerFenced = "producer_fenced" => "Stop this producer, or create a new one.",
+    /// The producer's deduplication state no longer covers this sequence. This attempt stored nothing, but an
+    /// earlier one may have.
+    ProducerForgotten = "producer_forgotten" =>
+        "Check whether the topic has the records, then continue with a new producer.",
+    /// This IP address has attempted too many logins.
+    RateLimitExceeded = "rate_limit_exceeded" =>
+        "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
+    /// The user exceeded its quota; nothing was stored.
+    RateLimited = "rate_limited" =>
+        "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
+    /// The range is no longer active: it was split, merged or sealed.
+    Sealed = "sealed" => "See `malachi range list TOPIC` for the active ranges, then retry.",
+    /// The broker is shutting down.
+    ServerShutdown = "server_shutdown" =>
+        "Connect to another broker (see `--fallback-brokers`), or retry after the restart.",
+    /// A broker disk is full, failing or corrupt.
+    Storage = "storage" =>
+        "Check the broker's log and `malachi explain node NODE`, then free space or replace the disk.",
+    /// The client closed the stream.
+    StreamClosed = "stream_closed" => "Subscribe again to continue.",
+    /// The broker could not complete the request in time.
+    Timeout = "timeout" => "Look for slow or unreachable nodes with `malachi cluster status`, then retry.",
+    /// The topic has reached its consumer group limit.
+    TooManyGroups = "too_many_groups" => "Delete unused groups with `malachi group delete`.",
+    /// The topic has reached its range limit.
+    TooManyRanges = "too_many_ranges" =>
+        "Merge ranges with `malachi range merge`. If that is refused too, use a new topic.",
+    /// The connection has reached its stream limit.
+    TooManyStreams = "too_many_streams" => "Close a subscription, or open another connection.",
+    /// A metadata shard would exceed its topic limit.
+    TooManyTopics = "too_many_topics" =>
+        "Delete unused topics, or use more metadata shards (see `malachi reshard`).",
+    /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
+    TopicTooLarge = "topic_too_large" =>
+        "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",
+    /// The metadata or replicas that the request needs are unavailable, usually because a leader election is
+    /// in progress or too many nodes are down.
+    Unavailable = "unavailable" =>
+        "Retry in a few seconds. If it persists, run `malachi cluster status` and restore the nodes that \
+         are down.",
+    /// The frame is not allowed on a connection that is a push stream.
+    UnexpectedFrame = "unexpected_frame" => "Send the request on another connection.",
+    /// The broker does not support this operation.
+    UnknownApiKey = "unknown_api_key" => "Upgrade the broker, or use a client of the same version.",
+    /// The segment's primary (leader replica) did not respond.
+    Unreachable = "unreachable" =>
+        "Retry after the failover. If it persists, see `malachi cluster status` and `malachi explain range \
+         TOPIC RANGE`.",
+    /// The topic is sealed and accepts no more records.
+    Unroutable = "unroutable" => "Produce to another topic. Sealing is permanent.",
+    /// The broker does not support a requested feature, or the response would exceed the frame limit.
+    Unsupported = "unsupported" => "Upgrade the broker, or request less data.",
+    /// The operation needs a version that not all nodes run yet.
+    UpgradePending = "upgrade_pending" => "Finish the rolling upgrade, then retry.",
+    /// The user already exists.
+    UserExists = "user_exists" => "Choose another name, or change the password with `malachi user passwd`.",
+    /// The user does not exist.
+    UserNotFound = "user_not_found" => "See `malachi user list`.",
 }
 
-/// What a failed request may have left behind.
+/// The possible side effects of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Certainly nothing: sending the request again cannot duplicate.
+    /// The request had no effect, so a retry cannot create duplicates.
     None,
-    /// All of it, a part or nothing, now or later: sending a produce again can duplicate records.
+    /// The request may be applied fully, partly or not at all, now or later. Retrying a produce can duplicate
+    /// records.
     Unknown,
 }
 
-/// Whether the same request may succeed when it is sent again.
+/// When a retry of the same request may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// It will be refused again.
+    /// The error is permanent.
     Never,
-    /// Only after somebody changed something, or a window passed.
+    /// Only after an external change, or after a time window expires.
     AfterChange,
-    /// Yes, with a growing delay.
+    /// Retry with increasing backoff.
     BackOff,
-    /// Yes, about 200 ms apart: routing is settling.
+    /// Retry about every 200 ms while routing converges.
     Soon,
 }
 
@@ -208,20 +279,19 @@ impl Reason {
         Self::ALL
             .binary_search_by(|reason| reason.as_str().as_bytes().cmp(token))
             .ok()
-            .map(|at| Self::ALL[at])
+            .map(|index| Self::ALL[index])
     }
 
-    /// Whether a client that sends the same request again, without anybody changing anything, may expect
-    /// another answer within seconds.
+    /// Whether a retry may succeed within seconds without outside intervention.
     #[must_use]
-    pub fn retry_helps(self) -> bool {
+    pub fn is_retriable(self) -> bool {
         match self.retry() {
             Retry::Never | Retry::AfterChange => false,
             Retry::BackOff | Retry::Soon => true,
         }
     }
 
-    /// When the same request may succeed.
+    /// When a retry of the same request may succeed.
     #[must_use]
     pub fn retry(self) -> Retry {
         match self {
@@ -300,11 +370,11 @@ impl Reason {
         }
     }
 
-    /// What the failed request may have left behind.
+    /// The possible side effects of a request that failed with this reason.
     #[must_use]
     pub fn effect(self) -> Effect {
         match self {
-            // The write was sent on its way and its end was not seen.
+            // The write was issued and its outcome is unknown.
             Self::InternalError
             | Self::NoQuorum
             | Self::PersistFailed
@@ -313,13 +383,14 @@ impl Reason {
             | Self::Timeout
             | Self::Unavailable
             | Self::Unreachable => Effect::Unknown,
-            // Met after routing: when the request spans ranges, other ranges may have taken their part.
+            // Raised after routing. If the request spans ranges, other ranges may have stored their
+            // sub-batches.
             Self::InsufficientDomains
             | Self::Migrating
             | Self::NoBrokers
             | Self::OutOfWindow
             | Self::Sealed => Effect::Unknown,
-            // Judged before anything is done; every record is routed before any is appended.
+            // Raised before any side effect. All records are routed before any is appended.
             Self::AccountLocked
             | Self::AlreadyExists
             | Self::AuthRequired
@@ -384,10 +455,10 @@ impl Reason {
         }
     }
 
-    /// Whether the connection closes after it. Any error that answers an authentication closes too, and so
-    /// does one that ends an open stream.
+    /// Whether the broker always closes the connection after this error. It also closes it after any error
+    /// that fails authentication or terminates a subscription.
     #[must_use]
-    pub fn closes(self) -> bool {
+    pub fn closes_connection(self) -> bool {
         match self {
             Self::AccountLocked
             | Self::AuthRequired
@@ -478,7 +549,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_sorted_well_formed_and_found_again() {
+    fn tokens_are_sorted_well_formed_and_round_trip() {
         assert!(Reason::ALL.is_sorted_by(|a, b| a.as_str() < b.as_str()));
         for reason in Reason::ALL {
             let token = reason.as_str();
@@ -493,14 +564,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_will_not_change_has_left_nothing_behind() {
+    fn permanent_errors_have_no_side_effects() {
         for reason in Reason::ALL.iter().filter(|reason| reason.retry() == Retry::Never) {
             assert_eq!(reason.effect(), Effect::None, "{reason}");
         }
     }
 
     #[test]
-    fn the_two_protections_of_the_produce_path_promise_that_nothing_was_stored() {
+    fn overload_and_rate_limit_guarantee_nothing_was_stored() {
         assert_eq!(Reason::Overloaded.effect(), Effect::None);
         assert_eq!(Reason::RateLimited.effect(), Effect::None);
         assert_eq!(Reason::NoQuorum.effect(), Effect::Unknown);

@@ -1,4 +1,4 @@
-//! Decoders against arbitrary, mutated and well-formed bytes.
+//! Property tests that run the decoders on arbitrary, mutated and well-formed input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,18 +13,18 @@ use bytes::{Buf, Bytes, BytesMut};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use types::record::{Header, Record};
-use types::{NodeId, ProducerEpoch, ProducerId, Stamp, VnodeId, WallTime};
+use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
-    Acl, Commit, Depth, Envelope, Fetch, MoveGroup, NodeChange, Produce, ProduceBatch, ProduceOnce,
+    Acl, Commit, Depth, Envelope, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, ResetGroup,
     StreamAck, Subject, Subscribe,
 };
 use wire::response::{
-    Batch, BatchPage, ClusterStatus, CopyHealth, CopyInfo, Explanation, Flag, FlagEnabled, Flags, Grant,
-    GroupState, Hello, NodeChanged, Page, RangeInfo, RangeState, Rebalancing, Reply, Resharding, RingPage,
-    Route, Routes, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, User,
-    UserPage, UserV2, Verdict, VnodeMove,
+    Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, Hello, NodeChanged, Page,
+    RaftGroupStatus, RangeInfo, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Reply, Resharding,
+    RingPage, Route, Routes, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary,
+    User, UserPage, UserV2, Verdict, VnodeMove,
 };
-use wire::{ApiKey, Gather, Payload, Reason, Request, Response, Str, frame};
+use wire::{ApiKey, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
 
 const FRAME_BYTES: usize = 1024 * 1024;
 
@@ -54,18 +54,18 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
 
 prop_compose! {
     fn produce()(topic in string(), records in records()) -> Produce {
-        Produce { topic, ..Produce::of(b"", &records) }
+        Produce { topic, ..Produce::new(b"", &records) }
     }
 }
 
 prop_compose! {
-    // The checksum is not judged by the codec, and packed records are not even looked at.
+    // The codec verifies neither the checksum nor compressed records, so both can be arbitrary.
     fn produce_batch()(
         produce in produce(), crc in any::<u32>(), flags in prop_oneof![Just(0_u8), any::<u8>()],
-        packed in bytes(40), count in any::<u32>(),
+        compressed in bytes(40), count in any::<u32>(),
     ) -> ProduceBatch {
-        let batch = ProduceBatch { crc, ..ProduceBatch::of(produce) };
-        if flags == 0 { batch } else { ProduceBatch { flags, records: packed, count, ..batch } }
+        let batch = ProduceBatch { crc, ..ProduceBatch::from_produce(produce) };
+        if flags == 0 { batch } else { ProduceBatch { flags, records: compressed, count, ..batch } }
     }
 }
 
@@ -123,8 +123,8 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SeekTime => Request::SeekTime { topic: a, at_ms: x },
         ApiKey::ListGroups => Request::ListGroups { topic: a, after: b, max: n },
         ApiKey::DescribeGroup => Request::DescribeGroup { topic: a, group: b },
-        ApiKey::FetchPacked => {
-            Request::FetchPacked(Fetch { topic: a, cursor: b, max: n, ..Fetch::default() })
+        ApiKey::FetchCompressed => {
+            Request::FetchCompressed(Fetch { topic: a, cursor: b, max: n, ..Fetch::default() })
         }
         ApiKey::OpenStream => {
             Request::OpenStream(Subscribe { topic: a, group: b, member: c, window: n, max: m })
@@ -161,21 +161,22 @@ fn request() -> impl Strategy<Value = Request> {
         }),
         ApiKey::NewProducer => Request::NewProducer { topic: a },
         ApiKey::Routes => Request::Routes { topic: a },
-        ApiKey::MoveGroup => Request::MoveGroup(MoveGroup {
+        ApiKey::ResetGroup => Request::ResetGroup(ResetGroup {
             topic: a,
             group: b,
             cursor: c,
-            like: d,
+            source_group: d,
             force: n % 2 == 0,
             dry_run: m % 2 == 0,
         }),
         ApiKey::DeleteGroup => Request::DeleteGroup { topic: a, group: b, force: n % 2 == 0 },
-        ApiKey::ProduceOnce | ApiKey::ProduceAfter => {
+        ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
             let (producer, epoch) = (ProducerId(x.max(1)), ProducerEpoch(m));
-            let (first, born) = (n.clamp(1, u32::MAX - batch.count), WallTime(y.max(1)));
+            let (first, first_sent_at) = (n.clamp(1, u32::MAX - batch.count), WallTime(y.max(1)));
             let after = (api_key == ApiKey::ProduceAfter).then_some(first - 1);
-            let stamp = Stamp { producer, epoch, first, settled: first / 2, born, after };
-            Request::ProduceOnce(ProduceOnce { stamp, batch })
+            let sequence =
+                ProducerSequence { producer, epoch, first, resolved_below: first / 2, first_sent_at, after };
+            Request::ProduceIdempotent(ProduceIdempotent { sequence, batch })
         }
     })
 }
@@ -183,7 +184,7 @@ fn request() -> impl Strategy<Value = Request> {
 prop_compose! {
     fn batch()(records in prop::collection::vec(record(), 1..4), append_time in any::<u64>(), crc in any::<u32>())
         -> Batch {
-        let Produce { records, count, .. } = Produce::of(b"", &records);
+        let Produce { records, count, .. } = Produce::new(b"", &records);
         Batch { compression: types::Compression::None, append_time, count, crc, records }
     }
 }
@@ -224,8 +225,8 @@ prop_compose! {
     }
 }
 
-/// Answers of the operations that came later.
-fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
+/// Responses to the extension operations (API keys 31 and up).
+fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let user = (string(), string(), prop::collection::vec(string(), 0..3))
         .prop_map(|(username, role, permissions)| UserV2 { username, role, permissions });
     let users = prop::collection::vec(user, 0..4).boxed();
@@ -242,15 +243,18 @@ fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
         .prop_map(|(topics, more)| TopicSummaries { topics, more });
     let topic = (summary(), prop::collection::vec(range(), 0..3), any::<bool>())
         .prop_map(|(summary, ranges, more)| TopicInfo { summary, ranges, more });
-    let way = prop::sample::select(&types::Compression::ALL[..]);
-    let packed = (batch(), way, bytes(40), 0..3_u64).prop_map(|(batch, compression, next_cursor, lost)| {
-        BatchPage { batches: vec![Batch { compression, ..batch }], next_cursor, lost }
-    });
+    let codec = prop::sample::select(&types::Compression::ALL[..]);
+    let compressed =
+        (batch(), codec, bytes(40), 0..3_u64).prop_map(|(batch, compression, next_cursor, lost)| BatchPage {
+            batches: vec![Batch { compression, ..batch }],
+            next_cursor,
+            lost,
+        });
     let page = (prop::collection::vec(batch(), 0..4), bytes(40))
         .prop_map(|(batches, next_cursor)| BatchPage { batches, next_cursor, lost: 0 });
     let ok = |api_key: ApiKey| move |payload| (api_key, Response::Ok(payload));
     prop_oneof![
-        packed.prop_map(Payload::Packed).prop_map(ok(ApiKey::FetchPacked)),
+        compressed.prop_map(Payload::CompressedBatches).prop_map(ok(ApiKey::FetchCompressed)),
         groups::lag().prop_map(Payload::GroupLag).prop_map(ok(ApiKey::GroupLag)),
         hello.prop_map(Payload::Hello).prop_map(ok(ApiKey::Hello)),
         users.clone().prop_map(Payload::UsersV2).prop_map(ok(ApiKey::ListUsersV2)),
@@ -269,9 +273,9 @@ fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
             .prop_map(ok(ApiKey::NewProducer)),
         routes().prop_map(Payload::Routes).prop_map(ok(ApiKey::Routes)),
         any::<[u64; 2]>()
-            .prop_map(|[lag_before, lag_after]| Payload::GroupMoved { lag_before, lag_after })
-            .prop_map(ok(ApiKey::MoveGroup)),
-        any::<u32>().prop_map(Payload::Stored).prop_map(ok(ApiKey::ProduceOnce)),
+            .prop_map(|[lag_before, lag_after]| Payload::GroupReset { lag_before, lag_after })
+            .prop_map(ok(ApiKey::ResetGroup)),
+        any::<u32>().prop_map(Payload::Stored).prop_map(ok(ApiKey::ProduceIdempotent)),
         any::<u64>().prop_map(Payload::Merged).prop_map(ok(ApiKey::MergeRanges)),
         page.prop_map(Payload::Batches).prop_map(ok(ApiKey::FetchBatches)),
         bytes(40).prop_map(Payload::Cursor).prop_map(ok(ApiKey::SeekTime)),
@@ -281,58 +285,58 @@ fn later_response() -> impl Strategy<Value = (ApiKey, Response)> {
 }
 
 fn response() -> impl Strategy<Value = (ApiKey, Response)> {
-    prop_oneof![earlier_response(), later_response(), cluster_response()]
+    prop_oneof![base_response(), extension_response(), cluster_response()]
 }
 
 prop_compose! {
-    fn copy()(
-        node in any::<u128>(), health in select(CopyHealth::ALL.to_vec()), end in any::<Option<u64>>(),
+    fn replica()(
+        node in any::<u128>(), health in select(ReplicaHealth::ALL.to_vec()), end in any::<Option<u64>>(),
         size in any::<u64>(), detail in bytes(12),
-    ) -> CopyInfo {
-        CopyInfo { node: NodeId(node), health, end, bytes: size, detail }
+    ) -> ReplicaInfo {
+        ReplicaInfo { node: NodeId(node), health, end, bytes: size, detail }
     }
 }
 
 prop_compose! {
     fn segment()(
-        numbers in any::<[u64; 4]>(), end in any::<Option<u64>>(), copies in prop::collection::vec(copy(), 0..4),
+        numbers in any::<[u64; 4]>(), end in any::<Option<u64>>(), replicas in prop::collection::vec(replica(), 0..4),
     ) -> SegmentInfo {
         let [range, segment, start, bytes] = numbers;
-        SegmentInfo { range, segment, start, end, bytes, copies }
+        SegmentInfo { range, segment, start, end, bytes, replicas }
     }
 }
 
 prop_compose! {
     fn explanation()(
-        told_by in any::<u128>(), verdict in select(vec![Verdict::Moves, Verdict::Waits, Verdict::Stands]),
+        reported_by in any::<u128>(), verdict in select(vec![Verdict::Progressing, Verdict::Waiting, Verdict::Stalled]),
         texts in [bytes(12), bytes(12), bytes(12)], since_ms in any::<Option<u64>>(),
         facts in prop::collection::vec((bytes(8), bytes(8)), 0..4), segment in prop::option::of(segment()),
     ) -> Explanation {
         let [cause, text, next] = texts;
-        Explanation { told_by: NodeId(told_by), verdict, cause, text, since_ms, next, facts, segment }
+        Explanation { reported_by: NodeId(reported_by), verdict, cause, text, since_ms, next, facts, segment }
     }
 }
 
-/// Answers about the cluster.
+/// Responses to the cluster administration operations.
 fn cluster_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let status = (
         (any::<u128>(), any::<[u64; 2]>(), any::<[u32; 3]>(), any::<[Option<u128>; 2]>(), any::<bool>()),
-        (cluster::group_state(), prop::collection::vec(any::<u128>(), 0..3)),
+        (cluster::raft_group_status(), prop::collection::vec(any::<u128>(), 0..3)),
         prop::option::of(cluster::step()),
         prop::collection::vec(cluster::node(), 0..3),
     )
         .prop_map(
             |(
-                (asked, [term, ring_version], counts, nodes_known, more),
+                (responder, [term, ring_version], counts, leader_and_lease, more),
                 (group, unlisted),
                 pending,
                 nodes,
             )| {
                 let [vnodes, leaderless, node_count] = counts;
-                let [leader, lease] = nodes_known.map(|node| node.map(NodeId));
-                let asked = NodeId(asked);
+                let [leader, lease] = leader_and_lease.map(|node| node.map(NodeId));
+                let responder = NodeId(responder);
                 ClusterStatus {
-                    asked,
+                    responder,
                     term,
                     leader,
                     group,
@@ -360,19 +364,22 @@ fn cluster_response() -> impl Strategy<Value = (ApiKey, Response)> {
         |([from, to, step_count], steps, refusal)| Resharding { from, to, step_count, steps, refusal },
     );
     let nodes = || prop::collection::vec(any::<u128>().prop_map(NodeId), 0..4);
-    let moved = (any::<u64>(), nodes(), nodes());
-    let moved = moved.prop_map(|(vnode, add, remove)| VnodeMove { vnode: VnodeId(vnode), add, remove });
-    let rebalancing = (any::<u32>(), prop::collection::vec(moved, 0..4), string())
+    let vnode_move = (any::<u64>(), nodes(), nodes());
+    let vnode_move =
+        vnode_move.prop_map(|(vnode, add, remove)| VnodeMove { vnode: VnodeId(vnode), add, remove });
+    let rebalancing = (any::<u32>(), prop::collection::vec(vnode_move, 0..4), string())
         .prop_map(|(move_count, moves, refusal)| Rebalancing { move_count, moves, refusal });
     let names = || prop::collection::vec(string().prop_map(Option::unwrap_or_default), 0..3);
-    let flag = (string(), any::<[bool; 2]>(), names()).prop_map(|(name, [known, enabled], lacking)| Flag {
-        name: name.unwrap_or_default(),
-        known,
-        enabled,
-        lacking,
-    });
+    let flag =
+        (string(), any::<[bool; 2]>(), names()).prop_map(|(name, [known, enabled], unsupported_by)| Flag {
+            name: name.unwrap_or_default(),
+            known,
+            enabled,
+            unsupported_by,
+        });
     let flags = prop::collection::vec(flag, 0..4).prop_map(|flags| Flags { flags });
-    let enabled = (string(), names()).prop_map(|(refusal, lacking)| FlagEnabled { refusal, lacking });
+    let enabled =
+        (string(), names()).prop_map(|(refusal, unsupported_by)| FlagEnabled { refusal, unsupported_by });
     let segments = (prop::collection::vec(segment(), 0..4), any::<bool>())
         .prop_map(|(segments, more)| SegmentPage { segments, more });
     let explanation = explanation().prop_map(Box::new);
@@ -394,16 +401,16 @@ fn cluster_response() -> impl Strategy<Value = (ApiKey, Response)> {
 
 proptest! {
     #[test]
-    fn what_is_said_of_a_segment_s_size_is_the_size(segment in segment()) {
+    fn segment_encoded_len_is_exact(segment in segment()) {
         let page = SegmentPage { segments: vec![segment.clone()], more: false };
         let bytes = encode_response(&Response::Ok(Payload::Segments(page)), 1).len();
         prop_assert_eq!(bytes, 4 + 6 + 4 + segment.encoded_len() + 1);
     }
 
     #[test]
-    fn what_is_explained_and_why_go_through_other_places_too(explanation in explanation(), noise in bytes(80)) {
+    fn explanation_and_subject_round_trip_without_a_frame(explanation in explanation(), noise in bytes(80)) {
         prop_assert_eq!(Explanation::from_bytes(explanation.to_bytes()), Ok(explanation));
-        // Whatever another node sends: it is refused or taken, and nothing else happens.
+        // Arbitrary bytes from another node must never cause a panic.
         let _ = Explanation::from_bytes(noise.clone());
         if let Ok(subject) = Subject::from_bytes(noise.clone()) {
             prop_assert_eq!(subject.to_bytes(), noise);
@@ -411,15 +418,15 @@ proptest! {
     }
 
     #[test]
-    fn what_is_said_of_a_size_is_the_size(node in cluster::node(), vnode in cluster::vnode()) {
+    fn node_and_vnode_sizes_match_their_encoding(node in cluster::node(), vnode in cluster::vnode()) {
         let page = RingPage { vnodes: vec![vnode.clone()], ..RingPage::default() };
         let bytes = encode_response(&Response::Ok(Payload::Ring(page)), 1).len();
-        prop_assert!(bytes <= 4 + 6 + 8 + 4 + vnode.bytes_at_most() + 1);
+        prop_assert!(bytes <= 4 + 6 + 8 + 4 + vnode.max_encoded_len() + 1);
         let status = ClusterStatus {
-            asked: NodeId(0),
+            responder: NodeId(0),
             term: 0,
             leader: None,
-            group: GroupState::default(),
+            group: RaftGroupStatus::default(),
             ring_version: 0,
             vnodes: 0,
             pending: None,
@@ -436,13 +443,13 @@ proptest! {
     }
 }
 
-/// Errors, and answers of the operations 0 to 16.
-fn earlier_response() -> impl Strategy<Value = (ApiKey, Response)> {
+/// Errors, and responses to API keys 0 to 16.
+fn base_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let user = (string(), prop::collection::vec(string(), 0..3))
         .prop_map(|(username, permissions)| User { username, permissions });
     let grant = (string(), string()).prop_map(|(operation, pattern)| Grant { operation, pattern });
     let page = (records(), bytes(60)).prop_map(|(records, next_cursor)| {
-        let Produce { records, count, .. } = Produce::of(b"", &records);
+        let Produce { records, count, .. } = Produce::new(b"", &records);
         let records = if count == 0 { Vec::new() } else { vec![records] };
         Payload::Page(Page { count, records, next_cursor, lost: 0 })
     });
@@ -457,7 +464,7 @@ fn earlier_response() -> impl Strategy<Value = (ApiKey, Response)> {
         (select(ApiKey::ALL.to_vec()), select(Reason::ALL.to_vec()))
             .prop_map(|(api_key, reason)| (api_key, Response::Error(reason))),
         prop::collection::vec(select(b"abz019_".to_vec()), 1..64)
-            .prop_filter("a token nobody knows", |token| Reason::from_token(token).is_none())
+            .prop_filter("token must be unknown", |token| Reason::from_token(token).is_none())
             .prop_map(|token| (ApiKey::Produce, Response::UnknownError(token.into()))),
     ]
 }
@@ -469,7 +476,7 @@ fn encode_request(request: &Request, correlation_id: u32) -> BytesMut {
 }
 
 fn encode_response(response: &Response, correlation_id: u32) -> BytesMut {
-    let mut out = Gather::new();
+    let mut out = VectoredBuf::new();
     response.encode(correlation_id, &mut out);
     let mut frame = BytesMut::new();
     while out.has_remaining() {
@@ -480,7 +487,8 @@ fn encode_response(response: &Response, correlation_id: u32) -> BytesMut {
     frame
 }
 
-/// Whatever decodes must be exactly what its own encoding says, or two readers could disagree about it.
+/// Any payload that decodes must re-encode to the same bytes. Otherwise two implementations could interpret
+/// it differently.
 fn request_is_refused_or_canonical(api_key: ApiKey, payload: &Bytes) {
     // These ignore their payload.
     if matches!(api_key, ApiKey::ListUsers | ApiKey::ListUsersV2 | ApiKey::ListPolicies | ApiKey::MtlsAuth) {
@@ -521,8 +529,8 @@ proptest! {
     }
 
     #[test]
-    fn a_page_reads_the_same_however_its_records_are_cut(records in records(), cuts in any::<[Index; 3]>()) {
-        let Produce { records: bytes, count, .. } = Produce::of(b"", &records);
+    fn page_decodes_identically_for_any_slicing(records in records(), cuts in any::<[Index; 3]>()) {
+        let Produce { records: bytes, count, .. } = Produce::new(b"", &records);
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
         cuts.sort_unstable();
         let starts = [0].into_iter().chain(cuts.iter().copied());
@@ -539,7 +547,7 @@ proptest! {
 
     // Small values make lengths and counts that nearly fit, which is where decoders go wrong.
     #[test]
-    fn anything_is_refused_or_canonical(
+    fn arbitrary_bytes_are_refused_or_canonical(
         body in prop_oneof![prop::collection::vec(any::<u8>(), 0..200), prop::collection::vec(0_u8..3, 0..200)],
         api_key in select(ApiKey::ALL.to_vec()),
     ) {
@@ -549,7 +557,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_request_is_refused_or_canonical(
+    fn mutated_request_is_refused_or_canonical(
         request in request(), changes in prop::collection::vec((any::<Index>(), any::<u8>()), 1..4),
         cut in any::<Index>(),
     ) {
@@ -566,7 +574,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_response_is_refused_or_canonical(
+    fn mutated_response_is_refused_or_canonical(
         (api_key, response) in response(), changes in prop::collection::vec((any::<Index>(), any::<u8>()), 1..4),
         cut in any::<Index>(),
     ) {
@@ -581,19 +589,19 @@ proptest! {
     }
 
     #[test]
-    fn one_byte_more_is_refused(request in request(), byte in any::<u8>()) {
+    fn trailing_byte_is_rejected(request in request(), byte in any::<u8>()) {
         let mut payload = encode_request(&request, 7)[10..].to_vec();
         payload.push(byte);
-        // Packed records have no end of their own.
-        let packed = matches!(
+        // Compressed records extend to the end of the payload, so they absorb the extra byte.
+        let compressed = matches!(
             &request,
-            Request::ProduceBatch(batch) | Request::ProduceOnce(ProduceOnce { batch, .. }) if batch.flags != 0
+            Request::ProduceBatch(batch) | Request::ProduceIdempotent(ProduceIdempotent { batch, .. }) if batch.flags != 0
         );
         let ignored = matches!(
             request,
             Request::ListUsers | Request::ListUsersV2 | Request::ListPolicies | Request::MtlsAuth
         );
-        prop_assert_eq!(Request::decode(request.api_key(), payload.into()).is_ok(), ignored || packed);
+        prop_assert_eq!(Request::decode(request.api_key(), payload.into()).is_ok(), ignored || compressed);
     }
 }
 
@@ -610,23 +618,23 @@ fn null_header_parts_make_a_produce_malformed() {
 }
 
 #[test]
-fn a_produce_counts_what_it_holds() {
+fn produce_count_must_match_records() {
     let produce =
-        Produce::of(b"t", &[Record { key: None, value: Bytes::new(), timestamp: 0, headers: vec![] }]);
+        Produce::new(b"t", &[Record { key: None, value: Bytes::new(), timestamp: 0, headers: vec![] }]);
     for (count, is_ok) in [(0, false), (1, true), (2, false), (u32::MAX, false)] {
         let request = Request::Produce(Produce { count, ..produce.clone() });
         let payload = encode_request(&request, 1).freeze().slice(10..);
         assert_eq!(Request::decode(ApiKey::Produce, payload).is_ok(), is_ok, "{count}");
     }
-    let none = Request::Produce(Produce::of(b"t", &[]));
+    let none = Request::Produce(Produce::new(b"t", &[]));
     let payload = encode_request(&none, 1).freeze().slice(10..);
     assert_eq!(Request::decode(ApiKey::Produce, payload), Ok(none));
 }
 
 #[test]
-fn a_batch_holds_what_it_counts_and_at_least_one_record() {
+fn batch_count_must_match_records_and_be_nonzero() {
     let record = Record { key: None, value: Bytes::from_static(b"v"), timestamp: 0, headers: vec![] };
-    let Produce { records, .. } = Produce::of(b"", &[record.clone(), record]);
+    let Produce { records, .. } = Produce::new(b"", &[record.clone(), record]);
     let decode = |count, records: &Bytes| {
         let batch = Batch {
             compression: types::Compression::None,
@@ -647,9 +655,9 @@ fn a_batch_holds_what_it_counts_and_at_least_one_record() {
 }
 
 #[test]
-fn a_changed_byte_of_a_batch_shows() {
+fn checksum_detects_a_flipped_bit() {
     let record = Record { key: None, value: Bytes::from_static(b"value"), timestamp: 0, headers: vec![] };
-    let batch = ProduceBatch::of(Produce::of(b"", &[record]));
+    let batch = ProduceBatch::from_produce(Produce::new(b"", &[record]));
     let good = Batch {
         compression: types::Compression::None,
         append_time: 1,
@@ -657,14 +665,14 @@ fn a_changed_byte_of_a_batch_shows() {
         crc: batch.crc,
         records: batch.records,
     };
-    assert!(good.is_intact());
+    assert!(good.has_valid_checksum());
     let mut bytes = good.records.to_vec();
     bytes[6] ^= 1;
-    assert!(!Batch { records: bytes.into(), ..good }.is_intact());
+    assert!(!Batch { records: bytes.into(), ..good }.has_valid_checksum());
 }
 
 #[test]
-fn states_that_no_build_knows_are_refused() {
+fn unknown_topic_state_is_rejected() {
     let name = [1, 0, 0, 0, 1, b't'];
     let summary =
         |state: u8| [&[0, 0, 0, 1, 0, 0][..], &[0, 0, 0, 1], &name, &[state], &[0; 25], &[0]].concat();
@@ -674,7 +682,7 @@ fn states_that_no_build_knows_are_refused() {
 }
 
 #[test]
-fn codes_and_reasons_that_say_nothing_are_refused() {
+fn invalid_error_codes_and_reason_tokens_are_rejected() {
     assert!(Reply::split(Bytes::from_static(&[0, 0, 0, 1, 0, 2])).is_err());
     let error = |token: &[u8]| {
         let head = [0, 0, 0, 1, 0, 1, 1, 0, 0, 0, token.len() as u8];

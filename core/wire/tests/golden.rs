@@ -1,25 +1,25 @@
-//! The published vectors, G1 to G30, and those of the later operations, H1 to H60 and P1 to P7, in both directions: the bytes decode to these messages, and these
-//! messages encode to the bytes. `golden.txt` holds one vector a line.
+//! Golden tests for the client protocol: the published vectors G1 to G30, and the H, L, P and Q vectors of
+//! the extension operations. Each vector is both decoded and encoded. `golden.txt` has one vector per line.
 
-#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#![allow(clippy::unwrap_used)]
 
 extern crate malachi_wire as wire;
 
 use bytes::{Buf, Bytes, BytesMut};
 use types::record::{Header, Record};
-use types::{NodeId, ProducerEpoch, ProducerId, Stamp, VnodeId, WallTime};
+use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
-    Acl, Commit, Depth, Envelope, Fetch, MoveGroup, NodeChange, Produce, ProduceBatch, ProduceOnce,
+    Acl, Commit, Depth, Envelope, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, ResetGroup,
     StreamAck, Subject, Subscribe,
 };
 use wire::response::{
-    Batch, BatchPage, ClusterNode, ClusterStatus, CopyHealth, CopyInfo, Explanation, Flag, FlagEnabled,
-    Flags, Grant, GroupInfo, GroupLag, GroupMember, GroupNames, GroupState, Hello, MemberInfo, NodeChanged,
-    NodeHealth, NodeState, Page, RangeInfo, RangeLag, RangeState, Rebalancing, Reply, Resharding, RingPage,
-    RingStep, Route, Routes, SegmentInfo, SegmentPage, Standing, TopicInfo, TopicState, TopicSummaries,
-    TopicSummary, User, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo,
+    GroupLag, GroupNames, Hello, MemberInfo, NodeChanged, NodeHealth, NodeState, Page, RaftGroupStatus,
+    RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth,
+    ReplicaInfo, Reply, Resharding, RingPage, RingStep, Route, Routes, SegmentInfo, SegmentPage, TopicInfo,
+    TopicState, TopicSummaries, TopicSummary, User, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
-use wire::{ApiKey, Gather, Payload, Reason, Request, Response, Str, frame};
+use wire::{ApiKey, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
 
 const FRAME_BYTES: usize = 16 * 1024 * 1024;
 
@@ -53,7 +53,7 @@ fn check_response(name: &str, correlation_id: u32, api_key: ApiKey, response: Re
     let reply = Reply::split(body(name)).unwrap();
     assert_eq!(reply.correlation_id, correlation_id, "{name}");
     assert_eq!(reply.decode(api_key), Ok(response.clone()), "{name}");
-    let mut out = Gather::new();
+    let mut out = VectoredBuf::new();
     response.encode(correlation_id, &mut out);
     assert_eq!(out.copy_to_bytes(out.remaining())[..], vector(name)[..], "{name}");
 }
@@ -77,7 +77,7 @@ fn empty_key() -> Record {
 }
 
 fn page(records: &[Record], next_cursor: &'static str) -> Response {
-    let Produce { records: bytes, count, .. } = Produce::of(b"", records);
+    let Produce { records: bytes, count, .. } = Produce::new(b"", records);
     Response::Ok(Payload::Page(Page {
         count,
         records: vec![bytes],
@@ -94,7 +94,7 @@ fn requests() {
     let acl = || Acl { username: s("alice"), operation: s("produce"), pattern: s("orders.*") };
     check_request("G1", 1, Request::Auth { username: s("admin"), password: s("admin123") });
     check_request("G4", 2, Request::CreateTopic { topic: topic(), keyspace_bits: 16 });
-    check_request("G6", 3, Request::Produce(Produce::of(b"orders", &[user_42(), keyless()])));
+    check_request("G6", 3, Request::Produce(Produce::new(b"orders", &[user_42(), keyless()])));
     let fetch = Fetch { topic: topic(), group: s("workers"), max: 100, wait_ms: 5000, ..Fetch::default() };
     check_request("G8", 4, Request::Fetch(fetch));
     let subscribe = Subscribe { topic: topic(), group: group(), member: member(), window: 500, max: 100 };
@@ -162,7 +162,7 @@ fn policies() {
 }
 
 #[test]
-fn later_requests() {
+fn extension_requests() {
     let topic = || s("orders");
     check_request("H1", 1, Request::Hello { client: s("rust/0.1"), features: 3 });
     check_request("H3", 2, Request::SetRole { username: s("alice"), role: s("viewer") });
@@ -174,12 +174,13 @@ fn later_requests() {
     check_request("H12", 8, Request::DeleteTopic { topic: topic() });
     check_request("H13", 9, Request::SplitRange { topic: topic(), range: 1 });
     check_request("H15", 10, Request::MergeRanges { topic: topic(), a: 3, b: 4 });
-    let batch = ProduceBatch::of(Produce::of(b"orders", &[user_42(), keyless()]));
+    let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[user_42(), keyless()]));
     check_request("H17", 11, Request::ProduceBatch(batch));
-    // A later build's packing: this one keeps it as it came, so that it can be refused by name.
+    // The decoder passes compressed data through unchecked, so that the broker can reject an unknown codec
+    // with a specific error.
     let records = Bytes::from_static(b"packed");
-    let packed = ProduceBatch { topic: topic(), flags: 1, crc: 0xdead_beef, records, count: 9 };
-    check_request("H18", 11, Request::ProduceBatch(packed));
+    let compressed = ProduceBatch { topic: topic(), flags: 1, crc: 0xdead_beef, records, count: 9 };
+    check_request("H18", 11, Request::ProduceBatch(compressed));
     let fetch = Fetch { topic: topic(), group: s("workers"), max: 100, wait_ms: 5000, ..Fetch::default() };
     check_request("H20", 12, Request::FetchBatches(fetch));
     check_request("H22", 13, Request::SeekTime { topic: topic(), at_ms: 1_700_000_000_000 });
@@ -204,7 +205,7 @@ fn orders() -> TopicSummary {
 }
 
 #[test]
-fn later_responses_on_topics() {
+fn extension_topic_responses() {
     let old = TopicSummary {
         name: "orders.old".into(),
         state: TopicState::Sealed,
@@ -241,7 +242,7 @@ fn later_responses_on_topics() {
 }
 
 #[test]
-fn later_responses_on_records_groups_and_users() {
+fn extension_record_group_and_user_responses() {
     let server = Bytes::from_static(b"malachi/0.1");
     let hello = Hello {
         server,
@@ -260,22 +261,22 @@ fn later_responses_on_records_groups_and_users() {
     let users = vec![user("admin", None, &["admin"]), user("alice", Some("viewer"), &[])];
     check_response("H6", 4, ApiKey::ListUsersV2, Response::Ok(Payload::UsersV2(users)));
     check_response("H32", 16, ApiKey::UnlockUser, Response::Ok(Payload::Unlocked(2)));
-    let some = UserPage { users: vec![user("bob", None, &["produce"])], more: true };
-    check_response("H34", 17, ApiKey::ListUsersPage, Response::Ok(Payload::UserPage(some)));
+    let user_page = UserPage { users: vec![user("bob", None, &["produce"])], more: true };
+    check_response("H34", 17, ApiKey::ListUsersPage, Response::Ok(Payload::UserPage(user_page)));
     check_response("H19", 11, ApiKey::ProduceBatch, Response::Ok(Payload::Stored(2)));
     let batch = |append_time, record: &Record| {
         let ProduceBatch { crc, records, count, .. } =
-            ProduceBatch::of(Produce::of(b"", std::slice::from_ref(record)));
+            ProduceBatch::from_produce(Produce::new(b"", std::slice::from_ref(record)));
         Batch { compression: types::Compression::None, append_time, count, crc, records }
     };
     let batches = vec![batch(1_700_000_000_100, &user_42()), batch(1_700_000_000_200, &keyless())];
-    assert!(batches.iter().all(Batch::is_intact));
+    assert!(batches.iter().all(Batch::has_valid_checksum));
     let page = BatchPage { batches, next_cursor: "c1".into(), lost: 0 };
     check_response("H21", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(page)));
-    let none = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), lost: 0 };
-    check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(none.clone())));
-    let lost = BatchPage { lost: 300, ..none };
-    check_response("L1", 12, ApiKey::FetchPacked, Response::Ok(Payload::Packed(lost)));
+    let empty = BatchPage { batches: Vec::new(), next_cursor: "c2".into(), lost: 0 };
+    check_response("H29", 12, ApiKey::FetchBatches, Response::Ok(Payload::Batches(empty.clone())));
+    let lost = BatchPage { lost: 300, ..empty };
+    check_response("L1", 12, ApiKey::FetchCompressed, Response::Ok(Payload::CompressedBatches(lost)));
     check_response("H23", 13, ApiKey::SeekTime, Response::Ok(Payload::Cursor("c9".into())));
     let groups = GroupNames { names: vec!["".into(), "workers".into()], more: false };
     check_response("H25", 14, ApiKey::ListGroups, Response::Ok(Payload::Groups(groups)));
@@ -285,17 +286,17 @@ fn later_responses_on_records_groups_and_users() {
     check_response("H27", 15, ApiKey::DescribeGroup, Response::Ok(Payload::Group(group)));
 }
 
-fn copy(
+fn replica(
     node: NodeId,
-    health: CopyHealth,
+    health: ReplicaHealth,
     (end, bytes): (Option<u64>, u64),
     detail: &'static str,
-) -> CopyInfo {
-    CopyInfo { node, health, end, bytes, detail: detail.into() }
+) -> ReplicaInfo {
+    ReplicaInfo { node, health, end, bytes, detail: detail.into() }
 }
 
 #[test]
-fn requests_and_responses_about_what_does_not_move() {
+fn diagnostics() {
     let topic = || s("orders");
     let (from_range, from_segment, max, depth) = (1, 4, 10, Depth::Verify);
     check_request("H46", 22, Request::ListSegments { topic: topic(), from_range, from_segment, max, depth });
@@ -303,16 +304,16 @@ fn requests_and_responses_about_what_does_not_move() {
     check_request("H48", 23, Request::Explain(Subject::Node { node: TWO }));
     check_request("H49", 23, Request::Explain(Subject::Group { topic: topic(), group: s("workers") }));
 
-    let stands = (Some(250), 9000);
+    let extent = (Some(250), 9000);
     let sealed = SegmentInfo {
         range: 0,
         segment: 3,
         start: 100,
         end: Some(250),
         bytes: 9000,
-        copies: vec![
-            copy(ONE, CopyHealth::Settled, stands, ""),
-            copy(TWO, CopyHealth::Damaged, stands, "damaged at byte 80"),
+        replicas: vec![
+            replica(ONE, ReplicaHealth::Complete, extent, ""),
+            replica(TWO, ReplicaHealth::Damaged, extent, "damaged at byte 80"),
         ],
     };
     let active = SegmentInfo {
@@ -321,16 +322,16 @@ fn requests_and_responses_about_what_does_not_move() {
         start: 250,
         end: None,
         bytes: 0,
-        copies: vec![
-            copy(ONE, CopyHealth::Intact, (Some(260), 900), ""),
-            copy(TWO, CopyHealth::Unreachable, (None, 0), "its node cannot be reached"),
+        replicas: vec![
+            replica(ONE, ReplicaHealth::InSync, (Some(260), 900), ""),
+            replica(TWO, ReplicaHealth::Unreachable, (None, 0), "its node cannot be reached"),
         ],
     };
     let page = SegmentPage { segments: vec![sealed, active.clone()], more: true };
     check_response("H50", 22, ApiKey::ListSegments, Response::Ok(Payload::Segments(page)));
-    let stands = Explanation {
-        told_by: ONE,
-        verdict: Verdict::Stands,
+    let stalled = Explanation {
+        reported_by: ONE,
+        verdict: Verdict::Stalled,
         cause: "no_quorum".into(),
         text: "1 of 2 copies have it".into(),
         since_ms: Some(1500),
@@ -338,10 +339,10 @@ fn requests_and_responses_about_what_does_not_move() {
         facts: vec![("state".into(), "open".into())],
         segment: Some(active),
     };
-    check_response("H51", 23, ApiKey::Explain, Response::Ok(Payload::Explanation(Box::new(stands))));
-    let moves = Explanation {
-        told_by: TWO,
-        verdict: Verdict::Moves,
+    check_response("H51", 23, ApiKey::Explain, Response::Ok(Payload::Explanation(Box::new(stalled))));
+    let progressing = Explanation {
+        reported_by: TWO,
+        verdict: Verdict::Progressing,
         cause: "alive".into(),
         text: "it takes part".into(),
         since_ms: None,
@@ -349,28 +350,28 @@ fn requests_and_responses_about_what_does_not_move() {
         facts: Vec::new(),
         segment: None,
     };
-    check_response("H52", 23, ApiKey::Explain, Response::Ok(Payload::Explanation(Box::new(moves))));
+    check_response("H52", 23, ApiKey::Explain, Response::Ok(Payload::Explanation(Box::new(progressing))));
 }
 
 #[test]
-fn requests_and_responses_of_producers_that_repeat_themselves() {
+fn idempotent_producers() {
     check_request("H53", 24, Request::NewProducer { topic: s("orders") });
-    let answer = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000 };
-    check_response("H54", 24, ApiKey::NewProducer, Response::Ok(answer));
-    let stamp = Stamp {
+    let payload = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000 };
+    check_response("H54", 24, ApiKey::NewProducer, Response::Ok(payload));
+    let sequence = ProducerSequence {
         after: None,
         producer: ProducerId(0xabcd),
         epoch: ProducerEpoch(2),
         first: 7,
-        settled: 5,
-        born: WallTime(1_700_000_000_001),
+        resolved_below: 5,
+        first_sent_at: WallTime(1_700_000_000_001),
     };
-    let batch = ProduceBatch::of(Produce::of(b"orders", &[keyless()]));
-    check_request("H55", 25, Request::ProduceOnce(ProduceOnce { stamp, batch }));
+    let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[keyless()]));
+    check_request("H55", 25, Request::ProduceIdempotent(ProduceIdempotent { sequence, batch }));
 }
 
 #[test]
-fn where_records_go() {
+fn routing_hints() {
     check_request("H59", 28, Request::Routes { topic: s("orders") });
     let routes = Routes {
         keyspace_bits: 16,
@@ -389,7 +390,7 @@ const ONE: NodeId = NodeId(0x11);
 const TWO: NodeId = NodeId(0x22);
 
 #[test]
-fn requests_about_the_cluster() {
+fn cluster_requests() {
     check_request("H35", 18, Request::ClusterStatus { after: None, max: 0 });
     check_request("H36", 18, Request::ClusterStatus { after: Some(ONE), max: 10 });
     let change = |change, dry_run| Request::ChangeNode { node: TWO, change, dry_run };
@@ -400,7 +401,7 @@ fn requests_about_the_cluster() {
 }
 
 #[test]
-fn responses_about_the_cluster() {
+fn cluster_responses() {
     let one = ClusterNode {
         node: ONE,
         name: "n1".into(),
@@ -425,12 +426,12 @@ fn responses_about_the_cluster() {
         vnodes: 0,
         attributes: Vec::new(),
     };
-    let (follows, comes) = (Standing::Follows, Standing::CatchingUp);
-    let member = |node, votes, standing, held| GroupMember { node, votes, standing, held };
-    let members = vec![member(ONE, true, follows, 90_000), member(TWO, false, comes, 1_200)];
-    let group = GroupState { told_by: Some(TWO), commit: 90_000, members };
+    let (in_sync, catching_up) = (RaftMemberState::InSync, RaftMemberState::CatchingUp);
+    let member = |node, voter, state, match_index| RaftMemberInfo { node, voter, state, match_index };
+    let members = vec![member(ONE, true, in_sync, 90_000), member(TWO, false, catching_up, 1_200)];
+    let group = RaftGroupStatus { reported_by: Some(TWO), commit: 90_000, members };
     let status = ClusterStatus {
-        asked: ONE,
+        responder: ONE,
         term: 7,
         leader: Some(TWO),
         group: group.clone(),
@@ -456,7 +457,7 @@ fn responses_about_the_cluster() {
     let vnode = VnodeInfo {
         vnode: VnodeId(2),
         token: 0x8000_0000,
-        places: 0x4000_0000,
+        hash_slots: 0x4000_0000,
         members: vec![TWO, ONE],
         leader: None,
         topics: 17,
@@ -471,17 +472,18 @@ fn responses_about_the_cluster() {
 }
 
 #[test]
-fn placing_and_switches() {
+fn rebalance_and_feature_flags() {
     check_request("Q1", 24, Request::Rebalance { dry_run: true });
-    let moved = VnodeMove { vnode: VnodeId(5), add: vec![TWO, ONE], remove: Vec::new() };
-    let rebalancing = Rebalancing { move_count: 2, moves: vec![moved], refusal: None };
+    let vnode_move = VnodeMove { vnode: VnodeId(5), add: vec![TWO, ONE], remove: Vec::new() };
+    let rebalancing = Rebalancing { move_count: 2, moves: vec![vnode_move], refusal: None };
     check_response("Q2", 24, ApiKey::Rebalance, Response::Ok(Payload::Rebalancing(rebalancing)));
     check_request("Q3", 25, Request::ListFlags);
-    let lacking = || vec![Bytes::from_static(b"n2")];
-    let flag = Flag { name: "wide_frames".into(), known: true, enabled: false, lacking: lacking() };
+    let unsupported_by = || vec![Bytes::from_static(b"n2")];
+    let flag =
+        Flag { name: "wide_frames".into(), known: true, enabled: false, unsupported_by: unsupported_by() };
     check_response("Q4", 25, ApiKey::ListFlags, Response::Ok(Payload::Flags(Flags { flags: vec![flag] })));
     check_request("Q5", 26, Request::EnableFlag { flag: s("wide_frames"), dry_run: true });
-    let enabled = FlagEnabled { refusal: s("flag_unsupported"), lacking: lacking() };
+    let enabled = FlagEnabled { refusal: s("flag_unsupported"), unsupported_by: unsupported_by() };
     check_response("Q6", 26, ApiKey::EnableFlag, Response::Ok(Payload::FlagEnabled(enabled)));
 }
 
@@ -504,7 +506,7 @@ fn a_prefix_over_the_limit_is_refused_without_a_body() {
 }
 
 #[test]
-fn a_body_too_short_for_an_envelope_has_none() {
+fn body_shorter_than_the_envelope_is_rejected() {
     assert_eq!(Envelope::split(body("G29")), None);
 }
 
@@ -520,28 +522,29 @@ fn every_vector_is_checked_above() {
 }
 
 #[test]
-fn requests_and_responses_of_groups_that_are_moved_and_forgotten() {
-    let moves = MoveGroup {
+fn group_reset_delete_and_lag() {
+    let reset = ResetGroup {
         topic: s("orders"),
         group: s("workers"),
         cursor: s("c1"),
-        like: None,
+        source_group: None,
         force: false,
         dry_run: true,
     };
-    check_request("H56", 26, Request::MoveGroup(moves));
-    let moved = Payload::GroupMoved { lag_before: 9, lag_after: 2 };
-    check_response("H57", 26, ApiKey::MoveGroup, Response::Ok(moved));
+    check_request("H56", 26, Request::ResetGroup(reset));
+    let payload = Payload::GroupReset { lag_before: 9, lag_after: 2 };
+    check_response("H57", 26, ApiKey::ResetGroup, Response::Ok(payload));
     check_request("H58", 27, Request::DeleteGroup { topic: s("orders"), group: s("workers"), force: true });
     let lag = Request::GroupLag { topic: s("orders"), group: s("workers"), from_range: 2, max: 100 };
     check_request("H61", 28, lag);
-    let range = RangeLag { range: 2, records: 7, exact: true, oldest_ms: Some(1500), loses_in_ms: None };
+    let range =
+        RangeLag { range: 2, records: 7, exact: true, oldest_ms: Some(1500), retention_headroom_ms: None };
     let lag = GroupLag {
         records: 9,
         exact: false,
         oldest_ms: Some(2500),
-        pace: Some(12_500),
-        loses_in_ms: Some(60_000),
+        commit_rate: Some(12_500),
+        retention_headroom_ms: Some(60_000),
         ranges: vec![range],
         more: true,
     };

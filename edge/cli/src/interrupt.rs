@@ -1,18 +1,18 @@
-//! Ctrl-C: the first one asks to stop in order, a second one ends the process at once.
+//! Ctrl-C handling: the first requests a graceful stop, and the second exits immediately.
 
 use tokio::sync::watch;
 
-/// Becomes true, once, when the user asked to stop.
+/// A flag that the first Ctrl-C sets.
 #[derive(Clone, Debug)]
 pub(crate) struct Interrupt(watch::Receiver<bool>);
 
 impl Interrupt {
-    /// Starts to listen; from here on Ctrl-C does not end the process by itself.
+    /// Installs the signal handler, after which Ctrl-C no longer kills the process.
     pub(crate) fn listen() -> Self {
         let (sender, receiver) = watch::channel(false);
         tokio::spawn(async move {
             if tokio::signal::ctrl_c().await.is_ok() {
-                // Kept alive: a receiver takes a dropped sender for one that will never speak.
+                // The task never returns, so the sender stays alive and receivers never see a closed channel.
                 sender.send_replace(true);
                 if tokio::signal::ctrl_c().await.is_ok() {
                     std::process::exit(130);
@@ -23,15 +23,14 @@ impl Interrupt {
         Self(receiver)
     }
 
-    /// Whether the user asked to stop.
     pub(crate) fn is_set(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// Waits until the user asks to stop.
+    /// Waits for the first Ctrl-C.
     pub(crate) async fn wait(&mut self) {
         if self.0.wait_for(|set| *set).await.is_err() {
-            // Nobody can ask any more.
+            // The signal task has exited, so no interrupt can arrive.
             std::future::pending::<()>().await;
         }
     }

@@ -1,12 +1,11 @@
-//! Records as JSON, one object a line, for both directions: what `consume --format json` prints,
-//! `produce --format json` takes.
+//! The JSON Lines record format that `consume --format json` writes and `produce --format json` reads.
 //!
 //! ```text
 //! {"key":"k","value":"v","timestamp":1700000000000,"headers":[["name","value"]]}
 //! ```
 //!
-//! Bytes that are not UTF-8 stand in base64 under `key_base64`, `value_base64` and `headers_base64`.
-//! `headers` may also be an object when it is read.
+//! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. On input, `headers`
+//! may also be an object.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -47,34 +46,28 @@ enum Headers<'a> {
     Map(BTreeMap<Text<'a>, Text<'a>>),
 }
 
-/// Why a line is not a record.
+/// A line that is not a valid record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Not JSON, or not of the right shape.
+    /// Invalid JSON, or JSON that does not match the schema.
     #[error("{0}")]
     Json(#[from] serde_json::Error),
-    /// Not base64.
     #[error("{field}: {error}")]
-    Base64 {
-        /// Where.
-        field: &'static str,
-        /// What.
-        error: base64::DecodeError,
-    },
-    /// A field in both of its forms.
-    #[error("{0} and {0}_base64 exclude each other")]
-    Twice(&'static str),
-    /// No value at all; an empty one is `""`.
+    Base64 { field: &'static str, error: base64::DecodeError },
+    /// A field appears both as text and as base64.
+    #[error("{0} and {0}_base64 are mutually exclusive")]
+    ConflictingFields(&'static str),
+    /// The value is absent. An empty value must be written as `""`.
     #[error("value is missing")]
-    NoValue,
+    MissingValue,
 }
 
-/// Reads one line; `now` is the timestamp of a record that names none.
+/// Parses one line. `now` is the default timestamp.
 pub(crate) fn parse(line: &[u8], now: u64) -> Result<Record, Error> {
     let line: Line<'_> = serde_json::from_slice(line)?;
     Ok(Record {
-        key: either("key", line.key, line.key_base64)?,
-        value: either("value", line.value, line.value_base64)?.ok_or(Error::NoValue)?,
+        key: decode_field("key", line.key, line.key_base64)?,
+        value: decode_field("value", line.value, line.value_base64)?.ok_or(Error::MissingValue)?,
         timestamp: line.timestamp.unwrap_or(now),
         headers: headers(line.headers, line.headers_base64)?,
     })
@@ -84,11 +77,11 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn unbase64(field: &'static str, text: &str) -> Result<Bytes, Error> {
+fn decode_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
     STANDARD.decode(text).map(Bytes::from).map_err(|error| Error::Base64 { field, error })
 }
 
-fn either(
+fn decode_field(
     field: &'static str,
     text: Option<Text<'_>>,
     base64: Option<Text<'_>>,
@@ -96,8 +89,8 @@ fn either(
     match (text, base64) {
         (None, None) => Ok(None),
         (Some(text), None) => Ok(Some(bytes(&text))),
-        (None, Some(base64)) => unbase64(field, &base64).map(Some),
-        (Some(_), Some(_)) => Err(Error::Twice(field)),
+        (None, Some(base64)) => decode_base64(field, &base64).map(Some),
+        (Some(_), Some(_)) => Err(Error::ConflictingFields(field)),
     }
 }
 
@@ -113,15 +106,18 @@ fn headers(
         (None, Some(list)) => list
             .into_iter()
             .map(|(name, value)| {
-                Ok(Header { name: unbase64("headers", &name)?, value: unbase64("headers", &value)? })
+                Ok(Header {
+                    name: decode_base64("headers", &name)?,
+                    value: decode_base64("headers", &value)?,
+                })
             })
             .collect(),
-        (Some(_), Some(_)) => Err(Error::Twice("headers")),
+        (Some(_), Some(_)) => Err(Error::ConflictingFields("headers")),
     }
 }
 
-/// One line without its newline.
-pub(crate) fn print(record: &Record) -> String {
+/// Encodes a record as one line, without the newline.
+pub(crate) fn encode(record: &Record) -> String {
     let mut line = Line { timestamp: Some(record.timestamp), ..Line::default() };
     (line.key, line.key_base64) = record.key.as_deref().map_or((None, None), text_or_base64);
     (line.value, line.value_base64) = text_or_base64(&record.value);
@@ -132,7 +128,7 @@ pub(crate) fn print(record: &Record) -> String {
             None => line.headers_base64 = Some(record.headers.iter().map(base64_header).collect()),
         }
     }
-    serde_json::to_string(&line).expect("text, numbers and lists always have a JSON form")
+    serde_json::to_string(&line).expect("strings, numbers and lists always serialize")
 }
 
 fn text_or_base64(bytes: &[u8]) -> (Option<Text<'_>>, Option<Text<'_>>) {
@@ -159,15 +155,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_readable_record_is_readable() {
+    fn utf8_record_round_trips_as_text() {
         let line = br#"{"key":"k","value":"a\nb","timestamp":5,"headers":[["n","v"]]}"#;
         let record = parse(line, 0).unwrap();
         assert_eq!((&record.key.as_deref(), &record.value[..]), (&Some(&b"k"[..]), &b"a\nb"[..]));
-        assert_eq!(print(&record).as_bytes(), line);
+        assert_eq!(encode(&record).as_bytes(), line);
     }
 
     #[test]
-    fn what_is_not_said_is_null_now_and_none() {
+    fn omitted_fields_get_defaults() {
         let record = parse(br#"{"value":""}"#, 9).unwrap();
         assert_eq!(record, Record { key: None, value: Bytes::new(), timestamp: 9, headers: Vec::new() });
         let record = parse(br#"{"key":null,"value":"","headers":{"b":"2","a":"1"}}"#, 9).unwrap();
@@ -175,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unclear_is_refused() {
+    fn malformed_or_ambiguous_lines_are_rejected() {
         let bad: [&[u8]; 8] = [
             b"",
             b"{}",
@@ -204,7 +200,7 @@ mod tests {
         ) {
             let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
             let record = Record { key, value, timestamp, headers };
-            let line = print(&record);
+            let line = encode(&record);
             prop_assert!(!line.contains('\n'));
             prop_assert_eq!(parse(line.as_bytes(), 0).unwrap(), record);
         }

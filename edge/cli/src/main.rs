@@ -1,10 +1,14 @@
-//! `malachi`: the broker and everything one does with it from a shell.
+//! The `malachi` binary: the broker, and the client and admin commands.
 //!
-//! Owns flags, what is printed, and exit statuses (0 done, 1 refused or failed, 78 the server's refusal to
-//! run over what it found). Does nothing to a broker that the client could not.
+//! This crate owns flags, output and exit statuses: 0 for success, 1 for failure, and 78 when the server
+//! refuses to start on the data or cluster it finds. Commands talk to a broker only through the public client
+//! API.
 
 mod command;
 mod connect;
+#[cfg(all(test, feature = "server"))]
+mod docs;
+mod failure;
 mod input;
 mod interrupt;
 mod json;
@@ -12,35 +16,36 @@ mod print;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use command::Command;
 
-/// What one thread allocates and another frees is the common case here, which the allocator of the C library pays
-/// for with locks and system calls.
+/// Buffers are usually allocated on one thread and freed on another. The libc allocator handles that pattern
+/// with locks and system calls.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What a newcomer types.
-const FIRST_STEPS: &str = "\
-First steps, with a broker running (`malachi server`):
+/// Shown at the end of `malachi --help`.
+const QUICK_START: &str = "\
+Quick start, with a broker running (`malachi server`):
   malachi topic create orders
   echo hello | malachi produce orders --file -
   malachi consume orders";
 
 /// A durable, replicated log broker.
 #[derive(Debug, Parser)]
-#[command(name = "malachi", version, propagate_version = true, after_help = FIRST_STEPS)]
+#[command(name = "malachi", version, propagate_version = true, after_help = QUICK_START)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
 fn main() -> ExitCode {
-    match Cli::try_parse() {
+    let matches = Cli::command().try_get_matches().inspect(failure::set_invocation);
+    match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli.command.run(),
         Err(error) => {
-            // Nobody reads what could not be printed.
+            // A failure to print cannot be reported anywhere.
             let _ = error.print();
             ExitCode::from(u8::from(error.use_stderr()))
         }

@@ -1,83 +1,76 @@
-//! What goes to the terminal. The one place that prints, so that a closed pipe is handled once.
+//! Terminal output helpers, with broken pipes handled in one place.
 //!
-//! People at a terminal get columns, headings and colour (none with `NO_COLOR`); whatever else reads gets one
-//! line an item with tabs between the fields, and never an escape sequence.
+//! A terminal gets aligned columns, headings and colour (unless `NO_COLOR` is set). Pipes and files get one
+//! tab-separated line per item and no escape sequences.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// A line on standard output.
+/// Prints a line to standard output.
 pub(crate) fn line(text: &dyn Display) -> io::Result<()> {
-    quiet_when_closed(writeln!(io::stdout().lock(), "{text}"))
+    ignore_broken_pipe(writeln!(io::stdout().lock(), "{text}"))
 }
 
-/// A line on standard error; a failure to say it is nothing more to say.
+/// Prints a line to standard error, ignoring write errors.
 pub(crate) fn note(text: &dyn Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Says on standard error that a reader was moved over so many damaged records at most, unless they are none.
-pub(crate) fn loss(topic: &str, lost: u64) {
+/// Warns on standard error that a consumer skipped up to `lost` corrupt records. Does nothing if `lost` is 0.
+pub(crate) fn data_loss_warning(topic: &str, lost: u64) {
     if lost > 0 {
         let topic = printable(topic);
         note(&format_args!(
-            "warning: up to {lost} records of {topic} were passed over: they are damaged in every copy"
+            "warning: skipped up to {lost} record(s) of {topic} that are corrupt in every replica"
         ));
     }
 }
 
-/// `Error: ...` on standard error.
-pub(crate) fn error(error: &anyhow::Error) {
-    note(&format_args!("{} {error:#}", Style::Bad.on_stderr("Error:")));
-}
-
-/// A reader that has enough closes the pipe; that is no failure of ours.
-pub(crate) fn quiet_when_closed(result: io::Result<()>) -> io::Result<()> {
+/// Treats a broken pipe as success, because readers such as `head` close it early.
+pub(crate) fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         other => other,
     }
 }
 
-/// How a piece of text is shown to people.
+/// An ANSI text style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// A heading.
     Heading,
-    /// It went well.
-    Good,
-    /// It did not.
-    Bad,
+    Success,
+    Failure,
 }
 
 impl Style {
     fn code(self) -> &'static str {
         match self {
             Self::Heading => "\x1b[1m",
-            Self::Good => "\x1b[32m",
-            Self::Bad => "\x1b[31m",
+            Self::Success => "\x1b[32m",
+            Self::Failure => "\x1b[31m",
         }
     }
 
-    fn paint(self, text: &str, wanted: bool) -> String {
-        // An empty variable counts as not set, as the convention of NO_COLOR has it.
-        let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        if wanted && !refused { format!("{}{text}\x1b[0m", self.code()) } else { text.to_owned() }
+    fn paint(self, text: &str, is_terminal: bool) -> String {
+        // By the `NO_COLOR` convention, an empty value counts as unset.
+        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        if is_terminal && !no_color { format!("{}{text}\x1b[0m", self.code()) } else { text.to_owned() }
     }
 
-    /// The text for standard output.
+    /// Styles `text` if standard output is a terminal.
     pub(crate) fn on_stdout(self, text: &str) -> String {
         self.paint(text, io::stdout().is_terminal())
     }
 
-    /// The text for standard error.
+    /// Styles `text` if standard error is a terminal.
     pub(crate) fn on_stderr(self, text: &str) -> String {
         self.paint(text, io::stderr().is_terminal())
     }
 }
 
-/// Rows of fields: aligned under a heading for people, tabs between the fields for everything else.
+/// A table that prints with aligned columns and headings on a terminal, and as tab-separated values
+/// otherwise.
 #[derive(Debug)]
 pub(crate) struct Table {
     headings: Vec<&'static str>,
@@ -95,15 +88,16 @@ impl Table {
         self.rows.push(fields.iter().map(|field| printable(field)).collect());
     }
 
-    /// Prints all of it; people are told when there is nothing.
-    pub(crate) fn print(&self, nothing: &str) -> io::Result<()> {
-        let text = if io::stdout().is_terminal() { self.for_people(nothing) } else { self.for_programs() };
-        quiet_when_closed(io::stdout().lock().write_all(text.as_bytes()))
+    /// Prints the table. On a terminal, an empty table prints `placeholder`.
+    pub(crate) fn print(&self, placeholder: &str) -> io::Result<()> {
+        let text =
+            if io::stdout().is_terminal() { self.render_aligned(placeholder) } else { self.render_tsv() };
+        ignore_broken_pipe(io::stdout().lock().write_all(text.as_bytes()))
     }
 
-    fn for_people(&self, nothing: &str) -> String {
+    fn render_aligned(&self, placeholder: &str) -> String {
         if self.rows.is_empty() {
-            return format!("{nothing}\n");
+            return format!("{placeholder}\n");
         }
         let headings: Vec<String> = self.headings.iter().map(|heading| (*heading).to_owned()).collect();
         let width = |column: usize| {
@@ -123,12 +117,12 @@ impl Table {
         text
     }
 
-    fn for_programs(&self) -> String {
+    fn render_tsv(&self) -> String {
         self.rows.iter().map(|row| format!("{}\n", row.join("\t"))).collect()
     }
 }
 
-/// Text in which nothing can act on the terminal, or pass for the end of a field or a line.
+/// Escapes control characters, so that `text` cannot inject terminal sequences, tabs or newlines.
 pub(crate) fn printable(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for c in text.chars() {
@@ -141,38 +135,38 @@ pub(crate) fn printable(text: &str) -> String {
     clean
 }
 
-/// What stands between the fields of a line that is not part of a table.
+/// The field separator for lines outside a table.
 pub(crate) fn separator() -> &'static str {
     if io::stdout().is_terminal() { "  " } else { "\t" }
 }
 
-/// Says to people that a list is empty.
-pub(crate) fn nothing(text: &str) -> anyhow::Result<()> {
+/// Prints the placeholder for an empty list, on a terminal only.
+pub(crate) fn empty_placeholder(text: &str) -> anyhow::Result<()> {
     if io::stdout().is_terminal() { Ok(line(&text)?) } else { Ok(()) }
 }
 
-/// Bytes of a name as text; what is no text shows as such.
-pub(crate) fn name(bytes: &[u8]) -> String {
+/// Decodes UTF-8, replacing invalid sequences with U+FFFD.
+pub(crate) fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A running count on standard error, when that is a terminal.
+/// A progress line on standard error.
 #[derive(Debug)]
 pub(crate) struct Progress {
     start: Instant,
-    shown: Option<Instant>,
-    on: bool,
+    last_drawn: Option<Instant>,
+    enabled: bool,
 }
 
 impl Progress {
-    const EVERY: Duration = Duration::from_millis(200);
+    const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-    /// Starts the clock; silent when `wanted` is false or nobody watches.
-    pub(crate) fn start(wanted: bool) -> Self {
-        Self { start: Instant::now(), shown: None, on: wanted && io::stderr().is_terminal() }
+    /// Starts the timer. Progress is drawn only if `enabled` is set and standard error is a terminal.
+    pub(crate) fn start(enabled: bool) -> Self {
+        Self { start: Instant::now(), last_drawn: None, enabled: enabled && io::stderr().is_terminal() }
     }
 
-    /// Shows a count, not too often.
+    /// Draws the record count and rate, at most once per `REDRAW_INTERVAL`.
     pub(crate) fn show(&mut self, records: u64) {
         if self.due() {
             let rate = per_second(records, self.start.elapsed());
@@ -180,32 +174,32 @@ impl Progress {
         }
     }
 
-    /// Shows a text, not too often.
-    pub(crate) fn say(&mut self, text: &dyn Display) {
+    /// Draws a status message, at most once per `REDRAW_INTERVAL`.
+    pub(crate) fn show_status(&mut self, text: &dyn Display) {
         if self.due() {
             self.write(text);
         }
     }
 
     fn due(&self) -> bool {
-        self.on && self.shown.is_none_or(|shown| shown.elapsed() >= Self::EVERY)
+        self.enabled && self.last_drawn.is_none_or(|last_drawn| last_drawn.elapsed() >= Self::REDRAW_INTERVAL)
     }
 
     fn write(&mut self, text: &dyn Display) {
-        self.shown = Some(Instant::now());
+        self.last_drawn = Some(Instant::now());
         let _ = write!(io::stderr().lock(), "\r\x1b[K{text}");
     }
 
-    /// Takes the count off the screen; gives the time since the start.
+    /// Clears the progress line and returns the elapsed time.
     pub(crate) fn finish(&mut self) -> Duration {
-        if self.on && self.shown.take().is_some() {
+        if self.enabled && self.last_drawn.take().is_some() {
             let _ = write!(io::stderr().lock(), "\r\x1b[K");
         }
         self.start.elapsed()
     }
 }
 
-/// Whole records a second.
+/// Records per second, rounded down.
 pub(crate) fn per_second(records: u64, elapsed: Duration) -> u64 {
     let micros = elapsed.as_micros().max(1);
     u64::try_from(u128::from(records) * 1_000_000 / micros).unwrap_or(u64::MAX)
@@ -223,21 +217,21 @@ mod tests {
     }
 
     #[test]
-    fn people_get_columns_and_programs_get_tabs() {
-        let people = table().for_people("(none)");
-        assert_eq!(people, "NAME    STATE\norders  active\né       x\\ty\\u{1b}[2J\n");
-        assert_eq!(table().for_programs(), "orders\tactive\né\tx\\ty\\u{1b}[2J\n");
+    fn table_renders_aligned_or_tab_separated() {
+        let aligned = table().render_aligned("(none)");
+        assert_eq!(aligned, "NAME    STATE\norders  active\né       x\\ty\\u{1b}[2J\n");
+        assert_eq!(table().render_tsv(), "orders\tactive\né\tx\\ty\\u{1b}[2J\n");
     }
 
     #[test]
-    fn nothing_is_said_to_people_alone() {
+    fn empty_placeholder_is_for_terminals_only() {
         let empty = Table::new(&["NAME"]);
-        assert_eq!(empty.for_people("(none)"), "(none)\n");
-        assert_eq!(empty.for_programs(), "");
+        assert_eq!(empty.render_aligned("(none)"), "(none)\n");
+        assert_eq!(empty.render_tsv(), "");
     }
 
     #[test]
-    fn colour_is_for_those_who_see_it() {
-        assert_eq!(Style::Bad.paint("no", false), "no");
+    fn colour_is_for_terminals_only() {
+        assert_eq!(Style::Failure.paint("no", false), "no");
     }
 }

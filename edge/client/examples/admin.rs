@@ -1,7 +1,7 @@
-//! Makes a topic, splits its range and merges the halves again, and looks at it all:
+//! Creates a topic, splits its range, merges the halves and describes the result:
 //! `cargo run -p malachi-client --example admin`.
 //!
-//! Talks to `MALACHI_ADDRESS`, else `localhost:4040`, as the development user `admin`.
+//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `admin`.
 
 extern crate malachi_client as client;
 

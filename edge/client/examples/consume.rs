@@ -1,7 +1,7 @@
-//! Reads a topic from its beginning, keeping its place by itself:
+//! Reads a topic from the beginning without a consumer group:
 //! `cargo run -p malachi-client --example consume`.
 //!
-//! Talks to `MALACHI_ADDRESS`, else `localhost:4040`, as the development user `consumer`.
+//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `consumer`.
 
 extern crate malachi_client as client;
 
@@ -26,14 +26,14 @@ async fn main() -> Result<(), Error> {
         }
     }
 
-    // The place is a piece of text to keep anywhere; a later run goes on from it.
-    let place = consumer.position().cloned();
-    if let Some(place) = place {
-        let mut later = client.consumer("orders").cursor(place).wait(Duration::ZERO).open().await?;
-        assert_eq!(later.poll().await?.count, 0, "everything was read");
+    // A cursor is an opaque string. Store it anywhere to resume from it in a later run.
+    let cursor = consumer.position().cloned();
+    if let Some(cursor) = cursor {
+        let mut resumed = client.consumer("orders").cursor(cursor).wait(Duration::ZERO).open().await?;
+        assert_eq!(resumed.poll().await?.count, 0, "everything was read");
     }
 
-    // Or skip to a time: the records of the last hour.
+    // Seek by time to read the records of the last hour.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now_ms = now.map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
     consumer.seek_time(now_ms.saturating_sub(3_600_000)).await?;

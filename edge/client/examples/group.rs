@@ -1,8 +1,8 @@
-//! Shares a topic among the members of a group: run it several times at once, with a name for each,
+//! Reads a topic as a member of a consumer group. Run several instances, each with its own member name:
 //! `cargo run -p malachi-client --example group -- m1`.
 //!
-//! Talks to `MALACHI_ADDRESS`, else `localhost:4040`, as the development user `consumer`. Ends when it was
-//! given nothing for five seconds.
+//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `consumer`. Exits after
+//! five seconds without records.
 
 extern crate malachi_client as client;
 
@@ -23,11 +23,11 @@ async fn main() -> Result<(), Error> {
         if page.count == 0 {
             break;
         }
-        // Work first, commit then: a crash in between repeats the page and loses nothing.
+        // Process first, then commit. A crash in between redelivers the page (at-least-once).
         let records = page.decode_records().map_err(|error| Error::Protocol(error.to_string()))?;
         assert_eq!(records.len(), page.count as usize);
         consumer.commit().await?;
     }
-    // The others take over at once instead of after half a minute.
+    // Leaving triggers a rebalance immediately instead of after the 30 s session timeout.
     consumer.leave().await
 }

@@ -1,6 +1,6 @@
-//! Appends records one by one and in batches: `cargo run -p malachi-client --example produce`.
+//! Produces single records and batches: `cargo run -p malachi-client --example produce`.
 //!
-//! Talks to `MALACHI_ADDRESS`, else `localhost:4040`, as the development user `producer`.
+//! Connects to `MALACHI_ADDRESS` (default `localhost:4040`) as the development user `producer`.
 
 extern crate malachi_client as client;
 
@@ -15,22 +15,22 @@ async fn main() -> Result<(), Error> {
         Err(error) => return Err(error),
     }
 
-    // Single records: they share requests when there are many, and none waits for company.
-    let outbox = client.outbox("orders");
+    // Single records are batched automatically, with no linger delay.
+    let buffered = client.buffered_producer("orders");
     let mut receipts = Vec::new();
     for n in 0..1000_u32 {
         let (key, value) = (Some(format!("user-{}", n % 10).into()), format!("order {n}").into());
-        receipts.push(outbox.send(Record { key, value, timestamp: 0, headers: Vec::new() }).await?);
+        receipts.push(buffered.send(Record { key, value, timestamp: 0, headers: Vec::new() }).await?);
     }
     for receipt in receipts {
         if let Err(error) = receipt.stored().await {
-            // After `Unknown` the record may be there: sending it again may store it twice.
+            // After `Effect::Unknown` the record may be stored, so resending it may create a duplicate.
             assert!(error.effect() == Effect::None, "{error}");
             return Err(error);
         }
     }
 
-    // Batches of one's own, eight of them under way at once.
+    // Explicit batches, up to eight in flight.
     let mut producer = client.producer("orders", 8);
     for n in 0..100_u32 {
         let mut batch = Batch::default();

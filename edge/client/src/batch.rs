@@ -1,4 +1,4 @@
-//! Records being gathered for one produce request, already in wire encoding.
+//! Builds the records of one produce request directly in wire encoding.
 
 use bytes::{BufMut, BytesMut};
 use types::codec::Writer;
@@ -6,7 +6,7 @@ use types::record::Record;
 use wire::Str;
 use wire::request::Produce;
 
-/// Records in the order they were added.
+/// Encoded records for one produce request, in insertion order.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     bytes: BytesMut,
@@ -14,19 +14,19 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// An empty batch with room for `bytes` of encoded records.
+    /// Creates an empty batch with capacity for `bytes` bytes of encoded records.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { bytes: BytesMut::with_capacity(bytes), count: 0 }
     }
 
-    /// Adds a record.
+    /// Encodes `record` at the end of the batch.
     pub fn push(&mut self, record: &Record) {
         record.encode(&mut self.bytes);
         self.count += 1;
     }
 
-    /// Adds a record without headers, copying its parts once.
+    /// Adds a record without headers from borrowed slices, copying the key and value only once.
     pub fn push_parts(&mut self, key: Option<&[u8]>, value: &[u8], timestamp: u64) {
         self.bytes.put_opt_blob(key);
         self.bytes.put_blob(value);
@@ -35,38 +35,38 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Its records, back to back.
+    /// The encoded records, concatenated.
     #[cfg(feature = "tcp")]
     pub(crate) fn encoded(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Adds a record of another batch.
+    /// Adds one record that is already encoded.
     #[cfg(feature = "tcp")]
     pub(crate) fn push_encoded(&mut self, record: &[u8]) {
         self.bytes.extend_from_slice(record);
         self.count += 1;
     }
 
-    /// Records in it.
+    /// Returns the number of records.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Whether nothing was added.
+    /// Returns `true` if the batch has no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of its records.
+    /// Returns the encoded size of the records in bytes, before compression.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The request that appends them to a topic.
+    /// Converts the batch into a produce request for `topic`.
     #[must_use]
     pub fn into_produce(self, topic: Str) -> Produce {
         Produce { topic, records: self.bytes.freeze(), count: self.count }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_and_records_encode_alike() {
+    fn push_parts_and_push_encode_identically() {
         let record = Record {
             key: Some(Bytes::from_static(b"k")),
             value: Bytes::from_static(b"value"),

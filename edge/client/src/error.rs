@@ -1,62 +1,65 @@
-//! Why a request of this client failed.
+//! The client's error type.
 
 use std::io;
 use std::sync::Arc;
 
 use wire::{Effect, Reason};
 
-/// Why a request failed. Cheap to clone: a broken connection fails all that were in flight.
+/// A failed request. Cheap to clone, because a broken connection fails every request in flight.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The broker refused it or failed at it.
+    /// The broker returned an error.
     #[error("{0}")]
     Refused(Reason),
-    /// The same, with a reason that a later broker knows and this build does not.
+    /// The broker returned an error that this client version does not recognize.
     #[error("{0}")]
     RefusedUnknown(String),
-    /// The last of several attempts was refused, and an earlier one, which was not answered, may have been stored.
-    #[error("{0}; an earlier attempt was not answered and may be stored")]
-    InDoubt(Arc<Self>),
-    /// The operating system reported a failure; the request may have arrived.
+    /// The last attempt was refused, but an earlier attempt got no response and may have been stored.
+    #[error("{0}; an earlier attempt got no response and may have been stored")]
+    UnknownOutcome(Arc<Self>),
+    /// An I/O error occurred. The request may have reached the broker.
     #[error("{0}")]
     Network(Arc<io::Error>),
-    /// The request was never sent, because no connection could be made.
+    /// The client could not connect. The request was not sent. The kind is [`io::ErrorKind::NotFound`] if the
+    /// address did not resolve.
     #[error("{0}")]
-    Unconnected(Arc<io::Error>),
-    /// The broker is not who it should be, or does not speak TLS; nothing was sent.
+    ConnectFailed(Arc<io::Error>),
+    /// Certificate verification failed, or the broker does not use TLS. The request was not sent.
     #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
-    /// The broker closed the connection without a word.
+    /// The broker closed the connection without sending an error.
     #[error("the server closed the connection")]
     Closed,
-    /// No answer came in time; the request may have arrived.
-    #[error("no answer in time")]
+    /// No response arrived within the timeout. The request may have reached the broker.
+    #[error("request timed out")]
     TimedOut,
-    /// The other side does not speak the protocol.
-    #[error("the server sent something that is not an answer: {0}")]
+    /// The broker's response violates the wire protocol.
+    #[error("invalid response from the server: {0}")]
     Protocol(String),
-    /// The call cannot mean anything; nothing was sent.
+    /// The call or its arguments are invalid. The request was not sent.
     #[error("{0}")]
-    Misuse(&'static str),
-    /// The request is larger than any frame may be; it was not sent.
-    #[error("the request has {bytes} bytes, a frame holds {max}")]
+    InvalidUsage(&'static str),
+    /// The request exceeds the maximum frame size and was not sent.
+    #[error("request of {bytes} bytes exceeds the frame limit of {max} bytes")]
     TooLarge {
-        /// Bytes it has.
+        /// Size of the request in bytes.
         bytes: usize,
-        /// Bytes allowed.
+        /// Maximum size in bytes, inclusive.
         max: usize,
     },
 }
 
 impl Error {
-    /// What the failed request may have left behind.
+    /// Reports whether the failed request may have been applied.
     #[must_use]
     pub fn effect(&self) -> Effect {
         match self {
             Self::Refused(reason) => reason.effect(),
-            Self::Unconnected(_) | Self::Tls(_) | Self::Misuse(_) | Self::TooLarge { .. } => Effect::None,
+            Self::ConnectFailed(_) | Self::Tls(_) | Self::InvalidUsage(_) | Self::TooLarge { .. } => {
+                Effect::None
+            }
             Self::RefusedUnknown(_)
-            | Self::InDoubt(_)
+            | Self::UnknownOutcome(_)
             | Self::Network(_)
             | Self::Closed
             | Self::TimedOut
@@ -64,52 +67,52 @@ impl Error {
         }
     }
 
-    /// The broker's reason, when it gave one that this build knows.
+    /// Returns the broker's error code, if it sent one that this client version recognizes.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self {
             Self::Refused(reason) => Some(*reason),
-            Self::InDoubt(last) => last.reason(),
+            Self::UnknownOutcome(last) => last.reason(),
             Self::RefusedUnknown(_)
             | Self::Network(_)
-            | Self::Unconnected(_)
+            | Self::ConnectFailed(_)
             | Self::Tls(_)
             | Self::Closed
             | Self::TimedOut
             | Self::Protocol(_)
-            | Self::Misuse(_)
+            | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => None,
         }
     }
 
-    /// Whether it is about reaching the broker rather than about what was asked.
+    /// Returns `true` for connect failures, I/O errors and closed connections.
     #[must_use]
     pub fn is_network(&self) -> bool {
         match self {
-            Self::Network(_) | Self::Unconnected(_) | Self::Closed => true,
-            Self::InDoubt(last) => last.is_network(),
+            Self::Network(_) | Self::ConnectFailed(_) | Self::Closed => true,
+            Self::UnknownOutcome(last) => last.is_network(),
             Self::Refused(_)
             | Self::RefusedUnknown(_)
             | Self::Tls(_)
             | Self::TimedOut
             | Self::Protocol(_)
-            | Self::Misuse(_)
+            | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => false,
         }
     }
 
-    /// Whether what failed is the connection and not what was asked: a request that does no harm when it
-    /// happens twice may be sent again on a new one.
+    /// Returns `true` for network errors, timeouts and broker shutdown. An idempotent request may then be
+    /// retried on a new connection.
     #[must_use]
-    pub fn lost_connection(&self) -> bool {
+    pub fn is_connection_lost(&self) -> bool {
         match self {
-            Self::Network(_) | Self::Unconnected(_) | Self::Closed | Self::TimedOut => true,
+            Self::Network(_) | Self::ConnectFailed(_) | Self::Closed | Self::TimedOut => true,
             Self::Refused(reason) => *reason == Reason::ServerShutdown,
-            Self::InDoubt(last) => last.lost_connection(),
+            Self::UnknownOutcome(last) => last.is_connection_lost(),
             Self::RefusedUnknown(_)
             | Self::Tls(_)
             | Self::Protocol(_)
-            | Self::Misuse(_)
+            | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => false,
         }
     }

@@ -1,32 +1,36 @@
-//! The Rust client.
+//! The Rust client for Malachi.
 //!
-//! Owns the client's side of a connection. [`link`] and [`backoff`] are pure: bytes in, answers out, pauses
-//! from a seed, so that the simulator can drive them; the feature `tcp` (on by default) adds [`Client`] and
-//! what is made from one, the feature `tls` (on by default too) [`Tls`].
+//! Connect with [`Client::connect`], then pick the type that fits the task:
 //!
-//! | to | use |
+//! | task | type |
 //! |---|---|
-//! | append single records | [`Outbox`]: gathers by itself, a receipt for each |
-//! | append batches of one's own | [`Producer`]: many requests under way, exact counts |
-//! | read page by page | [`Consumer`]: by cursor, for a group, or a member's share |
-//! | have records pushed | [`Subscription`]: credit, commits and heartbeats by themselves |
-//! | manage topics, ranges, groups, users, the cluster | [`Client`] |
+//! | produce single records | [`BufferedProducer`]: automatic batching, one [`Receipt`] per record |
+//! | produce prepared batches | [`Producer`]: pipelined requests, exact delivery counts |
+//! | poll for records | [`Consumer`]: from a cursor, or in a consumer group |
+//! | receive pushed records | [`Subscription`]: automatic flow control, commits and heartbeats |
+//! | manage topics, ranges, groups, users and the cluster | [`Client`] |
 //!
-//! Each has a program to run in `examples/`. Records, cursors and names of groups are bytes; topics and users
-//! are text.
+//! `examples/` has a runnable program for each. Records, cursors and group names are bytes; topic and user
+//! names are strings.
 //!
-//! What an error may have left behind is [`Error::effect`]: after [`Effect::None`] sending again duplicates
-//! nothing.
+//! [`Error::effect`] reports whether a failed request may have been applied. After [`Effect::None`], a retry
+//! cannot create duplicates.
+//!
+//! The `tcp` feature provides [`Client`] and the types above, and the `tls` feature provides [`Tls`]. Both
+//! are on by default. [`link`] and [`backoff`] are deterministic and do no I/O, so the simulator can drive
+//! them.
+
+#![warn(missing_docs)]
 
 pub mod backoff;
 pub mod batch;
+pub mod batch_codec;
 mod error;
-#[cfg(feature = "tcp")]
-mod identity;
 pub mod link;
-pub mod packing;
 #[cfg(feature = "tcp")]
-mod routes;
+mod partitioner;
+#[cfg(feature = "tcp")]
+mod sequencer;
 #[cfg(feature = "tcp")]
 mod tcp;
 
@@ -34,20 +38,20 @@ pub use batch::Batch;
 pub use error::Error;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    Client, Consumer, ConsumerBuilder, GroupMove, GroupTarget, Options, Outbox, OutboxOptions, Producer,
-    Progress, Push, Receipt, Subscription, SubscriptionBuilder, Transport, Trouble,
+    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, GroupReset, Options, Producer,
+    Progress, Push, Receipt, ResetTarget, RetryState, Subscription, SubscriptionBuilder, Transport,
 };
 #[cfg(feature = "tls")]
-pub use tcp::{Tls, TlsFiles, TlsUnusable};
+pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
 pub use types::record::{Header, Record};
 pub use types::{NodeId, VnodeId};
-pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceOnce, Subject};
+pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject};
 pub use wire::response::{
-    BatchPage, ClusterNode, ClusterStatus, CopyHealth, CopyInfo, Explanation, Flag, FlagEnabled, Flags,
-    Grant, GroupInfo, GroupLag, GroupMember, GroupNames, GroupState, Hello, MemberInfo, NodeChanged,
-    NodeHealth, NodeState, Page, RangeInfo, RangeLag, RangeState, Rebalancing, Resharding, RingPage,
-    RingStep, SegmentInfo, SegmentPage, Standing, TopicInfo, TopicState, TopicSummaries, TopicSummary, User,
+    BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo, GroupLag,
+    GroupNames, Hello, MemberInfo, NodeChanged, NodeHealth, NodeState, Page, RaftGroupStatus, RaftMemberInfo,
+    RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Resharding,
+    RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, User,
     UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};

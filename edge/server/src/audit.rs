@@ -1,33 +1,32 @@
-//! Who changed what, and who came in: one log line of a fixed shape for each.
+//! The audit log: one fixed-format record per login or administrative change.
 //!
-//! Lines have the target `audit`, the message `audit`, and always the same fields, so that they can be cut out of
-//! the log by their target and read by a machine:
+//! Every record has the target `audit`, the message `audit` and the same fields, so a log collector can
+//! filter and parse them:
 //!
-//! | field | what |
+//! | field | content |
 //! |---|---|
-//! | `event_type` | one of [`Kind::as_str`]; never renamed |
-//! | `actor` | the user, `unknown` where there is none |
-//! | `client` | its address |
+//! | `event_type` | a stable name from [`Kind::as_str`] |
+//! | `actor` | the username, or `unknown` |
+//! | `client` | the client's IP address |
 //! | `action` | the operation |
 //! | `result` | `success` or `failure` |
-//! | `reason` | of a failure, else empty |
-//! | `object` | the user, topic or node it was about |
-//! | `detail` | values given, never passwords |
+//! | `reason` | the failure reason; empty on success |
+//! | `object` | the affected user, topic or node |
+//! | `detail` | request arguments, never passwords |
 //!
-//! Owns that shape and what is worth a line. What clients send is cut to a bounded length. Whoever may not do what
-//! it asked for is told here too. Does not keep anything: that is for whoever collects the log.
+//! Denied requests are audited too. Client-supplied text is truncated. The broker does not store audit
+//! records; that is the log collector's job.
 
 use std::fmt::Write;
 use std::net::IpAddr;
 
-use broker::{Admin, OfCluster, Policies, Reply, Request, Right, Users};
+use broker::{AclGrant, AdminRequest, ClusterRequest, PolicyRequest, Reply, Request, UserRequest};
 use wire::Reason;
 use wire::request::NodeChange;
 
-/// Most bytes shown of what a client sent.
-const SHOWN_BYTES_MAX: usize = 256;
+use crate::telemetry::{to_bounded_string, truncate};
 
-/// What happened.
+/// The type of an audit event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     AuthSuccess,
@@ -51,7 +50,7 @@ pub(crate) enum Kind {
     PolicyDefined,
     PolicyDeleted,
     PolicyBound,
-    GroupMoved,
+    GroupReset,
     GroupDeleted,
     NodeDrained,
     NodeUndrained,
@@ -62,7 +61,6 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Every one.
     pub(crate) const ALL: [Self; 29] = [
         Self::AuthSuccess,
         Self::AuthFailure,
@@ -85,7 +83,7 @@ impl Kind {
         Self::PolicyDefined,
         Self::PolicyDeleted,
         Self::PolicyBound,
-        Self::GroupMoved,
+        Self::GroupReset,
         Self::GroupDeleted,
         Self::NodeDrained,
         Self::NodeUndrained,
@@ -95,7 +93,7 @@ impl Kind {
         Self::FlagEnabled,
     ];
 
-    /// As it is written and counted.
+    /// The name used in audit records and metric labels.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::AuthSuccess => "auth_success",
@@ -119,7 +117,7 @@ impl Kind {
             Self::PolicyDefined => "policy_defined",
             Self::PolicyDeleted => "policy_deleted",
             Self::PolicyBound => "policy_bound",
-            Self::GroupMoved => "group_moved",
+            Self::GroupReset => "group_moved",
             Self::GroupDeleted => "group_deleted",
             Self::NodeDrained => "node_drained",
             Self::NodeUndrained => "node_undrained",
@@ -131,7 +129,7 @@ impl Kind {
     }
 }
 
-/// A change that was asked for; who asked and what came of it are known later.
+/// A requested change, held until its outcome is known and can be audited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
     kind: Kind,
@@ -139,27 +137,25 @@ pub(crate) struct Change {
     detail: String,
 }
 
-/// One line.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Line<'a> {
+pub(crate) struct AuditRecord<'a> {
     pub(crate) kind: Kind,
     pub(crate) actor: &'a str,
     pub(crate) client: Option<IpAddr>,
     pub(crate) action: &'a str,
-    /// Why it failed, when it did.
+    /// The failure reason, or `None` on success.
     pub(crate) failure: Option<&'a str>,
     pub(crate) object: &'a str,
     pub(crate) detail: &'a str,
 }
 
-impl Line<'_> {
-    /// Writes it.
+impl AuditRecord<'_> {
     pub(crate) fn write(&self) {
         let Self { kind, actor, action, failure, object, detail, .. } = *self;
-        let actor = if actor.is_empty() { "unknown" } else { cut(actor) };
+        let actor = if actor.is_empty() { "unknown" } else { truncate(actor) };
         let client = self.client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
         let (event_type, result) = (kind.as_str(), if failure.is_some() { "failure" } else { "success" });
-        let (reason, object) = (failure.unwrap_or_default(), cut(object));
+        let (reason, object) = (failure.unwrap_or_default(), truncate(object));
         tracing::info!(
             target: "audit",
             event_type,
@@ -176,17 +172,17 @@ impl Line<'_> {
 }
 
 impl Change {
-    /// What a request would change; `None` when that is nothing an auditor asks about.
-    pub(crate) fn of(request: &Request) -> Option<Self> {
+    /// Describes the change that `request` would make, or returns `None` if the request is not audited.
+    pub(crate) fn from_request(request: &Request) -> Option<Self> {
         match request {
             Request::CreateTopic { topic, keyspace_bits } => Some(
-                Self::about(Kind::TopicCreated, topic)
-                    .with(|out| write!(out, "keyspace_bits={keyspace_bits}")),
+                Self::for_topic(Kind::TopicCreated, topic)
+                    .with_detail(|out| write!(out, "keyspace_bits={keyspace_bits}")),
             ),
-            Request::Admin(admin) => Self::of_admin(admin),
-            Request::Users(users) => Self::of_users(users),
-            Request::Cluster(request) => Self::of_cluster(request),
-            Request::Policies(request) => Self::of_policies(request),
+            Request::Admin(admin) => Self::from_admin(admin),
+            Request::Users(users) => Self::from_users(users),
+            Request::Cluster(request) => Self::from_cluster(request),
+            Request::Policies(request) => Self::from_policies(request),
             Request::Produce(_)
             | Request::NewProducer { .. }
             | Request::Routes { .. }
@@ -201,81 +197,91 @@ impl Change {
         }
     }
 
-    fn of_admin(admin: &Admin) -> Option<Self> {
+    fn from_admin(admin: &AdminRequest) -> Option<Self> {
         match admin {
-            Admin::SealTopic { topic } => Some(Self::about(Kind::TopicSealed, topic)),
-            Admin::DeleteTopic { topic } => Some(Self::about(Kind::TopicDeleted, topic)),
-            Admin::SplitRange { topic, range } => {
-                Some(Self::about(Kind::RangeSplit, topic).with(|out| write!(out, "range={range}")))
+            AdminRequest::SealTopic { topic } => Some(Self::for_topic(Kind::TopicSealed, topic)),
+            AdminRequest::DeleteTopic { topic } => Some(Self::for_topic(Kind::TopicDeleted, topic)),
+            AdminRequest::SplitRange { topic, range } => {
+                Some(Self::for_topic(Kind::RangeSplit, topic).with_detail(|out| write!(out, "range={range}")))
             }
-            Admin::MergeRanges { topic, a, b } => {
-                Some(Self::about(Kind::RangesMerged, topic).with(|out| write!(out, "ranges={a},{b}")))
+            AdminRequest::MergeRanges { topic, a, b } => Some(
+                Self::for_topic(Kind::RangesMerged, topic).with_detail(|out| write!(out, "ranges={a},{b}")),
+            ),
+            AdminRequest::ResetGroup(reset) if reset.dry_run => None,
+            AdminRequest::ResetGroup(reset) => {
+                Some(Self::for_topic(Kind::GroupReset, &reset.topic).with_detail(|out| {
+                    write!(out, "group={}", to_bounded_string(reset.group.as_deref().unwrap_or_default()))
+                }))
             }
-            Admin::MoveGroup(moves) if moves.dry_run => None,
-            Admin::MoveGroup(moves) => Some(
-                Self::about(Kind::GroupMoved, &moves.topic)
-                    .with(|out| write!(out, "group={}", shown(moves.group.as_deref().unwrap_or_default()))),
-            ),
-            Admin::DeleteGroup { topic, group, .. } => Some(
-                Self::about(Kind::GroupDeleted, topic)
-                    .with(|out| write!(out, "group={}", shown(group.as_deref().unwrap_or_default()))),
-            ),
-            Admin::ListTopics { .. }
-            | Admin::DescribeTopic { .. }
-            | Admin::SeekTime { .. }
-            | Admin::ListGroups { .. }
-            | Admin::GroupLag { .. }
-            | Admin::DescribeGroup { .. } => None,
+            AdminRequest::DeleteGroup { topic, group, .. } => {
+                Some(Self::for_topic(Kind::GroupDeleted, topic).with_detail(|out| {
+                    write!(out, "group={}", to_bounded_string(group.as_deref().unwrap_or_default()))
+                }))
+            }
+            AdminRequest::ListTopics { .. }
+            | AdminRequest::DescribeTopic { .. }
+            | AdminRequest::SeekTime { .. }
+            | AdminRequest::ListGroups { .. }
+            | AdminRequest::GroupLag { .. }
+            | AdminRequest::DescribeGroup { .. } => None,
         }
     }
 
-    fn of_users(users: &Users) -> Option<Self> {
+    fn from_users(users: &UserRequest) -> Option<Self> {
         match users {
-            Users::Create { username, permissions, .. } => Some(Self::created(username, *permissions)),
-            Users::Delete { username } => Some(Self::new(Kind::UserDeleted, username)),
-            Users::ChangePassword { username, .. } => Some(Self::password(username)),
-            Users::SetRole { username, role } => {
-                let role = shown(role.as_deref().unwrap_or(b"none"));
-                Some(Self::new(Kind::RoleChanged, username).with(|out| write!(out, "role={role}")))
+            UserRequest::Create { username, permissions, .. } => {
+                Some(Self::user_created(username, *permissions))
             }
-            Users::Grant(right) => Some(Self::right(Kind::AclGranted, right)),
-            Users::Revoke(right) => Some(Self::right(Kind::AclRevoked, right)),
-            Users::Unlock { username, address } => {
+            UserRequest::Delete { username } => Some(Self::new(Kind::UserDeleted, username)),
+            UserRequest::ChangePassword { username, .. } => Some(Self::password_changed(username)),
+            UserRequest::SetRole { username, role } => {
+                let role = to_bounded_string(role.as_deref().unwrap_or(b"none"));
+                Some(Self::new(Kind::RoleChanged, username).with_detail(|out| write!(out, "role={role}")))
+            }
+            UserRequest::Grant(grant) => Some(Self::for_grant(Kind::AclGranted, grant)),
+            UserRequest::Revoke(grant) => Some(Self::for_grant(Kind::AclRevoked, grant)),
+            UserRequest::Unlock { username, address } => {
                 let address = address.as_deref().unwrap_or("all");
                 let change = Self::new(Kind::AccountUnlocked, username);
-                Some(change.with(|out| write!(out, "address={}", cut(address))))
+                Some(change.with_detail(|out| write!(out, "address={}", truncate(address))))
             }
-            Users::Check
-            | Users::Look
-            | Users::List
-            | Users::ListRoles
-            | Users::ListPage { .. }
-            | Users::ListRights { .. } => None,
+            UserRequest::CheckAdmin
+            | UserRequest::CheckOperator
+            | UserRequest::List
+            | UserRequest::ListRoles
+            | UserRequest::ListPage { .. }
+            | UserRequest::ListGrants { .. } => None,
         }
     }
 
-    fn of_policies(request: &Policies) -> Option<Self> {
+    fn from_policies(request: &PolicyRequest) -> Option<Self> {
         match request {
-            Policies::Define { name, policy } => {
-                // Its attribute is a client's text, like its name.
-                let said = shown(format!("{policy:?}").as_bytes());
-                Some(Self::new(Kind::PolicyDefined, name).with(|out| write!(out, "policy={said}")))
+            PolicyRequest::Define { name, policy } => {
+                // The policy's spread attribute is client-supplied, so it is truncated too.
+                let settings = serde_json::Value::from(crate::tcp::policy_settings(policy));
+                let description = to_bounded_string(settings.to_string().as_bytes());
+                Some(
+                    Self::new(Kind::PolicyDefined, name)
+                        .with_detail(|out| write!(out, "policy={description}")),
+                )
             }
-            Policies::Delete { name, force } => {
-                Some(Self::new(Kind::PolicyDeleted, name).with(|out| write!(out, "force={force}")))
+            PolicyRequest::Delete { name, force } => {
+                Some(Self::new(Kind::PolicyDeleted, name).with_detail(|out| write!(out, "force={force}")))
             }
-            Policies::Bind { topic, name } => {
-                let name = shown(name.as_deref().unwrap_or(b"none"));
-                Some(Self::about(Kind::PolicyBound, topic).with(|out| write!(out, "policy={name}")))
+            PolicyRequest::Bind { topic, name } => {
+                let name = to_bounded_string(name.as_deref().unwrap_or(b"none"));
+                Some(
+                    Self::for_topic(Kind::PolicyBound, topic).with_detail(|out| write!(out, "policy={name}")),
+                )
             }
-            Policies::Get { .. } | Policies::List => None,
+            PolicyRequest::Get { .. } | PolicyRequest::List => None,
         }
     }
 
-    /// What would only be tried is no change.
-    fn of_cluster(request: &OfCluster) -> Option<Self> {
+    /// Dry runs change nothing and are not audited.
+    fn from_cluster(request: &ClusterRequest) -> Option<Self> {
         match request {
-            OfCluster::ChangeNode { node, change, dry_run: false } => {
+            ClusterRequest::ChangeNode { node, change, dry_run: false } => {
                 let (kind, forced) = match change {
                     NodeChange::Drain => (Kind::NodeDrained, false),
                     NodeChange::Undrain => (Kind::NodeUndrained, false),
@@ -283,127 +289,93 @@ impl Change {
                     NodeChange::ForceRemove => (Kind::NodeRemoved, true),
                 };
                 let change = Self::new(kind, node.to_string().as_bytes());
-                Some(if forced { change.with(|out| write!(out, "force=true")) } else { change })
+                Some(if forced { change.with_detail(|out| write!(out, "force=true")) } else { change })
             }
-            OfCluster::Reshard { to, dry_run: false } => {
-                Some(Self::new(Kind::RingResharded, b"").with(|out| write!(out, "vnodes={to}")))
+            ClusterRequest::Reshard { to, dry_run: false } => {
+                Some(Self::new(Kind::RingResharded, b"").with_detail(|out| write!(out, "vnodes={to}")))
             }
-            OfCluster::Rebalance { dry_run: false } => Some(Self::new(Kind::VnodesRebalanced, b"")),
-            OfCluster::EnableFlag { flag, dry_run: false } => {
+            ClusterRequest::Rebalance { dry_run: false } => Some(Self::new(Kind::VnodesRebalanced, b"")),
+            ClusterRequest::EnableFlag { flag, dry_run: false } => {
                 Some(Self::new(Kind::FlagEnabled, flag.as_deref().unwrap_or_default()))
             }
-            OfCluster::Status { .. }
-            | OfCluster::ListFlags
-            | OfCluster::Rebalance { dry_run: true }
-            | OfCluster::EnableFlag { dry_run: true, .. }
-            | OfCluster::ChangeNode { dry_run: true, .. }
-            | OfCluster::Ring { .. }
-            | OfCluster::Segments { .. }
-            | OfCluster::Explain(_)
-            | OfCluster::Reshard { dry_run: true, .. } => None,
+            ClusterRequest::Status { .. }
+            | ClusterRequest::ListFlags
+            | ClusterRequest::Rebalance { dry_run: true }
+            | ClusterRequest::EnableFlag { dry_run: true, .. }
+            | ClusterRequest::ChangeNode { dry_run: true, .. }
+            | ClusterRequest::Ring { .. }
+            | ClusterRequest::Segments { .. }
+            | ClusterRequest::Explain(_)
+            | ClusterRequest::Reshard { dry_run: true, .. } => None,
         }
     }
 
-    /// A user is to be made.
-    pub(crate) fn created(username: &[u8], permissions: broker::Permissions) -> Self {
+    pub(crate) fn user_created(username: &[u8], permissions: broker::Permissions) -> Self {
         let broker::Permissions { admin, produce, consume } = permissions;
         let all = [("admin", admin), ("produce", produce), ("consume", consume)];
-        let given: Vec<&str> = all.iter().filter(|(_, given)| *given).map(|(name, _)| *name).collect();
-        Self::new(Kind::UserCreated, username).with(|out| write!(out, "permissions={}", given.join(",")))
+        let granted: Vec<&str> = all.iter().filter(|(_, granted)| *granted).map(|(name, _)| *name).collect();
+        Self::new(Kind::UserCreated, username)
+            .with_detail(|out| write!(out, "permissions={}", granted.join(",")))
     }
 
-    /// A password is to be changed.
-    pub(crate) fn password(username: &[u8]) -> Self {
+    pub(crate) fn password_changed(username: &[u8]) -> Self {
         Self::new(Kind::PasswordChanged, username)
     }
 
-    fn right(kind: Kind, right: &Right) -> Self {
-        let (operation, pattern) = (shown(&right.operation), shown(&right.pattern));
-        let change = Self::new(kind, &right.username);
-        change.with(|out| write!(out, "operation={operation} pattern={pattern}"))
+    fn for_grant(kind: Kind, grant: &AclGrant) -> Self {
+        let (operation, pattern) = (to_bounded_string(&grant.operation), to_bounded_string(&grant.pattern));
+        let change = Self::new(kind, &grant.username);
+        change.with_detail(|out| write!(out, "operation={operation} pattern={pattern}"))
     }
 
-    fn about(kind: Kind, topic: &Option<bytes::Bytes>) -> Self {
+    fn for_topic(kind: Kind, topic: &Option<bytes::Bytes>) -> Self {
         Self::new(kind, topic.as_deref().unwrap_or_default())
     }
 
     fn new(kind: Kind, object: &[u8]) -> Self {
-        Self { kind, object: shown(object), detail: String::new() }
+        Self { kind, object: to_bounded_string(object), detail: String::new() }
     }
 
-    fn with(mut self, write: impl FnOnce(&mut String) -> std::fmt::Result) -> Self {
-        write(&mut self.detail).expect("a string takes everything");
+    fn with_detail(mut self, write: impl FnOnce(&mut String) -> std::fmt::Result) -> Self {
+        write(&mut self.detail).expect("writing to a String cannot fail");
         self
     }
 
-    /// Which kind it is.
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Writes what came of it.
-    pub(crate) fn answered(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
-        self.write(actor, client, action, reason_of(reply));
+    /// Writes the audit record for a request that the core replied to.
+    pub(crate) fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
+        self.write(actor, client, action, failure_reason(reply));
     }
 
-    /// The same for a refusal that the core did not make.
-    pub(crate) fn refused(&self, actor: &str, client: IpAddr, action: &str, reason: Reason) {
+    /// Writes the audit record for a request that was refused before it reached the core.
+    pub(crate) fn log_refusal(&self, actor: &str, client: IpAddr, action: &str, reason: Reason) {
         self.write(actor, client, action, Some(reason));
     }
 
     fn write(&self, actor: &str, client: IpAddr, action: &str, reason: Option<Reason>) {
         let Self { kind, object, detail } = self;
         let failure = reason.map(Reason::as_str);
-        Line { kind: *kind, actor, client: Some(client), action, failure, object, detail }.write();
+        AuditRecord { kind: *kind, actor, client: Some(client), action, failure, object, detail }.write();
     }
 }
 
-fn reason_of(reply: &Reply) -> Option<Reason> {
+fn failure_reason(reply: &Reply) -> Option<Reason> {
     if let Reply::Failed(reason) = reply { Some(*reason) } else { None }
-}
-
-/// Text of a client, readable and bounded.
-fn shown(bytes: &[u8]) -> String {
-    let end = bytes.len().min(SHOWN_BYTES_MAX);
-    cut(&String::from_utf8_lossy(&bytes[..end])).to_owned()
-}
-
-/// The beginning of a text, at a whole character.
-fn cut(text: &str) -> &str {
-    let most = text.len().min(SHOWN_BYTES_MAX);
-    let end = (0..=most).rev().find(|end| text.is_char_boundary(*end)).unwrap_or_default();
-    &text[..end]
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
     use super::*;
+    use crate::config::LogFormat;
+    use crate::telemetry::{FIELD_BYTES_MAX, capture};
 
-    /// What is logged meanwhile, a line of JSON each.
-    fn logged(act: impl FnOnce()) -> Vec<serde_json::Value> {
-        #[derive(Clone, Default)]
-        struct Sink(Arc<Mutex<Vec<u8>>>);
-        impl io::Write for Sink {
-            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-                self.0.lock().unwrap().extend_from_slice(bytes);
-                Ok(bytes.len())
-            }
-            fn flush(&mut self) -> io::Result<()> {
-                Ok(())
-            }
-        }
-        let sink = Sink::default();
-        let writer = sink.clone();
-        let subscriber =
-            tracing_subscriber::fmt().json().flatten_event(true).with_writer(move || writer.clone()).finish();
-        tracing::subscriber::with_default(subscriber, act);
-        let bytes = sink.0.lock().unwrap().clone();
-        let lines = String::from_utf8(bytes).unwrap();
-        lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    /// Runs `action` and returns the JSON log lines it emitted.
+    fn capture_logs(action: impl FnOnce()) -> Vec<serde_json::Value> {
+        capture(LogFormat::Json, action).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn bytes(text: &'static str) -> bytes::Bytes {
@@ -411,13 +383,14 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_every_field_whatever_happened() {
-        let right = Right { username: bytes("ann"), operation: bytes("produce"), pattern: bytes("orders.*") };
-        let change = Change::of(&Request::Users(Users::Grant(right))).unwrap();
+    fn record_has_every_field_on_success_and_failure() {
+        let grant =
+            AclGrant { username: bytes("ann"), operation: bytes("produce"), pattern: bytes("orders.*") };
+        let change = Change::from_request(&Request::Users(UserRequest::Grant(grant))).unwrap();
         let client: IpAddr = "192.0.2.7".parse().unwrap();
-        let lines = logged(|| {
-            change.answered("root", client, "grant_acl", &Reply::Done);
-            change.answered("eve", client, "grant_acl", &Reply::Failed(Reason::PermissionDenied));
+        let lines = capture_logs(|| {
+            change.log_reply("root", client, "grant_acl", &Reply::Done);
+            change.log_reply("eve", client, "grant_acl", &Reply::Failed(Reason::PermissionDenied));
         });
         let fields = |line: &serde_json::Value| {
             [
@@ -456,45 +429,58 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_shown_and_what_a_client_sends_is_cut() {
+    fn passwords_are_omitted_and_client_input_is_truncated() {
         let hash = "$argon2id$secret".into();
         let long: Vec<u8> = "\u{e9}".repeat(5000).into_bytes();
-        let create = Users::Create {
+        let create = UserRequest::Create {
             username: long.into(),
             hash,
             permissions: broker::Permissions { produce: true, ..Default::default() },
         };
-        let change = Change::of(&Request::Users(create)).unwrap();
+        let change = Change::from_request(&Request::Users(create)).unwrap();
         assert!(!format!("{change:?}").contains("secret"));
-        assert_eq!((change.object.len(), &*change.detail), (SHOWN_BYTES_MAX, "permissions=produce"));
-        let lines = logged(|| {
+        assert_eq!((change.object.len(), &*change.detail), (FIELD_BYTES_MAX, "permissions=produce"));
+        let lines = capture_logs(|| {
             let actor = "x".repeat(1000);
             let kind = Kind::AuthFailure;
             let failure = Some("invalid_credentials");
-            Line { kind, actor: &actor, client: None, action: "auth", failure, object: "", detail: "" }
-                .write();
+            AuditRecord {
+                kind,
+                actor: &actor,
+                client: None,
+                action: "auth",
+                failure,
+                object: "",
+                detail: "",
+            }
+            .write();
         });
-        assert_eq!(lines[0]["actor"].as_str().unwrap().len(), SHOWN_BYTES_MAX);
+        assert_eq!(lines[0]["actor"].as_str().unwrap().len(), FIELD_BYTES_MAX);
         assert_eq!(lines[0]["client"], "unknown");
     }
 
     #[test]
-    fn looking_changes_nothing() {
-        for users in [Users::Check, Users::Look, Users::List, Users::ListPage { after: None, max: 0 }] {
-            assert_eq!(Change::of(&Request::Users(users)), None);
+    fn reads_and_dry_runs_are_not_audited() {
+        for users in [
+            UserRequest::CheckAdmin,
+            UserRequest::CheckOperator,
+            UserRequest::List,
+            UserRequest::ListPage { after: None, max: 0 },
+        ] {
+            assert_eq!(Change::from_request(&Request::Users(users)), None);
         }
-        let list = Admin::ListTopics { prefix: None, after: None, max: 0 };
-        assert_eq!(Change::of(&Request::Admin(list)), None);
-        let drained = |dry_run| {
+        let list = AdminRequest::ListTopics { prefix: None, after: None, max: 0 };
+        assert_eq!(Change::from_request(&Request::Admin(list)), None);
+        let drain = |dry_run| {
             let (node, change) = (types::NodeId(7), NodeChange::Drain);
-            Change::of(&Request::Cluster(OfCluster::ChangeNode { node, change, dry_run }))
+            Change::from_request(&Request::Cluster(ClusterRequest::ChangeNode { node, change, dry_run }))
         };
-        assert_eq!(drained(true), None);
-        assert_eq!(drained(false).unwrap().kind(), Kind::NodeDrained);
+        assert_eq!(drain(true), None);
+        assert_eq!(drain(false).unwrap().kind(), Kind::NodeDrained);
     }
 
     #[test]
-    fn kinds_have_names_of_their_own() {
+    fn event_type_names_are_unique() {
         let mut names: Vec<&str> = Kind::ALL.iter().map(|kind| kind.as_str()).collect();
         names.sort_unstable();
         names.dedup();

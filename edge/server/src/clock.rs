@@ -1,10 +1,10 @@
-//! Real time, as the core takes it.
+//! Converts system time to the core's time types.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use types::{Instant, WallTime};
 
-/// The process's clocks. Cheap to copy; copies agree.
+/// The monotonic and wall clocks of this process. All clones share one origin.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: tokio::time::Instant,
@@ -15,17 +15,17 @@ impl Clock {
         Self { start: tokio::time::Instant::now() }
     }
 
-    /// Monotonic time since the clock was made.
+    /// Monotonic time since the clock was created.
     pub(crate) fn now(self) -> Instant {
         Instant(0).plus(self.start.elapsed())
     }
 
-    /// When that instant is, for a timer.
-    pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
+    /// Converts a core instant to a Tokio timer deadline.
+    pub(crate) fn to_tokio(self, instant: Instant) -> tokio::time::Instant {
         self.start + instant.since(Instant(0))
     }
 
-    /// The wall clock; before 1970 counts as 1970.
+    /// Wall-clock time. A time before the Unix epoch is clamped to the epoch.
     pub(crate) fn wall(self) -> WallTime {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -1,10 +1,10 @@
-//! The answers that wait for one caller.
+//! A small bounded channel for the replies to one client.
 //!
-//! A channel that keeps one small vector instead of blocks of 32 slots: most callers have one request under way, so an idle
-//! one costs a few hundred bytes, and a busy one touches the same memory each time.
+//! It uses one vector instead of blocks of 32 slots. Most clients have one request in flight, so an idle
+//! inbox costs a few hundred bytes and a busy one reuses the same memory.
 //!
-//! - Answers are taken in the order in which they were put, and no more wait than the inbox was made for.
-//! - It ends when either side is dropped; what was put before can still be taken.
+//! - Messages are delivered in FIFO order, and at most `capacity` are queued.
+//! - Dropping either half closes the channel. Messages already queued can still be received.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,50 +12,50 @@ use std::task::{Poll, Waker};
 
 #[derive(Debug)]
 struct State<T> {
-    waiting: Vec<T>,
-    waiting_max: usize,
+    queue: Vec<T>,
+    capacity: usize,
     waker: Option<Waker>,
-    is_over: bool,
+    is_closed: bool,
 }
 
-/// A way to put answers in that keeps nothing going.
+/// An additional sending handle. It neither keeps the channel open nor closes it on drop.
 #[derive(Debug)]
-pub(crate) struct Address<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct Handle<T>(Arc<Mutex<State<T>>>);
 
-/// The side that answers; the inbox ends with it.
+/// The sending half. Dropping it closes the channel.
 #[derive(Debug)]
-pub(crate) struct Sender<T>(Address<T>);
+pub(crate) struct Sender<T>(Handle<T>);
 
-/// The side that asked.
+/// The receiving half. Dropping it closes the channel.
 #[derive(Debug)]
-pub(crate) struct Inbox<T>(Address<T>);
+pub(crate) struct Inbox<T>(Handle<T>);
 
-/// An inbox for so many answers.
-pub(crate) fn new<T>(waiting_max: usize) -> (Sender<T>, Inbox<T>) {
-    let state = Arc::new(Mutex::new(State { waiting: Vec::new(), waiting_max, waker: None, is_over: false }));
-    (Sender(Address(state.clone())), Inbox(Address(state)))
+/// Creates a channel that holds up to `capacity` messages.
+pub(crate) fn new<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
+    let state = Arc::new(Mutex::new(State { queue: Vec::new(), capacity, waker: None, is_closed: false }));
+    (Sender(Handle(state.clone())), Inbox(Handle(state)))
 }
 
-impl<T> Address<T> {
+impl<T> Handle<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
         // No code that holds the lock can panic half-way through a change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Never waits; `false` when the inbox is full or over.
-    pub(crate) fn put(&self, answer: T) -> bool {
+    /// Queues a message without blocking. Returns `false` if the channel is full or closed.
+    pub(crate) fn try_send(&self, message: T) -> bool {
         let mut state = self.lock();
-        if state.is_over || state.waiting.len() >= state.waiting_max {
+        if state.is_closed || state.queue.len() >= state.capacity {
             return false;
         }
-        state.waiting.push(answer);
+        state.queue.push(message);
         wake(state);
         true
     }
 
-    fn end(&self) {
+    fn close(&self) {
         let mut state = self.lock();
-        state.is_over = true;
+        state.is_closed = true;
         wake(state);
     }
 }
@@ -67,31 +67,31 @@ fn wake<T>(mut state: MutexGuard<'_, State<T>>) {
 }
 
 impl<T> Sender<T> {
-    /// See [`Address::put`].
-    pub(crate) fn put(&self, answer: T) -> bool {
-        self.0.put(answer)
+    /// See [`Handle::try_send`].
+    pub(crate) fn try_send(&self, message: T) -> bool {
+        self.0.try_send(message)
     }
 }
 
 impl<T> Inbox<T> {
-    /// Waits for answers and moves all of them behind those in `taken`; `false` when there are none and it is over.
-    /// Cancelling it loses nothing.
-    pub(crate) async fn take_all(&mut self, taken: &mut Vec<T>) -> bool {
-        self.wait(|waiting| taken.append(waiting)).await.is_some()
+    /// Waits for messages and appends all of them to `received`. Returns `false` once the channel is closed
+    /// and empty. Cancel safe.
+    pub(crate) async fn recv_all(&mut self, received: &mut Vec<T>) -> bool {
+        self.wait(|queue| received.append(queue)).await.is_some()
     }
 
-    /// The same for the oldest alone.
-    pub(crate) async fn take(&mut self) -> Option<T> {
-        self.wait(|waiting| waiting.remove(0)).await
+    /// Waits for the oldest message. Returns `None` once the channel is closed and empty.
+    pub(crate) async fn recv(&mut self) -> Option<T> {
+        self.wait(|queue| queue.remove(0)).await
     }
 
     async fn wait<R>(&mut self, mut take: impl FnMut(&mut Vec<T>) -> R) -> Option<R> {
-        let look = poll_fn(|context| {
+        let poll = poll_fn(|context| {
             let mut state = self.0.lock();
-            if !state.waiting.is_empty() {
-                return Poll::Ready(Some(take(&mut state.waiting)));
+            if !state.queue.is_empty() {
+                return Poll::Ready(Some(take(&mut state.queue)));
             }
-            if state.is_over {
+            if state.is_closed {
                 return Poll::Ready(None);
             }
             if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
@@ -99,24 +99,24 @@ impl<T> Inbox<T> {
             }
             Poll::Pending
         });
-        look.await
+        poll.await
     }
 
-    /// For somebody else who has an answer.
-    pub(crate) fn address(&self) -> Address<T> {
-        Address(self.0.0.clone())
+    /// Returns a handle for an additional sender.
+    pub(crate) fn handle(&self) -> Handle<T> {
+        Handle(self.0.0.clone())
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.close();
     }
 }
 
 impl<T> Drop for Inbox<T> {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.close();
     }
 }
 
@@ -126,28 +126,31 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_is_bounded_keeps_the_order_and_gives_what_was_put_before_its_end() {
+    async fn inbox_is_bounded_fifo_and_drains_after_close() {
         let (sender, mut inbox) = new(3);
-        let other = inbox.address();
-        assert_eq!([sender.put(1), other.put(2), sender.put(3), sender.put(4)], [true, true, true, false]);
+        let other = inbox.handle();
+        assert_eq!(
+            [sender.try_send(1), other.try_send(2), sender.try_send(3), sender.try_send(4)],
+            [true, true, true, false]
+        );
         drop(sender);
-        assert_eq!(inbox.take().await, Some(1));
-        assert!(!other.put(5), "it is over");
-        let mut taken = vec![0];
-        assert!(inbox.take_all(&mut taken).await);
-        assert_eq!(taken, [0, 2, 3]);
-        assert!(!inbox.take_all(&mut taken).await);
+        assert_eq!(inbox.recv().await, Some(1));
+        assert!(!other.try_send(5), "the channel is closed");
+        let mut received = vec![0];
+        assert!(inbox.recv_all(&mut received).await);
+        assert_eq!(received, [0, 2, 3]);
+        assert!(!inbox.recv_all(&mut received).await);
         let (sender, inbox) = new(1);
         drop(inbox);
-        assert!(!sender.put(1), "nobody would take it");
+        assert!(!sender.try_send(1), "the receiver was dropped");
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_woken_by_every_answer_and_by_the_end() {
+    async fn receiver_wakes_on_every_message_and_on_close() {
         let (sender, mut inbox) = new(usize::MAX);
-        let thread = std::thread::spawn(move || (0..10_000).all(|number| sender.put(number)));
-        let mut taken = Vec::new();
-        while inbox.take_all(&mut taken).await {}
-        assert!(thread.join().unwrap() && taken.into_iter().eq(0..10_000));
+        let thread = std::thread::spawn(move || (0..10_000).all(|number| sender.try_send(number)));
+        let mut received = Vec::new();
+        while inbox.recv_all(&mut received).await {}
+        assert!(thread.join().unwrap() && received.into_iter().eq(0..10_000));
     }
 }

@@ -1,12 +1,12 @@
-//! The driver: sockets, disks, time and threads around one node.
+//! The broker server: sockets, disks, timers and threads around one sans-I/O node.
 //!
-//! [`run()`] is the whole server: it reads the configuration, makes every check, opens the data directories,
-//! recovers, serves, and shuts down when asked to. What the node decides is decided in `core/`; this crate
-//! performs it.
+//! [`run()`] is the entry point. It loads the configuration, runs the startup checks, opens the data
+//! directories, recovers, serves clients and shuts down on a signal. The crates in `core/` make every
+//! decision; this crate performs the I/O.
 //!
 //! ```text
 //! tcp (tasks) ──▶ driver (core thread: node.step) ──▶ disk (storage threads)
-//!      ◀── answers ──┘        ◀── completions ────────────┘
+//!      ◀── replies ──┘        ◀── completions ────────────┘
 //! ```
 
 mod audit;
@@ -14,15 +14,15 @@ mod boot;
 mod clock;
 mod cluster;
 pub mod config;
-mod descriptors;
+mod core_client;
 pub mod disk;
 mod driver;
+mod fd_limit;
 mod http;
 mod identity;
 mod inbox;
-mod line;
+mod log_events;
 mod metrics;
-mod notices;
 pub mod peer;
 mod run;
 mod tcp;
@@ -30,3 +30,13 @@ mod telemetry;
 mod tls;
 
 pub use run::{Options, run};
+
+// Cargo unifies features, so building the server together with the simulator enables mutants in both. Debug
+// builds may do that, for `cargo clippy --workspace`.
+#[cfg(not(debug_assertions))]
+const _: () = assert!(
+    !broker::HAS_MUTANTS,
+    "this build would compile the simulator's deliberate bugs (feature `mutants`) into the server; run \
+     `cargo build --release` without --workspace or --all-features, and build the simulator separately with \
+     `cargo build --release -p malachi-sim`"
+);

@@ -1,19 +1,53 @@
-//! Log set-up: constant messages with fields, on stderr.
+//! Configures structured logging to stderr.
+//!
+//! Log untrusted text as a string field, after [`truncate`]. String fields are quoted and escaped; `%` fields
+//! are not, so a newline in one would forge a log line.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::LogFormat;
 
-/// Starts logging. A second call in one process changes nothing.
-pub(crate) fn start(format: LogFormat) {
+/// Maximum length of untrusted text in a log field, before escaping.
+pub(crate) const FIELD_BYTES_MAX: usize = 256;
+
+/// Installs the global subscriber. Later calls have no effect.
+pub(crate) fn init(format: LogFormat) {
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into()).from_env_lossy();
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let subscriber =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal);
-    // An embedding test may have set one already.
+    // A test that embeds the server may have installed one already.
     match format {
         LogFormat::Text => drop(subscriber.try_init()),
         LogFormat::Json => drop(subscriber.json().flatten_event(true).try_init()),
     }
+}
+
+/// Converts client-supplied bytes to lossy UTF-8 of at most `FIELD_BYTES_MAX` bytes.
+pub(crate) fn to_bounded_string(bytes: &[u8]) -> String {
+    let end = bytes.len().min(FIELD_BYTES_MAX);
+    truncate(&String::from_utf8_lossy(&bytes[..end])).to_owned()
+}
+
+/// Truncates `text` to `FIELD_BYTES_MAX` bytes at a character boundary.
+pub(crate) fn truncate(text: &str) -> &str {
+    let max = text.len().min(FIELD_BYTES_MAX);
+    let end = (0..=max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or_default();
+    &text[..end]
+}
+
+/// Runs `action` and returns what it logged.
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+pub(crate) fn capture(format: LogFormat, action: impl FnOnce()) -> String {
+    use tracing::subscriber::with_default;
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).with_ansi(false);
+    match format {
+        LogFormat::Text => with_default(subscriber.finish(), action),
+        LogFormat::Json => with_default(subscriber.json().flatten_event(true).finish(), action),
+    }
+    std::fs::read_to_string(file.path()).unwrap()
 }

@@ -1,4 +1,5 @@
-//! The real disk against the contract, and what only it can show: locks, links, shared syncs.
+//! Runs the disk conformance suite on the production disk, plus tests of OS-specific behavior such as locks
+//! and symbolic links.
 
 use std::path::Path;
 
@@ -6,9 +7,9 @@ use malachi_server::disk::{ChannelDisk, Options};
 use storage::disk::{Completion, Disk, Entry, ErrorKind, FileId, Job, JobId, Name, Output, Step};
 use tempfile::TempDir;
 
-/// A disk and the directory it lies in.
+/// A disk in a temporary directory.
 struct TestDisk {
-    /// `None` only while it is opened again.
+    /// `None` only during `reopen`.
     disk: Option<ChannelDisk>,
     root: TempDir,
 }
@@ -19,7 +20,7 @@ fn open(root: &Path) -> ChannelDisk {
 
 impl TestDisk {
     fn new() -> Self {
-        let root = tempfile::tempdir().expect("a temporary directory can be made");
+        let root = tempfile::tempdir().expect("a temporary directory can be created");
         Self { disk: Some(open(root.path())), root }
     }
 
@@ -31,7 +32,7 @@ impl TestDisk {
     }
 
     fn disk(&mut self) -> &mut ChannelDisk {
-        self.disk.as_mut().expect("open unless being opened again")
+        self.disk.as_mut().expect("the disk is open except during reopen")
     }
 }
 
@@ -47,8 +48,8 @@ impl Disk for TestDisk {
 
 storage::disk_conformance!(TestDisk::new(), TestDisk::reopen);
 
-fn first_error(root: &Path) -> std::io::Error {
-    ChannelDisk::open(root, &Options::default()).expect_err("this cannot be opened")
+fn open_error(root: &Path) -> std::io::Error {
+    ChannelDisk::open(root, &Options::default()).expect_err("opening should fail")
 }
 
 fn run(disk: &mut impl Disk, steps: Vec<Step>) -> Result<Output, ErrorKind> {
@@ -57,24 +58,28 @@ fn run(disk: &mut impl Disk, steps: Vec<Step>) -> Result<Output, ErrorKind> {
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text).expect("test names are names")
+    Name::new(text).expect("the name is valid")
 }
 
 #[test]
-fn a_directory_belongs_to_one_disk_at_a_time() {
-    let root = tempfile::tempdir().expect("a temporary directory can be made");
+fn directory_lock_is_exclusive() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let disk = open(root.path());
-    let error = first_error(root.path());
+    let error = open_error(root.path());
     assert_eq!(error.kind(), std::io::ErrorKind::ResourceBusy);
     assert!(error.to_string().contains(&root.path().display().to_string()), "{error}");
     drop(disk);
     let mut disk = open(root.path());
-    assert_eq!(run(&mut disk, vec![Step::List(None)]), Ok(Output::Entries(vec![])), "the lock is not shown");
+    assert_eq!(
+        run(&mut disk, vec![Step::List(None)]),
+        Ok(Output::Entries(vec![])),
+        "the lock file is not listed"
+    );
 }
 
 #[test]
-fn a_missing_directory_is_made_with_those_above_it() {
-    let root = tempfile::tempdir().expect("a temporary directory can be made");
+fn missing_directory_is_created_with_its_parents() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let deep = root.path().join("a/b/c");
     drop(open(&deep));
     assert!(deep.is_dir());
@@ -82,50 +87,50 @@ fn a_missing_directory_is_made_with_those_above_it() {
 }
 
 #[test]
-fn what_is_no_directory_is_named() {
-    let root = tempfile::tempdir().expect("a temporary directory can be made");
+fn error_names_the_path_of_the_wrong_type() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let file = root.path().join("file");
     std::fs::write(&file, b"kept").expect("a file can be written");
     for wrong in [file.clone(), file.join("below")] {
-        let error = first_error(&wrong);
+        let error = open_error(&wrong);
         assert!(error.to_string().contains(&file.display().to_string()), "{error}");
     }
-    std::fs::create_dir(root.path().join("odd")).expect("a directory can be made");
-    std::fs::create_dir(root.path().join("odd/lock")).expect("a directory can be made");
-    let error = first_error(&root.path().join("odd"));
+    std::fs::create_dir(root.path().join("odd")).expect("a directory can be created");
+    std::fs::create_dir(root.path().join("odd/lock")).expect("a directory can be created");
+    let error = open_error(&root.path().join("odd"));
     assert!(error.to_string().contains("odd/lock"), "{error}");
 }
 
-/// Nothing inside the data directory leads out of it, and nothing but regular files is opened.
+/// No path may escape the data directory, and only regular files may be opened.
 #[test]
 fn links_and_devices_are_refused() {
     use std::os::unix::fs::symlink;
-    let outside = tempfile::tempdir().expect("a temporary directory can be made");
+    let outside = tempfile::tempdir().expect("a temporary directory can be created");
     std::fs::write(outside.path().join("secret"), b"secret").expect("a file can be written");
     let mut disk = TestDisk::new();
     let root = disk.root.path().to_owned();
-    symlink(outside.path().join("secret"), root.join("link")).expect("a link can be made");
-    symlink(outside.path(), root.join("dir")).expect("a link can be made");
-    symlink(outside.path().join("new"), root.join("dangling")).expect("a link can be made");
+    symlink(outside.path().join("secret"), root.join("link")).expect("a link can be created");
+    symlink(outside.path(), root.join("dir")).expect("a link can be created");
+    symlink(outside.path().join("new"), root.join("dangling")).expect("a link can be created");
     rustix::fs::mkfifoat(rustix::fs::CWD, root.join("fifo"), rustix::fs::Mode::RWXU)
-        .expect("a pipe can be made");
+        .expect("a pipe can be created");
     let path = |dir: Option<&str>, file: &str| storage::disk::Path { dir: dir.map(name), name: name(file) };
     let file = FileId(1);
     for path in [path(None, "link"), path(Some("dir"), "secret"), path(None, "dangling"), path(None, "fifo")]
     {
         assert_eq!(run(&mut disk, vec![Step::Open { file, path }]), Err(ErrorKind::Other));
     }
-    let into = Step::Create { file, path: path(Some("dir"), "new") };
-    assert_eq!(run(&mut disk, vec![into]), Err(ErrorKind::Other));
-    let over = Step::Create { file, path: path(None, "dangling") };
-    assert_eq!(run(&mut disk, vec![over]), Err(ErrorKind::Exists));
+    let create_through_link = Step::Create { file, path: path(Some("dir"), "new") };
+    assert_eq!(run(&mut disk, vec![create_through_link]), Err(ErrorKind::Other));
+    let create_over_link = Step::Create { file, path: path(None, "dangling") };
+    assert_eq!(run(&mut disk, vec![create_over_link]), Err(ErrorKind::Exists));
     assert_eq!(run(&mut disk, vec![Step::List(Some(name("dir")))]), Err(ErrorKind::Other));
     assert_eq!(run(&mut disk, vec![Step::SyncDir(Some(name("dir")))]), Err(ErrorKind::Other));
     assert!(!outside.path().join("new").exists());
 }
 
 #[test]
-fn a_file_id_in_use_is_not_given_away() {
+fn file_id_in_use_cannot_be_reused() {
     let mut disk = TestDisk::new();
     let create =
         |text| Step::Create { file: FileId(1), path: storage::disk::Path { dir: None, name: name(text) } };

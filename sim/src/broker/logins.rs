@@ -1,8 +1,9 @@
-//! Logins: how a client gets a session, and what guessing costs.
+//! Logins and account lockout.
 //!
-//! Every connection logs in through the node, as the server's end would once it has checked a password. Guesses go
-//! along: names nobody has, whose failures must be counted durably before they are answered, and lock when there
-//! are enough of them. The rules of this world never forget, so what may be locked and what must be is exact.
+//! Every connection logs in through the node, as the server does after checking a password. The workload also
+//! fails logins for nonexistent users. The node must count each failure durably before it replies, and lock
+//! the name at the limit. Failures never expire in this world, so the model knows exactly when a lock is
+//! allowed and when it is required.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -17,52 +18,52 @@ use super::network::ConnId;
 use super::world::World;
 use crate::invariants::{Violation, ensure};
 
-/// Of every user; nobody knows the password.
+/// Placeholder password hash shared by all users.
 const HASH: &str = "$simulated$";
 const ADDRESS: &str = "192.0.2.1";
-/// Failures that lock.
+/// Number of failures that locks an account.
 const ATTEMPTS_MAX: u32 = 3;
 /// Longer than any run.
 const FOREVER_MS: u64 = 1 << 50;
-/// Requests of this number and above are logins.
-const LOGINS_FROM: u64 = 1 << 62;
+/// Request numbers from this value up are reserved for logins.
+const FIRST_LOGIN_NUMBER: u64 = 1 << 62;
 
-/// What is known about logins.
+/// The model of users and failed logins.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    /// Users that are there: the node said it made them, or has shown them.
+    /// Users that the node has reported creating or has returned from a lookup.
     known: Vec<Arc<str>>,
-    /// In this lifetime not every user could be made.
+    /// Creating the seed users failed during this boot.
     pub(super) seed_failed: bool,
-    /// The answer to the last step of a login, which comes at once.
-    answer: Option<Reply>,
+    /// Reply to the last synchronous login step.
+    reply: Option<Reply>,
     number: u64,
-    /// The name that is guessed at.
+    /// Numeric suffix of the username currently under attack.
     guessed: u64,
-    tries: Tries,
-    /// Failures the node has and has not answered, and of which name.
+    attempts: Attempts,
+    /// In-flight failed logins, each with the suffix of its username.
     waiting: BTreeMap<RequestId, u64>,
 }
 
-/// Failures of the name that is guessed at.
+/// Failed logins for the username under attack.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tries {
+struct Attempts {
     sent: u32,
     counted: u32,
 }
 
-/// Rules that never forget.
+/// Lockout rules under which failures and locks never expire.
 pub(super) fn rules() -> LockoutRules {
     LockoutRules {
-        attempts_max: NonZeroU32::new(ATTEMPTS_MAX).expect("it is not zero"),
+        attempts_max: NonZeroU32::new(ATTEMPTS_MAX).expect("the limit is nonzero"),
         duration_ms: FOREVER_MS,
         progressive: false,
-        forget_ms: FOREVER_MS,
+        retention_ms: FOREVER_MS,
     }
 }
 
 /// One user for each set of permissions.
-pub(super) fn everybody() -> Vec<SeedUser> {
+pub(super) fn seed_users() -> Vec<SeedUser> {
     (0..8_u8)
         .map(|bits| {
             let has = |bit: u8| bits & (1 << bit) != 0;
@@ -77,29 +78,29 @@ fn name_of(Permissions { admin, produce, consume }: Permissions) -> String {
 }
 
 impl Logins {
-    /// Whether the node owes nobody an answer.
-    pub(super) fn are_answered(&self) -> bool {
+    /// Whether no login is waiting for a reply.
+    pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The process ended: whoever waited hears nothing.
-    pub(super) fn life_ended(&mut self) {
+    /// Drops in-flight logins, which will never get a reply.
+    pub(super) fn on_crash(&mut self) {
         self.waiting.clear();
-        self.answer = None;
+        self.reply = None;
         self.seed_failed = false;
     }
 }
 
 impl World {
-    /// Logs a client in; `None` when its user is not there, which is so only when it could not be made.
+    /// Logs a client in. Returns `None` if its user is missing because seeding failed.
     pub(super) fn log_in(&mut self, client: usize, id: ConnId) -> Result<Option<Session>, Violation> {
         if self.rng.random_bool(0.3) {
-            self.guess(id)?;
+            self.fail_login(id)?;
         }
         self.log_in_as(self.clients[client].permissions, id)
     }
 
-    /// A session of the user with these permissions.
+    /// Logs in as the user with these permissions.
     pub(super) fn log_in_as(
         &mut self,
         permissions: Permissions,
@@ -111,108 +112,108 @@ impl World {
             Some(Reply::Credentials(found)) => found,
             other => return Err(unexpected(&name, other.as_ref())),
         };
-        ensure(!found.locked, "LOCKOUT", || format!("{name} is locked and never failed"))?;
+        ensure(!found.locked, "LOCKOUT", || format!("{name} is locked without any failed login"))?;
         let known = self.logins.known.iter().any(|known| **known == *name);
         if found.hash.is_none() {
             ensure(!known && self.logins.seed_failed, "USERS", || {
-                format!("{name} is not there; it was once: {known}")
+                format!("user {name} is missing (existed before: {known})")
             })?;
             return Ok(None);
         }
-        ensure(found.hash.as_deref() == Some(HASH), "USERS", || format!("{name} has another password"))?;
+        ensure(found.hash.as_deref() == Some(HASH), "USERS", || {
+            format!("{name} has the wrong password hash")
+        })?;
         if !known {
-            // An earlier process ended after it had made the user and before it could say so.
+            // An earlier boot crashed between creating the user and reporting it.
             self.logins.known.push(name.as_str().into());
         }
         let (address, revision) = (Arc::from(ADDRESS), found.revision);
         match self.login_step(id, Login::Succeeded { username, address, revision })? {
-            Some(Reply::Welcome(session)) if *session.user == *name => Ok(Some(session)),
+            Some(Reply::Authenticated(session)) if *session.user == *name => Ok(Some(session)),
             other => Err(unexpected(&name, other.as_ref())),
         }
     }
 
-    /// A step that needs no disk: answered at once.
+    /// Runs a login step that needs no disk I/O and so completes synchronously.
     fn login_step(&mut self, id: ConnId, login: Login) -> Result<Option<Reply>, Violation> {
-        self.logins.answer = None;
+        self.logins.reply = None;
         let id = self.login_id(id);
         self.step(Event::Login { id, login })?;
-        Ok(self.logins.answer.take())
+        Ok(self.logins.reply.take())
     }
 
     fn login_id(&mut self, id: ConnId) -> RequestId {
         self.logins.number += 1;
-        RequestId { connection: ConnectionId(id.0), number: LOGINS_FROM + self.logins.number }
+        RequestId { connection: ConnectionId(id.0), number: FIRST_LOGIN_NUMBER + self.logins.number }
     }
 
-    /// Somebody fails to log in.
-    fn guess(&mut self, id: ConnId) -> Result<(), Violation> {
+    /// Checks the lockout state of the username under attack and reports another failed login.
+    fn fail_login(&mut self, id: ConnId) -> Result<(), Violation> {
         let username = Bytes::from(format!("guess-{}", self.logins.guessed));
-        let look = Login::Credentials { username: username.clone(), address: Arc::from(ADDRESS) };
-        let Tries { sent, counted } = self.logins.tries;
-        match self.login_step(id, look)? {
+        let lookup = Login::Credentials { username: username.clone(), address: Arc::from(ADDRESS) };
+        let Attempts { sent, counted } = self.logins.attempts;
+        match self.login_step(id, lookup)? {
             Some(Reply::Credentials(found)) if found.hash.is_none() => {
                 ensure(found.locked || counted < ATTEMPTS_MAX, "LOCKOUT", || {
-                    format!("{counted} failures were counted, and nothing is locked")
+                    format!("account is not locked after {counted} recorded failures")
                 })?;
                 ensure(!found.locked || sent >= ATTEMPTS_MAX, "LOCKOUT", || {
-                    format!("there were {sent} failures, and it is locked")
+                    format!("account is locked after only {sent} failures")
                 })?;
                 if found.locked && self.rng.random_bool(0.5) {
                     self.logins.guessed += 1;
-                    self.logins.tries = Tries::default();
+                    self.logins.attempts = Attempts::default();
                     return Ok(());
                 }
             }
-            other => return Err(unexpected("a guess", other.as_ref())),
+            other => return Err(unexpected("nonexistent user", other.as_ref())),
         }
-        self.logins.tries.sent += 1;
+        self.logins.attempts.sent += 1;
         let id = self.login_id(id);
         self.logins.waiting.insert(id, self.logins.guessed);
         self.step(Event::Login { id, login: Login::Failed { username, address: Arc::from(ADDRESS) } })
     }
 
-    /// Whether the request is one of these.
     pub(super) fn is_login(id: RequestId) -> bool {
-        id.number >= LOGINS_FROM
+        id.number >= FIRST_LOGIN_NUMBER
     }
 
-    /// The node has answered a step.
-    pub(super) fn login_answered(&mut self, id: RequestId, reply: Reply) -> Result<(), Violation> {
+    pub(super) fn on_login_reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Violation> {
         let Some(guessed) = self.logins.waiting.remove(&id) else {
-            self.logins.answer = Some(reply);
+            self.logins.reply = Some(reply);
             return Ok(());
         };
-        self.say(|| format!("   guess-{guessed} -> {reply:?}"));
+        self.log(|| format!("   guess-{guessed} -> {reply:?}"));
         let current = guessed == self.logins.guessed;
-        let Tries { sent, .. } = self.logins.tries;
+        let Attempts { sent, .. } = self.logins.attempts;
         match reply {
             Reply::Done => {
-                self.note(u64::from(sent));
-                self.logins.tries.counted += u32::from(current);
+                self.mix_trace(u64::from(sent));
+                self.logins.attempts.counted += u32::from(current);
                 Ok(())
             }
             Reply::Failed(Reason::AccountLocked) => {
                 ensure(!current || sent > ATTEMPTS_MAX, "LOCKOUT", || {
-                    format!("failure {sent} was refused unseen")
+                    format!("login attempt {sent} was refused before the lockout limit")
                 })
             }
-            Reply::Failed(reason) => {
-                ensure(self.excused(reason), "ANSWER", || format!("a guess was answered {reason:?}"))
-            }
-            other => Err(unexpected("a guess", Some(&other))),
+            Reply::Failed(reason) => ensure(self.is_expected_failure(reason), "REPLY", || {
+                format!("unexpected error for a failed login: {reason:?}")
+            }),
+            other => Err(unexpected("nonexistent user", Some(&other))),
         }
     }
 
-    /// The node says that it made a user.
-    pub(super) fn seeded(&mut self, user: Arc<str>) -> Result<(), Violation> {
+    /// Checks that the node creates each seed user only once.
+    pub(super) fn on_user_seeded(&mut self, user: Arc<str>) -> Result<(), Violation> {
         ensure(!self.logins.known.contains(&user), "USERS", || {
-            format!("{user} was made in an earlier lifetime and is made again")
+            format!("{user} was already created in an earlier boot")
         })?;
         self.logins.known.push(user);
         Ok(())
     }
 }
 
-fn unexpected(who: &str, reply: Option<&Reply>) -> Violation {
-    Violation::new("ANSWER", format!("{who}: a step of a login was answered {reply:?}"))
+fn unexpected(user: &str, reply: Option<&Reply>) -> Violation {
+    Violation::new("REPLY", format!("{user}: unexpected login reply {reply:?}"))
 }

@@ -1,92 +1,91 @@
-//! One node, its two disks and its clients: what is promised over the wire holds through any crash.
+//! The `broker` world: checks that a single node keeps its client-visible guarantees through any crash.
 //!
-//! One run is one seed. Clients speak through the real client's connection and the real codec, in bytes cut
-//! anywhere; a stand-in for the server's connection hands their requests to the real node; both volumes are
-//! simulated and lose power together. After some process lifetimes the faults stop, and everything that was
-//! acknowledged must be there.
+//! Clients use the real client connection and codec, over byte streams that are fragmented at random. A
+//! simulated server connection passes their requests to the real node. Both volumes are simulated and lose
+//! power together. After a few boots the faults stop, and all acknowledged data must be readable.
 //!
-//! - [`model`] is the judge. It listens where the node takes a request and where it answers: there everything
-//!   has one order, so what an answer may be is exact. Clients then check that they were told the same, once.
-//! - Somebody asks the node at every start, and whenever topics or ranges changed, what there is ([`audit`]).
-//! - A lifetime without faults has no excuses: no request fails for a reason the client did not cause. In some,
-//!   nothing is wrong but one segment that cannot end: then only who needs its range is excused.
-//! - Not here: passwords and the limits of connections (they are the server's), rot (the store's world).
+//! - [`model`] is the oracle. It observes requests and replies at the node, where they are totally ordered,
+//!   so the set of legal replies is exact. Clients then check that they receive each reply once and
+//!   unchanged.
+//! - [`audit`] describes every topic after each boot and after each topic or range change.
+//! - In a boot without faults, a request may fail only through the client's own error. In some boots the only
+//!   fault is one segment that cannot be sealed, and only requests that need its range may fail.
+//! - Not covered: passwords and connection limits (tested in the server), and corruption (the `store` world).
 
 mod audit;
+mod checker;
 mod client;
-mod cuts;
-mod edge;
+mod crash_points;
+mod failure;
+mod fault_schedule;
 mod heal;
-mod judge;
+mod log_events;
 mod logins;
 mod model;
 mod network;
-mod notices;
 mod process;
-mod trace;
+mod server_conn;
 mod translate;
-mod weather;
 mod workload;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use broker::planted::Bug;
+use broker::mutants::Mutant;
 
-pub use cuts::Cuts;
-pub use trace::Failure;
+pub use crash_points::CrashPoints;
+pub use failure::Failure;
 
 use self::world::World;
 use crate::invariants::Violation;
 
-/// How to run.
+/// Options for a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put in.
-    pub bug: Option<Bug>,
-    /// Print every request, answer, notice and fault to standard error.
+    /// The mutant to enable, if any.
+    pub mutant: Option<Mutant>,
+    /// Print every request, reply, log event and fault to stderr.
     pub verbose: bool,
 }
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Process lifetimes.
-    pub lives: u64,
-    /// Requests answered by the node.
+    pub boots: u64,
+    /// Replies sent by the node.
     pub replies: u64,
     /// Records acknowledged.
     pub acknowledged: u64,
     /// Records delivered and compared.
     pub delivered: u64,
-    /// Positions acknowledged.
+    /// Position commits acknowledged.
     pub commits: u64,
     /// Splits and merges.
-    pub changes: u64,
-    /// Requests stored while another range of their topic could not end its segment.
-    pub unrelated: u64,
-    /// Copies that a start found and nobody listed.
+    pub range_changes: u64,
+    /// Produce requests stored while another range of the topic could not seal its segment.
+    pub unblocked_produces: u64,
+    /// Orphan replicas found at startup.
     pub orphans: u64,
-    /// Process lifetimes that ended in the middle of something.
-    pub cuts: Cuts,
-    /// Virtual time, microseconds.
+    /// Crashes, by the operation they interrupted.
+    pub crash_points: CrashPoints,
+    /// Virtual time in microseconds.
     pub micros: u64,
-    /// Running digest of every disk step and every answer.
+    /// Running digest of every disk step and reply.
     pub trace: u64,
 }
 
 impl Summary {
-    /// Both together.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: Self) {
-        self.lives += other.lives;
+        self.boots += other.boots;
         self.replies += other.replies;
         self.acknowledged += other.acknowledged;
         self.delivered += other.delivered;
         self.commits += other.commits;
-        self.changes += other.changes;
-        self.unrelated += other.unrelated;
+        self.range_changes += other.range_changes;
+        self.unblocked_produces += other.unblocked_produces;
         self.orphans += other.orphans;
-        self.cuts.add(other.cuts);
+        self.crash_points.add(other.crash_points);
         self.micros += other.micros;
         self.trace = self.trace.rotate_left(1) ^ other.trace;
     }
@@ -95,8 +94,8 @@ impl Summary {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
-    // An assertion of the product that fails is a failure of this seed, not of the whole run.
-    let outcome = catch_unwind(AssertUnwindSafe(|| world.live().and_then(|()| world.heal())));
+    // A failed assertion in the code under test fails only this seed.
+    let outcome = catch_unwind(AssertUnwindSafe(|| world.run_fault_phase().and_then(|()| world.heal())));
     match outcome {
         Ok(Ok(())) => Ok(world.summary()),
         Ok(Err(violation)) => Err(world.failure(seed, violation)),

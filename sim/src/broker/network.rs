@@ -1,4 +1,5 @@
-//! Connections: bytes in order, late, and cut anywhere; an end of either side, and what it takes with it.
+//! Client connections: ordered byte streams with random latency and fragmentation, which either side may
+//! close.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,12 +9,12 @@ use client::link::Link;
 use rand::Rng;
 use wire::Page;
 
-use super::edge::Edge;
 use super::model::CallId;
-use super::world::{Happening, World};
+use super::server_conn::ServerConn;
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure, inv_05};
 
-/// A connection; its number is also what the node knows it by.
+/// Identifies a connection. The node uses the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ConnId(pub(super) u64);
 
@@ -22,35 +23,33 @@ pub(super) struct ConnId(pub(super) u64);
 pub(super) struct Conn {
     pub(super) client: usize,
     pub(super) link: Link<CallId>,
-    pub(super) edge: Edge,
-    /// Calls sent, in order, whose frames the node's end has not seen.
+    pub(super) server: ServerConn,
+    /// Calls whose frames the server has not decoded yet, in send order.
     pub(super) sent: VecDeque<CallId>,
-    /// Calls sent and not delivered; an open stream is one.
+    /// Number of calls awaiting a response. An open stream counts as one.
     pub(super) undelivered: usize,
-    /// The call that asked for a stream, until that ends.
+    /// The call that opened the current stream.
     pub(super) subscribed: Option<CallId>,
-    /// Pushes on their way to the client, as the node gave them.
+    /// Pushes in flight to the client, as the node produced them.
     pub(super) pushes: VecDeque<Page>,
-    /// Acknowledgements by the number they may be refused under.
+    /// Stream acknowledgements by correlation id, for matching error responses.
     pub(super) acks: BTreeMap<u32, CallId>,
-    /// The client still has its end.
     client_open: bool,
-    /// The node still has its end.
-    edge_open: bool,
-    /// When the last bytes arrive, each way.
-    up_at: u64,
-    down_at: u64,
+    server_open: bool,
+    /// Arrival time of the last bytes sent in each direction.
+    to_server_at: u64,
+    to_client_at: u64,
 }
 
 impl Conn {
-    /// Answers the client waits for; a stream may stay open for ever.
-    pub(super) fn owed(&self) -> usize {
+    /// Number of responses the client awaits, excluding a stream, which may stay open indefinitely.
+    pub(super) fn pending_responses(&self) -> usize {
         self.undelivered - usize::from(self.subscribed.is_some())
     }
 }
 
 impl World {
-    /// Connects a client, if there is a node that serves.
+    /// Connects a client if the node is ready.
     pub(super) fn connect(&mut self, client: usize) -> Result<(), Violation> {
         if !self.process.as_ref().is_some_and(|process| process.ready && !process.stopped) {
             return Ok(());
@@ -61,20 +60,20 @@ impl World {
         let conn = Conn {
             client,
             link: Link::new(types::limits::FRAME_BYTES_DEFAULT),
-            edge: Edge::new(session),
+            server: ServerConn::new(session),
             sent: VecDeque::new(),
             undelivered: 0,
             subscribed: None,
             pushes: VecDeque::new(),
             acks: BTreeMap::new(),
             client_open: true,
-            edge_open: true,
-            up_at: self.now,
-            down_at: self.now,
+            server_open: true,
+            to_server_at: self.now,
+            to_client_at: self.now,
         };
         self.conns.insert(id, conn);
         self.clients[client].conn = Some(id);
-        self.say(|| format!("client {client} connects as {}", id.0));
+        self.log(|| format!("client {client} connects as {}", id.0));
         Ok(())
     }
 
@@ -86,8 +85,8 @@ impl World {
         }
     }
 
-    /// Cuts bytes into what arrives together.
-    fn cut(&mut self, mut bytes: Bytes) -> Vec<Bytes> {
+    /// Splits bytes at random points.
+    fn fragment(&mut self, mut bytes: Bytes) -> Vec<Bytes> {
         let mut pieces = Vec::new();
         while bytes.len() > 1 && self.rng.random_bool(0.3) {
             let at = self.rng.random_range(1..bytes.len());
@@ -97,129 +96,129 @@ impl World {
         pieces
     }
 
-    /// Puts what the client wants to send on its way.
-    pub(super) fn send_up(&mut self, id: ConnId) {
+    /// Schedules delivery of the client's outgoing bytes.
+    pub(super) fn send_to_server(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let bytes = conn.link.outgoing().split().freeze();
         if bytes.is_empty() {
             return;
         }
-        for piece in self.cut(bytes) {
+        for piece in self.fragment(bytes) {
             let at = self.now + self.latency();
             let Some(conn) = self.conns.get_mut(&id) else { return };
-            conn.up_at = conn.up_at.max(at);
-            let at = conn.up_at;
-            self.at(at, Happening::ToEdge(id, piece));
+            conn.to_server_at = conn.to_server_at.max(at);
+            let at = conn.to_server_at;
+            self.schedule_at(at, SimEvent::ToServer(id, piece));
         }
     }
 
-    /// Puts what the node's end wants to send on its way.
-    pub(super) fn send_down(&mut self, id: ConnId) {
+    /// Schedules delivery of the server's outgoing bytes.
+    pub(super) fn send_to_client(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        let out = conn.edge.out();
+        let out = conn.server.out();
         let len = out.remaining();
         if len == 0 {
             return;
         }
         let bytes = out.copy_to_bytes(len);
-        for piece in self.cut(bytes) {
+        for piece in self.fragment(bytes) {
             let at = self.now + self.latency();
             let Some(conn) = self.conns.get_mut(&id) else { return };
-            conn.down_at = conn.down_at.max(at);
-            let at = conn.down_at;
-            self.at(at, Happening::ToClient(id, piece));
+            conn.to_client_at = conn.to_client_at.max(at);
+            let at = conn.to_client_at;
+            self.schedule_at(at, SimEvent::ToClient(id, piece));
         }
     }
 
-    /// The client closes its end; what is on its way to the node still arrives.
-    pub(super) fn hang_up(&mut self, id: ConnId) -> Result<(), Violation> {
+    /// Closes the client side. Bytes in flight to the server still arrive.
+    pub(super) fn close_client(&mut self, id: ConnId) -> Result<(), Violation> {
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.client_open) else { return Ok(()) };
         conn.client_open = false;
         let client = conn.client;
         let lost = conn.link.abandon();
-        // Every ticket comes back exactly once, with its answer or without.
+        // The link must return every call exactly once, either answered or abandoned.
         let expected = conn.undelivered;
-        inv_05::same("a lost connection", lost.len() == expected)?;
-        let at = conn.up_at + 1;
+        inv_05::reply_matches("a lost connection", lost.len() == expected)?;
+        let at = conn.to_server_at + 1;
         for call in lost {
             ensure(!self.calls[call].delivered, "INV-5", || {
-                format!("{} was delivered and lost", self.calls[call])
+                format!("{} was both delivered and abandoned", self.calls[call])
             })?;
             self.calls[call].delivered = true;
         }
-        self.clients[client].hung_up();
-        self.say(|| format!("client {client} is off {}", id.0));
-        // One that broke without a word: the client may be back before the node hears of it.
-        let broke = !self.healing && self.rng.random_bool(0.2);
-        let unheard = if broke { self.rng.random_range(0..3_000_000) } else { 0 };
-        self.at(at.max(self.now) + unheard, Happening::Gone(id));
+        self.clients[client].on_disconnect();
+        self.log(|| format!("client {client} closes connection {}", id.0));
+        // With a half-open connection, the client may reconnect before the node notices the close.
+        let is_half_open = !self.healing && self.rng.random_bool(0.2);
+        let detection_delay = if is_half_open { self.rng.random_range(0..3_000_000) } else { 0 };
+        self.schedule_at(at.max(self.now) + detection_delay, SimEvent::ClientClosed(id));
         Ok(())
     }
 
-    /// The client learns that nothing more will come.
-    pub(super) fn client_cut(&mut self, id: ConnId) -> Result<(), Violation> {
-        self.hang_up(id)?;
-        self.forget(id);
+    /// Handles end of stream at the client.
+    pub(super) fn on_server_closed(&mut self, id: ConnId) -> Result<(), Violation> {
+        self.close_client(id)?;
+        self.remove_if_closed(id);
         Ok(())
     }
 
-    /// The node's end closes; the client learns after what was said before.
-    pub(super) fn close_edge(&mut self, id: ConnId) -> Result<(), Violation> {
-        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.edge_open) else { return Ok(()) };
-        conn.edge_open = false;
-        let at = conn.down_at.max(self.now) + 1;
-        self.at(at, Happening::Cut(id));
-        self.node_lost(id)
+    /// Closes the server side. The client sees the close after the bytes already sent.
+    pub(super) fn close_server(&mut self, id: ConnId) -> Result<(), Violation> {
+        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else { return Ok(()) };
+        conn.server_open = false;
+        let at = conn.to_client_at.max(self.now) + 1;
+        self.schedule_at(at, SimEvent::ServerClosed(id));
+        self.report_disconnect(id)
     }
 
-    /// The node's end learns that the client is gone.
-    pub(super) fn edge_gone(&mut self, id: ConnId) -> Result<(), Violation> {
-        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.edge_open) else {
-            self.forget(id);
+    /// Handles end of stream at the server.
+    pub(super) fn on_client_closed(&mut self, id: ConnId) -> Result<(), Violation> {
+        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else {
+            self.remove_if_closed(id);
             return Ok(());
         };
-        conn.edge_open = false;
-        self.node_lost(id)?;
-        self.forget(id);
+        conn.server_open = false;
+        self.report_disconnect(id)?;
+        self.remove_if_closed(id);
         Ok(())
     }
 
-    fn node_lost(&mut self, id: ConnId) -> Result<(), Violation> {
-        // Whatever may wait for a time is dropped; the rest is still judged when it is answered.
+    fn report_disconnect(&mut self, id: ConnId) -> Result<(), Violation> {
+        // The node may drop fetches. Other requests are still checked when their reply arrives.
         let (first, last) = (request_id(id, 0), request_id(id, u64::MAX));
         let ids: Vec<(RequestId, CallId)> =
-            self.waiting.range(first..=last).map(|(id, call)| (*id, *call)).collect();
+            self.in_flight.range(first..=last).map(|(id, call)| (*id, *call)).collect();
         for (request, call) in ids {
             if self.calls[call].is_fetch() {
-                self.waiting.remove(&request);
+                self.in_flight.remove(&request);
                 self.dropped.insert(request);
             }
         }
         let open = self.model.streams.range(first..=last).next().map(|(id, _)| *id);
         if let Some(stream) = open {
-            self.stream_over(stream);
+            self.remove_stream(stream);
         }
-        self.step(Event::Gone(ConnectionId(id.0)))
+        self.step(Event::Disconnected(ConnectionId(id.0)))
     }
 
-    fn forget(&mut self, id: ConnId) {
-        if self.conns.get(&id).is_some_and(|conn| !conn.client_open && !conn.edge_open) {
+    fn remove_if_closed(&mut self, id: ConnId) {
+        if self.conns.get(&id).is_some_and(|conn| !conn.client_open && !conn.server_open) {
             self.conns.remove(&id);
         }
     }
 
-    /// The process is gone, and with it every connection; what it had said may arrive or not.
-    pub(super) fn cut_all(&mut self) {
+    /// Closes every connection after a crash. Responses in flight may or may not arrive.
+    pub(super) fn close_all(&mut self) {
         for id in self.conns.keys().copied().collect::<Vec<_>>() {
-            let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.edge_open) else { continue };
-            conn.edge_open = false;
-            let at = if self.rng.random_bool(0.5) { conn.down_at.max(self.now) + 1 } else { self.now };
-            self.at(at, Happening::Cut(id));
+            let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else { continue };
+            conn.server_open = false;
+            let at = if self.rng.random_bool(0.5) { conn.to_client_at.max(self.now) + 1 } else { self.now };
+            self.schedule_at(at, SimEvent::ServerClosed(id));
         }
     }
 
-    pub(super) fn edge_is_open(&self, id: ConnId) -> bool {
-        self.conns.get(&id).is_some_and(|conn| conn.edge_open)
+    pub(super) fn server_is_open(&self, id: ConnId) -> bool {
+        self.conns.get(&id).is_some_and(|conn| conn.server_open)
     }
 
     pub(super) fn client_is_open(&self, id: ConnId) -> bool {
@@ -227,7 +226,7 @@ impl World {
     }
 }
 
-/// A request as the node numbers it.
+/// Builds the id under which the node sees a request.
 pub(super) fn request_id(conn: ConnId, number: u64) -> RequestId {
     RequestId { connection: ConnectionId(conn.0), number }
 }

@@ -1,70 +1,68 @@
-//! One process after another over the same disks, and the node in it.
+//! The process lifecycle: boots the node, feeds it events, performs its actions and crashes it.
 
 use broker::{Action, Actions, Event, Node, Volume};
 use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::{Instant, WallTime, limits};
 
-use super::audit::Due;
-use super::model::Life;
-use super::world::{Happening, World};
+use super::audit::AuditTrigger;
+use super::model::BootId;
+use super::world::{SimEvent, World};
 use crate::disk::SimDisk;
 use crate::invariants::{Violation, ensure, inv_05, inv_51};
 
-/// Jobs a node may have given a disk beside those its requests explain: openings, zeros, records of ends, and two for
-/// each of the 64 copies that it removes at one time.
-const JOBS_UNEXPLAINED_MAX: usize = 100 + 2 * 64;
+/// Allowance for disk jobs not caused by a request: opens, zero fills, end checkpoints, and two jobs for each
+/// of up to 64 concurrent replica removals.
+const BACKGROUND_JOBS_MAX: usize = 100 + 2 * 64;
 
 /// A running process.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) node: Node,
-    /// What the node's own clock is ahead of the world's: it starts anew, anywhere.
-    clock: u64,
+    /// Offset of the node's monotonic clock from virtual time, chosen at random on each boot.
+    clock_offset: u64,
     pub(super) ready: bool,
-    /// Jobs that the start had left undone when the node was ready.
+    /// Startup disk jobs still outstanding when the node became ready.
     start_jobs: usize,
-    /// The node has said that it cannot serve what it found.
+    /// The node stopped with a fatal error.
     pub(super) stopped: bool,
-    /// The metadata log failed: only another start helps.
+    /// The metadata log failed, which requires a restart.
     pub(super) metadata_stopped: bool,
-    /// A copy or a directory is out of service for the rest of this lifetime: a `copy.meta` could not be read at
-    /// the start, or the names of a directory could not be synced.
+    /// A replica or directory is unusable until the next boot, because a `copy.meta` was unreadable at
+    /// startup or a directory fsync failed.
     pub(super) out_of_service: bool,
     wake_at: Option<u64>,
     /// Whether each disk has a step in the queue.
     busy: [bool; 2],
-    /// Completions on their way to the node.
+    /// Number of disk completions not yet delivered to the node.
     completions: usize,
     /// Events were handled since the last flush.
-    gathering: bool,
+    batching: bool,
 }
 
 impl Process {
-    /// Only another start helps.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn needs_restart(&self) -> bool {
         self.stopped || self.metadata_stopped || self.out_of_service
     }
 }
 
-/// The wall clock at the beginning.
+/// Wall-clock time at the start of a run, in Unix milliseconds.
 const WALL_MS: u64 = 1_700_000_000_000;
 
 impl World {
-    /// A process starts.
     pub(super) fn start_process(&mut self) -> Result<(), Violation> {
         if self.process.is_some() {
             return Ok(());
         }
-        self.choose_weather();
+        self.choose_faults();
         let mut config = self.config.clone();
-        config.seed = self.chaos.random();
-        config.store.seed = self.chaos.random();
-        config.raft_log.seed = self.chaos.random();
-        self.say(|| format!("== start of lifetime {}", self.model.life));
+        config.seed = self.fault_rng.random();
+        config.store.seed = self.fault_rng.random();
+        config.raft_log.seed = self.fault_rng.random();
+        self.log(|| format!("== boot {}", self.model.boot_id));
         self.process = Some(Process {
             node: Node::new(config),
-            clock: self.chaos.random_range(0..1 << 40),
+            clock_offset: self.fault_rng.random_range(0..1 << 40),
             ready: false,
             start_jobs: 0,
             stopped: false,
@@ -73,63 +71,67 @@ impl World {
             wake_at: None,
             busy: [false; 2],
             completions: 0,
-            gathering: false,
+            batching: false,
         });
         self.step(Event::Start)
     }
 
-    /// The process ends, if it still is that one.
-    pub(super) fn end_process_of(&mut self, life: Life) {
-        if self.healing || self.model.life != life {
+    /// Crashes the process if `boot_id` is still the current boot.
+    pub(super) fn crash_if_current(&mut self, boot_id: BootId) {
+        if self.healing || self.model.boot_id != boot_id {
             return;
         }
         let Some(process) = &self.process else { return };
-        // The last one may live on when the faults stop: it must come round by itself.
-        if self.lives_left == 1 && process.ready && !process.is_hopeless() && self.chaos.random_bool(0.6) {
-            self.lives_left = 0;
+        // The last process may survive into the heal phase, where it must recover without a restart.
+        if self.boots_left == 1
+            && process.ready
+            && !process.needs_restart()
+            && self.fault_rng.random_bool(0.6)
+        {
+            self.boots_left = 0;
         } else {
-            self.end_process();
+            self.crash();
         }
     }
 
-    /// The process ends, by power loss or by itself.
-    pub(super) fn end_process(&mut self) {
-        let power = self.chaos.random_bool(0.6);
-        self.say(|| {
-            format!("== {} in lifetime {}", if power { "POWER LOSS" } else { "KILL" }, self.model.life)
+    /// Ends the process with a power loss or a kill, and schedules the next boot.
+    pub(super) fn crash(&mut self) {
+        let power_loss = self.fault_rng.random_bool(0.6);
+        self.log(|| {
+            format!("== {} in boot {}", if power_loss { "POWER LOSS" } else { "KILL" }, self.model.boot_id)
         });
         for disk in &mut self.disks {
-            if power {
+            if power_loss {
                 disk.crash();
             } else {
                 disk.kill();
             }
         }
-        self.count_cut();
+        self.record_crash_point();
         self.process = None;
-        self.leave_unknown();
-        self.waiting.clear();
+        self.mark_in_flight_unknown();
+        self.in_flight.clear();
         self.dropped.clear();
-        self.cut_all();
-        self.model.life_ended(power);
-        self.logins.life_ended();
-        self.audit.life_ended();
-        self.summary.lives += 1;
-        self.lives_left = self.lives_left.saturating_sub(1);
-        let pause = self.chaos.random_range(0..2_000_000);
-        self.after(pause, Happening::Start);
+        self.close_all();
+        self.model.on_crash(power_loss);
+        self.logins.on_crash();
+        self.audit.on_crash();
+        self.summary.boots += 1;
+        self.boots_left = self.boots_left.saturating_sub(1);
+        let pause = self.fault_rng.random_range(0..2_000_000);
+        self.schedule_in(pause, SimEvent::Start);
     }
 
-    /// Feeds one event to the node and performs what it asks for.
+    /// Feeds one event to the node and performs the resulting actions.
     pub(super) fn step(&mut self, event: Event) -> Result<(), Violation> {
         let wall = self.wall_ms();
         self.model.wall_max = self.model.wall_max.max(wall);
         let Some(process) = &mut self.process else { return Ok(()) };
-        let now = Instant(process.clock + self.now);
+        let now = Instant(process.clock_offset + self.now);
         let mut actions = Actions::new();
-        process.node.step(now, Event::Wall(WallTime(wall)), &mut actions);
+        process.node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
         process.node.step(now, event, &mut actions);
-        let gathering = std::mem::replace(&mut process.gathering, true);
+        let batching = std::mem::replace(&mut process.batching, true);
         for action in actions {
             self.perform(action)?;
         }
@@ -137,173 +139,188 @@ impl World {
         if self.rng.random_bool(0.6) {
             return self.flush();
         }
-        // More events may belong to this burst.
-        if !gathering {
-            let burst = self.rng.random_range(0..30);
-            self.after(burst, Happening::Flush(self.model.life));
+        // Leave the batch open for more events.
+        if !batching {
+            let delay = self.rng.random_range(0..30);
+            self.schedule_in(delay, SimEvent::Flush(self.model.boot_id));
         }
-        self.look_at_rest()
+        self.check_idle()
     }
 
-    /// A burst of events is over, if it still is that process.
-    pub(super) fn flush_of(&mut self, life: Life) -> Result<(), Violation> {
-        if self.model.life == life { self.flush() } else { Ok(()) }
+    /// Ends the event batch if `boot_id` is still the current boot.
+    pub(super) fn flush_if_current(&mut self, boot_id: BootId) -> Result<(), Violation> {
+        if self.model.boot_id == boot_id { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), Violation> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        process.gathering = false;
+        process.batching = false;
         let mut actions = Actions::new();
         process.node.flush(&mut actions);
         for action in actions {
             self.perform(action)?;
         }
         self.audit_changes()?;
-        self.look_at_rest()
+        self.check_idle()
     }
 
-    /// What the node's wall clock shows, milliseconds.
+    /// The node's wall-clock time in milliseconds.
     pub(super) fn wall_ms(&self) -> u64 {
-        (WALL_MS + self.now / 1000).saturating_add_signed(self.weather.skew_ms)
+        (WALL_MS + self.now / 1000).saturating_add_signed(self.fault_schedule.skew_ms)
     }
 
     fn perform(&mut self, action: Action) -> Result<(), Violation> {
         let Some(process) = &mut self.process else { return Ok(()) };
         match action {
-            Action::Reply { id, reply } if Self::is_login(id) => return self.login_answered(id, reply),
-            Action::Reply { id, reply } if Self::is_audit(id) => self.audit.answer = Some(reply),
-            Action::Reply { id, reply } => return self.replied(id, reply),
+            Action::Reply { id, reply } if Self::is_login(id) => return self.on_login_reply(id, reply),
+            Action::Reply { id, reply } if Self::is_audit(id) => self.audit.reply = Some(reply),
+            Action::Reply { id, reply } => return self.on_reply(id, reply),
             Action::Disk(volume, job) => {
                 let volume = index(volume);
                 self.disks[volume].submit(job);
-                // A start looks at every copy there is.
-                let (ready, left) = (process.ready, process.start_jobs);
+                // Startup inspects every replica, so its jobs are exempt from the bound.
+                let (ready, start_jobs) = (process.ready, process.start_jobs);
                 if !process.busy[volume] {
                     process.busy[volume] = true;
-                    self.after(0, Happening::DiskStep(volume, self.model.life));
+                    self.schedule_in(0, SimEvent::DiskStep(volume, self.model.boot_id));
                 }
                 if ready {
-                    let asked = self.waiting.len() + self.dropped.len() + self.model.streams.len();
+                    let requests = self.in_flight.len() + self.dropped.len() + self.model.streams.len();
                     let ranges: u64 = self.model.topics.iter().map(|topic| topic.ranges.len()).sum();
-                    let explained = left + JOBS_UNEXPLAINED_MAX + 4 * (asked + ranges as usize);
-                    inv_51::jobs(self.disks[volume].outstanding(), explained)?;
+                    let jobs_max = start_jobs + BACKGROUND_JOBS_MAX + 4 * (requests + ranges as usize);
+                    inv_51::jobs(self.disks[volume].outstanding(), jobs_max)?;
                 }
             }
             Action::WakeAt(at) => {
-                let at = at.0.saturating_sub(process.clock).max(self.now);
+                let at = at.0.saturating_sub(process.clock_offset).max(self.now);
                 process.wake_at = Some(at);
-                self.at(at, Happening::Wake(self.model.life, at));
+                self.schedule_at(at, SimEvent::Wake(self.model.boot_id, at));
             }
             Action::Ready => {
                 process.ready = true;
                 process.start_jobs = self.disks.iter().map(SimDisk::outstanding).sum();
-                self.say(|| "   ready".to_owned());
-                self.model.life_began();
-                self.audit.due = Some(Due::Start);
+                self.log(|| "   ready".to_owned());
+                self.model.on_ready();
+                self.audit.trigger = Some(AuditTrigger::Start);
             }
-            Action::Say { .. } | Action::Ask { .. } | Action::Answer { .. } | Action::Peers(_) => {
-                return Err(Violation::new("ANSWER", "a node alone has nobody to talk to"));
+            Action::Send { .. }
+            | Action::SendRequest { .. }
+            | Action::SendResponse { .. }
+            | Action::SetPeers(_) => {
+                return Err(Violation::new("REPLY", "a single node tried to contact a peer"));
             }
-            Action::Left => return Err(Violation::new("ANSWER", "nobody asked the node to leave")),
+            Action::HandoffComplete => {
+                return Err(Violation::new("REPLY", "the node left without a shutdown request"));
+            }
             Action::Suspended => {
-                return Err(Violation::new("ANSWER", "the node stops serving, and nothing was upgraded"));
+                return Err(Violation::new("REPLY", "the node suspended service without an upgrade"));
             }
             Action::Stop(stop) => {
                 process.stopped = true;
-                self.say(|| format!("   STOP {stop}"));
-                ensure(self.weather.is_bad(), "START", || {
-                    format!("no fault was ordered, and the node stops: {stop}")
+                self.log(|| format!("   STOP {stop}"));
+                ensure(self.fault_schedule.has_faults(), "START", || {
+                    format!("the node stopped without an injected fault: {stop}")
                 })?;
-                self.after(1000, Happening::End(self.model.life));
+                self.schedule_in(1000, SimEvent::Crash(self.model.boot_id));
             }
-            Action::Notice(notice) => self.noticed(&notice)?,
-            Action::Seeded { user } => self.seeded(user)?,
-            Action::Push { stream, fetched } => self.push(stream, fetched)?,
-            Action::StreamEnded { stream, reason } => self.stream_ended(stream, reason)?,
-            Action::Renewed { .. } | Action::Revoked { .. } => {
-                return Err(Violation::new("ANSWER", format!("nobody asked for {action:?}")));
+            Action::Log(log_event) => self.on_log_event(&log_event)?,
+            Action::UserSeeded { user } => self.on_user_seeded(user)?,
+            Action::Push { stream, fetched } => self.on_push(stream, fetched)?,
+            Action::StreamEnded { stream, reason } => self.on_stream_ended(stream, reason)?,
+            Action::SessionRenewed { .. } | Action::SessionsRevoked { .. } => {
+                return Err(Violation::new("REPLY", format!("unexpected action {action:?}")));
             }
         }
         Ok(())
     }
 
-    /// A disk runs a step; the crash that was planned for one of them comes between it and its completion.
-    pub(super) fn disk_step(&mut self, volume: usize, life: Life) -> Result<(), Violation> {
-        let Some(process) = self.process.as_mut().filter(|_| self.model.life == life) else { return Ok(()) };
-        let took = self.disks[volume].step();
-        let took = took.map(|took| u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
+    /// Runs one disk step. A scheduled crash occurs between the step and the delivery of its completion.
+    pub(super) fn disk_step(&mut self, volume: usize, boot_id: BootId) -> Result<(), Violation> {
+        let Some(process) = self.process.as_mut().filter(|_| self.model.boot_id == boot_id) else {
+            return Ok(());
+        };
+        let elapsed = self.disks[volume].step();
+        let elapsed = elapsed.map(|elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
         let mut completed = Vec::new();
-        while let Some(completion) = self.disks[volume].ready() {
+        while let Some(completion) = self.disks[volume].pop_completion() {
             completed.push(completion);
         }
-        process.busy[volume] = took.is_some();
+        process.busy[volume] = elapsed.is_some();
         process.completions += completed.len();
-        let took = took.unwrap_or(0);
+        let elapsed = elapsed.unwrap_or(0);
         for completion in completed {
-            self.after(took, Happening::DiskDone(volume, life, completion));
+            self.schedule_in(elapsed, SimEvent::DiskDone(volume, boot_id, completion));
         }
         if self.process.as_ref().is_some_and(|process| process.busy[volume]) {
-            self.after(took, Happening::DiskStep(volume, life));
+            self.schedule_in(elapsed, SimEvent::DiskStep(volume, boot_id));
         }
         for line in self.disks[volume].take_trace() {
-            self.say(|| format!("      {volume}: {line}"));
+            self.log(|| format!("      {volume}: {line}"));
         }
-        if let Some(left) = &mut self.weather.steps_left {
-            *left = left.saturating_sub(1);
-            if *left == 0 {
-                self.end_process_of(life);
+        if let Some(remaining) = &mut self.fault_schedule.steps_left {
+            *remaining = remaining.saturating_sub(1);
+            if *remaining == 0 {
+                self.crash_if_current(boot_id);
             }
         }
-        // The last completion may have left before the disk was found idle.
-        self.look_at_rest()
+        // The last completion may have been delivered before the disk was found idle.
+        self.check_idle()
     }
 
-    /// A completion reaches the node.
-    pub(super) fn disk_done(&mut self, volume: usize, life: Life, done: Completion) -> Result<(), Violation> {
-        let Some(process) = self.process.as_mut().filter(|_| self.model.life == life) else { return Ok(()) };
+    pub(super) fn on_disk_completion(
+        &mut self,
+        volume: usize,
+        boot_id: BootId,
+        completion: Completion,
+    ) -> Result<(), Violation> {
+        let Some(process) = self.process.as_mut().filter(|_| self.model.boot_id == boot_id) else {
+            return Ok(());
+        };
         process.completions -= 1;
         let volume = if volume == 0 { Volume::Log } else { Volume::Raft };
-        self.step(Event::Disk(volume, done))?;
-        // A timer that nobody asked for is harmless.
+        self.step(Event::Disk(volume, completion))?;
+        // Spurious timer events must be harmless.
         if self.rng.random_bool(0.01) { self.step(Event::Timer) } else { Ok(()) }
     }
 
-    /// The node's timer.
-    pub(super) fn wake(&mut self, life: Life, at: u64) -> Result<(), Violation> {
+    /// Fires the node's timer unless it has been superseded.
+    pub(super) fn wake(&mut self, boot_id: BootId, at: u64) -> Result<(), Violation> {
         let current = self.process.as_ref().is_some_and(|process| process.wake_at == Some(at));
-        if self.model.life != life || !current {
+        if self.model.boot_id != boot_id || !current {
             return Ok(());
         }
         self.step(Event::Timer)
     }
 
-    /// With no disk at work, nothing may wait but long polls, and not too many of them.
-    fn look_at_rest(&self) -> Result<(), Violation> {
+    /// Checks that only a bounded number of long polls are pending while the disks are idle.
+    fn check_idle(&self) -> Result<(), Violation> {
         let Some(process) = &self.process else { return Ok(()) };
-        let at_rest = process.completions == 0
-            && !process.gathering
+        let is_idle = process.completions == 0
+            && !process.batching
             && self.disks.iter().all(|disk| disk.outstanding() == 0);
-        if !at_rest || process.stopped || !process.ready {
+        if !is_idle || process.stopped || !process.ready {
             return Ok(());
         }
         if let (Some(at), Some(interval)) = (process.node.next_flush(), self.config.store.interval) {
-            // A node asks for no timer that is less than a millisecond away.
-            let is_woken = process.wake_at.is_some_and(|wake| process.clock + wake <= at.0 + 1000);
-            let is_soon = at <= Instant(process.clock + self.now).plus(interval.period);
-            return ensure(is_woken && is_soon, "INV-5", || "appends wait beyond the interval".to_owned());
+            // The node never sets a timer less than 1 ms ahead.
+            let has_timer = process.wake_at.is_some_and(|wake| process.clock_offset + wake <= at.0 + 1000);
+            let within_interval = at <= Instant(process.clock_offset + self.now).plus(interval.period);
+            return ensure(has_timer && within_interval, "INV-5", || {
+                "appends are waiting longer than the flush interval".to_owned()
+            });
         }
-        let stuck = self.waiting.values().find(|call| {
+        let stuck = self.in_flight.values().find(|call| {
             let call = &self.calls[**call];
             !call.may_wait(self.now)
-                || call.could_be_answered(&self.model, self.now)
-                || call.outlives_its_member(&self.model)
+                || call.has_records_available(&self.model, self.now)
+                || call.member_has_left(&self.model)
         });
         let stuck = stuck.copied().or_else(|| self.stuck_stream());
         inv_05::all_answered(stuck.map(|call| &self.calls[call]))?;
-        ensure(self.logins.are_answered(), "INV-5", || "a login is not answered".to_owned())?;
+        ensure(self.logins.is_idle(), "INV-5", || "a login got no reply".to_owned())?;
         let streams = self.model.streams.values().filter(|stream| stream.may_push()).count();
-        let parked = self.waiting.len() + streams;
-        inv_51::parked(parked, self.config.waiters_max.min(limits::WAITERS_MAX))
+        let long_polls = self.in_flight.len() + streams;
+        inv_51::long_polls(long_polls, self.config.long_polls_max.min(limits::PENDING_FETCHES_MAX))
     }
 }
 

@@ -1,12 +1,14 @@
-//! Between the protocol's messages and the node's, as the server's connections do it.
+//! Converts between wire messages and broker messages, as the server does.
 
-use broker::{Admin, Fetched, Form, Membership, RangeInfo, RangeState, Reply, Request, TopicSummary};
+use broker::{
+    AdminRequest, FetchFormat, Fetched, Membership, RangeInfo, RangeState, Reply, Request, TopicSummary,
+};
 use bytes::Bytes;
 use wire::request::checksum;
 use wire::response::{self, Batch, BatchPage, GroupNames, Page, TopicInfo, TopicState, TopicSummaries};
 use wire::{Payload, Reason, Response};
 
-/// What the node is asked.
+/// Converts a wire request to a broker request.
 pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
     use wire::Request as R;
     Ok(match request {
@@ -19,7 +21,7 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
                 records,
                 count,
                 crc,
-                stamp: None,
+                sequence: None,
             })
         }
         R::ProduceBatch(wire::request::ProduceBatch { topic, crc, records, count, .. }) => {
@@ -29,54 +31,58 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
                 records,
                 count,
                 crc,
-                stamp: None,
+                sequence: None,
             })
         }
-        R::Fetch(fetch) => of_fetch(fetch, Form::Records),
-        R::FetchBatches(fetch) => of_fetch(fetch, Form::Batches),
+        R::Fetch(fetch) => fetch_request(fetch, FetchFormat::Records),
+        R::FetchBatches(fetch) => fetch_request(fetch, FetchFormat::Batches),
         R::Commit(wire::request::Commit { topic, group, cursor }) => {
             Request::Commit(broker::Commit { topic, group, cursor })
         }
         R::LeaveGroup { topic, group, member } => Request::LeaveGroup(Membership { topic, group, member }),
         R::Subscribe(wire::request::Subscribe { topic, group, member, window, max }) => {
-            let who = Membership { topic, group, member };
-            Request::Subscribe(broker::Subscribe { who, window, max })
+            let membership = Membership { topic, group, member };
+            Request::Subscribe(broker::Subscribe { consumer: membership, window, max })
         }
         R::StreamAck(wire::request::StreamAck { topic, group, member, cursor, count }) => {
-            let who = Membership { topic, group, member };
-            Request::StreamAck(broker::StreamAck { who, cursor, count })
+            let membership = Membership { topic, group, member };
+            Request::StreamAck(broker::StreamAck { consumer: membership, cursor, count })
         }
-        R::ListTopics { prefix, after, max } => Request::Admin(Admin::ListTopics { prefix, after, max }),
+        R::ListTopics { prefix, after, max } => {
+            Request::Admin(AdminRequest::ListTopics { prefix, after, max })
+        }
         R::DescribeTopic { topic, from_range, max } => {
-            Request::Admin(Admin::DescribeTopic { topic, from_range, max })
+            Request::Admin(AdminRequest::DescribeTopic { topic, from_range, max })
         }
-        R::SealTopic { topic } => Request::Admin(Admin::SealTopic { topic }),
-        R::DeleteTopic { topic } => Request::Admin(Admin::DeleteTopic { topic }),
-        R::SplitRange { topic, range } => Request::Admin(Admin::SplitRange { topic, range }),
-        R::MergeRanges { topic, a, b } => Request::Admin(Admin::MergeRanges { topic, a, b }),
-        R::SeekTime { topic, at_ms } => Request::Admin(Admin::SeekTime { topic, at_ms }),
-        R::ListGroups { topic, after, max } => Request::Admin(Admin::ListGroups { topic, after, max }),
-        R::MoveGroup(moves) => Request::Admin(Admin::MoveGroup(moves)),
-        R::DeleteGroup { topic, group, force } => Request::Admin(Admin::DeleteGroup { topic, group, force }),
+        R::SealTopic { topic } => Request::Admin(AdminRequest::SealTopic { topic }),
+        R::DeleteTopic { topic } => Request::Admin(AdminRequest::DeleteTopic { topic }),
+        R::SplitRange { topic, range } => Request::Admin(AdminRequest::SplitRange { topic, range }),
+        R::MergeRanges { topic, a, b } => Request::Admin(AdminRequest::MergeRanges { topic, a, b }),
+        R::SeekTime { topic, at_ms } => Request::Admin(AdminRequest::SeekTime { topic, at_ms }),
+        R::ListGroups { topic, after, max } => Request::Admin(AdminRequest::ListGroups { topic, after, max }),
+        R::ResetGroup(reset) => Request::Admin(AdminRequest::ResetGroup(reset)),
+        R::DeleteGroup { topic, group, force } => {
+            Request::Admin(AdminRequest::DeleteGroup { topic, group, force })
+        }
         R::GroupLag { topic, group, from_range, max } => {
-            Request::Admin(Admin::GroupLag { topic, group, from_range, max })
+            Request::Admin(AdminRequest::GroupLag { topic, group, from_range, max })
         }
-        R::DescribeGroup { topic, group } => Request::Admin(Admin::DescribeGroup { topic, group }),
+        R::DescribeGroup { topic, group } => Request::Admin(AdminRequest::DescribeGroup { topic, group }),
         R::Routes { topic } => Request::Routes { topic },
-        // Users and their rights are not asked about here.
+        // This world sends no user or ACL requests.
         _ => return Err(Reason::UnknownApiKey),
     })
 }
 
-fn of_fetch(fetch: wire::request::Fetch, form: Form) -> Request {
+fn fetch_request(fetch: wire::request::Fetch, format: FetchFormat) -> Request {
     let wire::request::Fetch { topic, cursor, group, member, max, wait_ms } = fetch;
-    Request::Fetch(broker::Fetch { topic, cursor, group, member, max, wait_ms, form })
+    Request::Fetch(broker::Fetch { topic, cursor, group, member, max, wait_ms, format })
 }
 
-/// The node's answer as it goes out.
+/// Converts a broker reply to a wire response.
 pub(super) fn response(reply: Reply, batches: bool) -> Response {
     Response::Ok(match reply {
-        Reply::Created | Reply::Committed | Reply::Left | Reply::Done => Payload::Empty,
+        Reply::Created | Reply::Committed | Reply::LeftGroup | Reply::Done => Payload::Empty,
         Reply::Stored(count) => Payload::Stored(count),
         Reply::Producer { id, now } => Payload::Producer { id: id.0, now_ms: now.0 },
         Reply::Routes(routes) => Payload::Routes(routes),
@@ -91,8 +97,8 @@ pub(super) fn response(reply: Reply, batches: bool) -> Response {
         }
         Reply::Split { left, right } => Payload::Split { left, right },
         Reply::Merged { child } => Payload::Merged(child),
-        Reply::GroupMoved { lag_before, lag_after } => Payload::GroupMoved { lag_before, lag_after },
-        Reply::Sought(cursor) => Payload::Cursor(cursor),
+        Reply::GroupReset { lag_before, lag_after } => Payload::GroupReset { lag_before, lag_after },
+        Reply::Cursor(cursor) => Payload::Cursor(cursor),
         Reply::Groups(names, more) => Payload::Groups(GroupNames { names, more }),
         Reply::Group(group) => Payload::Group(response::GroupInfo {
             generation: group.generation,
@@ -102,26 +108,7 @@ pub(super) fn response(reply: Reply, batches: bool) -> Response {
         }),
         Reply::GroupLag(lag) => Payload::GroupLag(*lag),
         Reply::Failed(reason) => return Response::Error(reason),
-        Reply::Subscribed
-        | Reply::Acked
-        | Reply::Credentials(_)
-        | Reply::Welcome(_)
-        | Reply::Users(_)
-        | Reply::UsersAndRoles(_)
-        | Reply::UserPage(..)
-        | Reply::Unlocked(_)
-        | Reply::Rights(_)
-        | Reply::Policy(_)
-        | Reply::Policies(_)
-        | Reply::ClusterStatus(_)
-        | Reply::NodeChanged(_)
-        | Reply::Ring(_)
-        | Reply::Resharding(_)
-        | Reply::Rebalancing(_)
-        | Reply::Flags(_)
-        | Reply::FlagEnabled(_)
-        | Reply::Segments(_)
-        | Reply::Explained(_) => return Response::Error(Reason::InternalError),
+        _ => return Response::Error(Reason::InternalError),
     })
 }
 
@@ -129,22 +116,22 @@ fn member(member: broker::MemberInfo) -> response::MemberInfo {
     response::MemberInfo { name: member.name, ranges: member.ranges, idle_ms: member.idle_ms }
 }
 
-/// Records as a fetch answers them, and as they are pushed.
+/// Converts fetched records to the page format used by fetch responses and pushes.
 pub(super) fn page(fetched: Fetched) -> Page {
-    let records: Vec<Bytes> = fetched.runs.into_iter().map(|run| run.records).collect();
+    let records: Vec<Bytes> = fetched.slices.into_iter().map(|slice| slice.records).collect();
     Page { count: fetched.count, records, next_cursor: fetched.cursor, lost: fetched.lost }
 }
 
 fn batch_page(fetched: Fetched) -> BatchPage {
-    let batch = |run: broker::Run| Batch {
+    let batch = |slice: broker::RecordSlice| Batch {
         compression: types::Compression::None,
-        append_time: run.append_time.0,
-        count: run.count,
-        crc: checksum(&run.records),
-        records: run.records,
+        append_time: slice.append_time.0,
+        count: slice.count,
+        crc: checksum(&slice.records),
+        records: slice.records,
     };
     BatchPage {
-        batches: fetched.runs.into_iter().map(batch).collect(),
+        batches: fetched.slices.into_iter().map(batch).collect(),
         next_cursor: fetched.cursor,
         lost: fetched.lost,
     }

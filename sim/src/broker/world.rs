@@ -1,7 +1,7 @@
-//! Time, and what happens when.
+//! World state, the virtual clock and the event queue.
 //!
-//! Everything that will happen is in one queue, by time and then by order of decision. Whatever belongs to a
-//! process or a connection that is gone by then is dropped when its turn comes.
+//! Events are ordered by time and then by insertion. An event for a crashed process or closed connection is
+//! dropped when it is dequeued.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,90 +14,90 @@ use types::{NodeId, limits};
 
 use super::audit::Audit;
 use super::client::Client;
-use super::cuts::Begun;
+use super::crash_points::StartedOps;
+use super::failure::Failure;
+use super::fault_schedule::FaultSchedule;
 use super::logins::{self, Logins};
-use super::model::{CallId, Life, Model};
+use super::model::{BootId, CallId, Model};
 use super::network::{Conn, ConnId};
 use super::process::Process;
-use super::trace::Failure;
-use super::weather::Weather;
 use super::workload::{Call, TOPICS};
 use super::{Options, Summary};
-use crate::disk::{Faults, NameLoss, SimDisk};
+use crate::disk::{DirEntryLoss, Faults, SimDisk};
 use crate::invariants::{Violation, ensure};
 
-/// Happenings in one run: far more than any seed has. A node that keeps itself busy is found by it.
-const HAPPENINGS_MAX: u64 = 2_000_000;
-/// Happenings at one instant.
-const AT_ONCE_MAX: u32 = 20_000;
+/// Event limit for detecting livelock, far above what any healthy run needs.
+const EVENTS_MAX: u64 = 2_000_000;
+/// Limit on events at a single virtual instant.
+const EVENTS_PER_INSTANT_MAX: u32 = 20_000;
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     /// A process starts.
     Start,
-    /// The process ends, unless it is another by then.
-    End(Life),
+    /// The process crashes, if this boot is still current.
+    Crash(BootId),
     /// A disk runs one step.
-    DiskStep(usize, Life),
+    DiskStep(usize, BootId),
     /// A job's completion reaches the node.
-    DiskDone(usize, Life, Completion),
-    /// A burst of events is over.
-    Flush(Life),
-    /// The node asked to be woken.
-    Wake(Life, u64),
-    /// Bytes reach the node's end of a connection.
-    ToEdge(ConnId, Bytes),
-    /// The node's end may have something to start.
-    EdgeTurn(ConnId),
-    /// The node's end learns that the client is gone.
-    Gone(ConnId),
-    /// The node's end closes.
+    DiskDone(usize, BootId, Completion),
+    /// The current event batch ends.
+    Flush(BootId),
+    /// The node's timer fires.
+    Wake(BootId, u64),
+    /// Bytes reach the server.
+    ToServer(ConnId, Bytes),
+    /// The server dispatches buffered requests.
+    PollServer(ConnId),
+    /// The server sees that the client closed the connection.
+    ClientClosed(ConnId),
+    /// The server closes the connection.
     Close(ConnId),
     /// Bytes reach the client.
     ToClient(ConnId, Bytes),
-    /// The client learns that the connection is over.
-    Cut(ConnId),
+    /// The client sees that the server closed the connection.
+    ServerClosed(ConnId),
     /// The last push of a stream is written.
-    Pushed(Life, broker::RequestId),
-    /// A client has time to do something.
-    Think(usize),
-    /// Time passes.
-    Nothing,
+    PushWritten(BootId, broker::RequestId),
+    /// A client runs its next action.
+    ClientTick(usize),
+    /// Only advances the clock.
+    Noop,
 }
 
 /// The simulated world.
 pub(super) struct World {
     pub(super) options: Options,
-    /// Of clients and network.
+    /// Drives the clients and the network.
     pub(super) rng: SmallRng,
-    /// Of faults, so that another workload meets the same ones.
-    pub(super) chaos: SmallRng,
-    /// Microseconds since the beginning.
+    /// Drives faults. It is separate so that workload changes do not change the faults of a seed.
+    pub(super) fault_rng: SmallRng,
+    /// Virtual time in microseconds.
     pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
-    happened: u64,
-    at_once: u32,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    event_count: u64,
+    events_this_instant: u32,
     pub(super) disks: [SimDisk; 2],
     pub(super) process: Option<Process>,
-    pub(super) weather: Weather,
+    pub(super) fault_schedule: FaultSchedule,
     pub(super) clients: Vec<Client>,
     pub(super) conns: BTreeMap<ConnId, Conn>,
     pub(super) conn_next: u64,
     pub(super) calls: Vec<Call>,
-    /// Calls the node has and has not answered.
-    pub(super) waiting: BTreeMap<broker::RequestId, CallId>,
-    /// Calls whose client went away while they might wait; the node may still answer each once.
+    /// Calls that the node has received but not answered.
+    pub(super) in_flight: BTreeMap<broker::RequestId, CallId>,
+    /// Fetches whose client disconnected. The node may still reply to each once.
     pub(super) dropped: BTreeSet<broker::RequestId>,
     pub(super) model: Model,
     pub(super) logins: Logins,
     pub(super) audit: Audit,
-    pub(super) begun: Begun,
-    /// Active ranges of a topic at which operators rather merge.
-    pub(super) ranges_most: usize,
+    pub(super) started_ops: StartedOps,
+    /// Number of active ranges in a topic at which operators stop splitting and prefer merges.
+    pub(super) active_ranges_max: usize,
     pub(super) config: broker::Config,
-    pub(super) lives_left: u32,
-    /// The faults are over: processes end only when told to.
+    pub(super) boots_left: u32,
+    /// The heal phase has begun, so scheduled crashes are ignored.
     pub(super) healing: bool,
     pub(super) summary: Summary,
 }
@@ -105,39 +105,39 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x636c_6965_6e74_7300);
-        let mut chaos = SmallRng::seed_from_u64(seed.rotate_left(29) ^ 0x6368_616f_7300);
+        let mut fault_rng = SmallRng::seed_from_u64(seed.rotate_left(29) ^ 0x6368_616f_7300);
         let mut faults = Faults::none();
-        if chaos.random_bool(0.3) {
-            faults.names = NameLoss::Prefix;
+        if fault_rng.random_bool(0.3) {
+            faults.dir_entry_loss = DirEntryLoss::Prefix;
         }
-        let mut disks =
-            [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)].map(|disk| disk.in_run(seed));
+        let mut disks = [SimDisk::new(seed, faults.clone()), SimDisk::new(!seed, faults)]
+            .map(|disk| disk.with_ordering_for_seed(seed));
         if options.verbose {
             disks.iter_mut().for_each(SimDisk::record_trace);
         }
         let config = config(seed, options, &mut rng);
         let clients = (0..rng.random_range(2..8)).map(|number| Client::new(number, &mut rng)).collect();
-        let ranges_most = [1, 2, 4, 8, 16][rng.random_range(0..5)];
+        let active_ranges_max = [1, 2, 4, 8, 16][rng.random_range(0..5)];
         Self {
             options,
-            ranges_most,
+            active_ranges_max,
             audit: Audit::default(),
-            begun: Begun::default(),
-            lives_left: chaos.random_range(1..7),
+            started_ops: StartedOps::default(),
+            boots_left: fault_rng.random_range(1..7),
             rng,
-            chaos,
+            fault_rng,
             now: 1,
             queue: BTreeMap::new(),
-            happened: 0,
-            at_once: 0,
+            event_count: 0,
+            events_this_instant: 0,
             disks,
             process: None,
-            weather: Weather::default(),
+            fault_schedule: FaultSchedule::default(),
             clients,
             conns: BTreeMap::new(),
             conn_next: 1,
             calls: Vec::new(),
-            waiting: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             dropped: BTreeSet::new(),
             model: Model::new(&TOPICS),
             logins: Logins::default(),
@@ -153,109 +153,113 @@ impl World {
     }
 
     pub(super) fn failure(&self, seed: u64, violation: Violation) -> Failure {
-        Failure { seed, lives: self.summary.lives, violation }
+        Failure { seed, boots: self.summary.boots, violation }
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
         if self.options.verbose {
-            #[expect(clippy::print_stderr, reason = "asked for by the person who replays a seed")]
+            #[expect(clippy::print_stderr, reason = "verbose output for replaying a seed")]
             {
                 eprintln!("{:>12} {}", self.now, line());
             }
         }
     }
 
-    /// Mixes something that happened into the run's digest.
-    pub(super) fn note(&mut self, word: u64) {
+    /// Mixes a value into the trace digest.
+    pub(super) fn mix_trace(&mut self, value: u64) {
         self.summary.trace =
-            self.summary.trace.rotate_left(7).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ word ^ self.now;
+            self.summary.trace.rotate_left(7).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ value ^ self.now;
     }
 
-    /// Decides that something happens so many microseconds from now.
-    pub(super) fn after(&mut self, micros: u64, happening: Happening) {
-        self.at(self.now + micros, happening);
+    /// Schedules an event `micros` microseconds from now.
+    pub(super) fn schedule_in(&mut self, micros: u64, event: SimEvent) {
+        self.schedule_at(self.now + micros, event);
     }
 
-    pub(super) fn at(&mut self, time: u64, happening: Happening) {
-        self.happened += 1;
-        self.queue.insert((time, self.happened), happening);
+    pub(super) fn schedule_at(&mut self, time: u64, event: SimEvent) {
+        self.event_count += 1;
+        self.queue.insert((time, self.event_count), event);
     }
 
-    /// The part with faults: process after process, until there have been enough.
-    pub(super) fn live(&mut self) -> Result<(), Violation> {
-        self.after(0, Happening::Start);
+    /// Runs the workload under faults until the planned number of boots is reached.
+    pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
+        self.schedule_in(0, SimEvent::Start);
         for client in 0..self.clients.len() {
-            self.after(0, Happening::Think(client));
+            self.schedule_in(0, SimEvent::ClientTick(client));
         }
-        while self.lives_left > 0 {
-            self.happen()?;
+        while self.boots_left > 0 {
+            self.run_next_event()?;
         }
         Ok(())
     }
 
-    /// Lets the next thing happen; false when nothing will.
-    pub(super) fn happen(&mut self) -> Result<bool, Violation> {
-        let Some(((time, _), happening)) = self.queue.pop_first() else { return Ok(false) };
-        self.at_once = if time == self.now { self.at_once + 1 } else { 0 };
-        ensure(self.at_once < AT_ONCE_MAX && self.happened < HAPPENINGS_MAX, "LIVELOCK", || {
-            format!("{} things happened, {} of them at one instant", self.happened, self.at_once)
-        })?;
+    /// Runs the next event. Returns false if the queue is empty.
+    pub(super) fn run_next_event(&mut self) -> Result<bool, Violation> {
+        let Some(((time, _), event)) = self.queue.pop_first() else { return Ok(false) };
+        self.events_this_instant = if time == self.now { self.events_this_instant + 1 } else { 0 };
+        ensure(
+            self.events_this_instant < EVENTS_PER_INSTANT_MAX && self.event_count < EVENTS_MAX,
+            "LIVELOCK",
+            || format!("{} events, {} of them at one instant", self.event_count, self.events_this_instant),
+        )?;
         self.now = time;
-        match happening {
-            Happening::Start => self.start_process()?,
-            Happening::End(life) => self.end_process_of(life),
-            Happening::DiskStep(volume, life) => self.disk_step(volume, life)?,
-            Happening::DiskDone(volume, life, completion) => self.disk_done(volume, life, completion)?,
-            Happening::Flush(life) => self.flush_of(life)?,
-            Happening::Wake(life, at) => self.wake(life, at)?,
-            Happening::ToEdge(conn, bytes) => self.edge_received(conn, &bytes),
-            Happening::EdgeTurn(conn) => self.edge_turn(conn)?,
-            Happening::Gone(conn) => self.edge_gone(conn)?,
-            Happening::Close(conn) => self.close_edge(conn)?,
-            Happening::ToClient(conn, bytes) => self.client_received(conn, &bytes)?,
-            Happening::Cut(conn) => self.client_cut(conn)?,
-            Happening::Pushed(life, stream) => self.pushed(life, stream)?,
-            Happening::Think(client) => self.think(client)?,
-            Happening::Nothing => {}
+        match event {
+            SimEvent::Start => self.start_process()?,
+            SimEvent::Crash(boot_id) => self.crash_if_current(boot_id),
+            SimEvent::DiskStep(volume, boot_id) => self.disk_step(volume, boot_id)?,
+            SimEvent::DiskDone(volume, boot_id, completion) => {
+                self.on_disk_completion(volume, boot_id, completion)?
+            }
+            SimEvent::Flush(boot_id) => self.flush_if_current(boot_id)?,
+            SimEvent::Wake(boot_id, at) => self.wake(boot_id, at)?,
+            SimEvent::ToServer(conn, bytes) => self.on_server_bytes(conn, &bytes),
+            SimEvent::PollServer(conn) => self.poll_server(conn)?,
+            SimEvent::ClientClosed(conn) => self.on_client_closed(conn)?,
+            SimEvent::Close(conn) => self.close_server(conn)?,
+            SimEvent::ToClient(conn, bytes) => self.on_client_bytes(conn, &bytes)?,
+            SimEvent::ServerClosed(conn) => self.on_server_closed(conn)?,
+            SimEvent::PushWritten(boot_id, stream) => self.on_push_written(boot_id, stream)?,
+            SimEvent::ClientTick(client) => self.client_tick(client)?,
+            SimEvent::Noop => {}
         }
         Ok(true)
     }
 }
 
-/// A node with limits so small that everything rolls, overflows and closes all the time.
+/// Picks limits so small that segments roll, queues overflow and files close constantly.
 fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
     config.segment_bytes = [200, 600, 2000, 10_000][rng.random_range(0..4)];
-    config.prepares_segments = seed % 4 == 1;
+    config.prepare_segments = seed % 4 == 1;
     config.frame_bytes_max = [limits::FRAME_BYTES_MIN, 2500, 20_000][rng.random_range(0..3)];
-    config.waiters_max = [1, 3, 100][rng.random_range(0..3)];
+    config.long_polls_max = [1, 3, 100][rng.random_range(0..3)];
     config.snapshot_entries = [10, 40, 100_000][rng.random_range(0..3)];
-    config.store.open_copies_max = rng.random_range(1..4);
+    config.store.open_replicas_max = rng.random_range(1..4);
     config.store.tail_cache_bytes = [0, 500, 1 << 20][rng.random_range(0..3)];
     config.store.queue_max = [3, 1000][usize::from(rng.random_bool(0.7))];
     config.store.block_bytes = crate::disk::block_bytes(seed);
     config.store.join_bytes = crate::disk::join_bytes(seed);
-    (config.store.interval, config.records_waiting_max) = crate::disk::group_commit(seed);
+    (config.store.interval, config.records_in_flight_max) = crate::disk::group_commit(seed);
     config.store.preallocate_bytes = [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)];
     config.store.preallocate_below_bytes = 2000;
-    config.walk_max = crate::disk::walk_max(seed, 3);
-    config.store.removal_piece_bytes = crate::disk::removal_piece_bytes(seed);
+    config.scan_batch_max = crate::disk::scan_batch_max(seed, 3);
+    config.store.removal_chunk_bytes = crate::disk::removal_chunk_bytes(seed);
     config.store.recycled_files_max = rng.random_range(0..3);
     config.store.recycled_bytes_min = 100;
-    config.store.spare_files_max = rng.random_range(0..3);
-    config.store.spare_bytes = [600, 3000][rng.random_range(0..2)];
-    config.store.spare_piece_bytes = 1000;
+    config.store.prealloc_files_max = rng.random_range(0..3);
+    config.store.prealloc_file_bytes = [600, 3000][rng.random_range(0..2)];
+    config.store.prealloc_chunk_bytes = 1000;
     config.store.journal_bytes = [0, 6000, 100_000][rng.random_range(0..3)];
-    config.store.journal_copies_min = rng.random_range(1..4);
-    config.store.journal_part_bytes_max = [300, 3000][rng.random_range(0..2)];
+    config.store.journal_replicas_min = rng.random_range(1..4);
+    config.store.journal_write_bytes_max = [300, 3000][rng.random_range(0..2)];
     config.raft_log.file_bytes = [4096, 16_384][rng.random_range(0..2)];
-    config.seed_users = logins::everybody();
+    config.seed_users = logins::seed_users();
     config.lockout = logins::rules();
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..20)));
-    // What a start finds is gone before long, and somebody reads sealed copies beside everybody else.
-    config.orphan_sweep.every = Duration::from_secs(1);
+    // Collect orphans quickly, and run the scrubber concurrently with the workload.
+    config.orphan_sweep.interval = Duration::from_secs(1);
     config.orphan_sweep.min_age = Duration::from_secs(1);
-    config.scrub.every = rng.random_bool(0.5).then(|| Duration::from_secs(rng.random_range(1..10)));
-    config.bug = options.bug;
+    config.scrub.interval = rng.random_bool(0.5).then(|| Duration::from_secs(rng.random_range(1..10)));
+    config.mutant = options.mutant;
     config
 }

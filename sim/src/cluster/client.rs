@@ -1,11 +1,11 @@
-//! What clients ask of any node, and what they make of the answers.
+//! The metadata workload: sends requests to random nodes and records their outcomes.
 
 use std::collections::BTreeMap;
 
-use broker::witness::CLUSTER_GROUP;
+use broker::test_hooks::CLUSTER_GROUP;
 use broker::{
-    Admin, Commit, ConnectionId, Event, Fetch, Form, Login, OfCluster, Permissions, Produce, RangeState,
-    Reply, Request, RequestId, Users,
+    AdminRequest, ClusterRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Login, Permissions,
+    Produce, RangeState, Reply, Request, RequestId, UserRequest,
 };
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
@@ -13,17 +13,17 @@ use types::record::Record;
 use types::{NodeId, RaftIndex, TopicName, VnodeId};
 use wire::Reason;
 
-use super::model::{ADDRESS, Told};
+use super::model::{ADDRESS, Outcome};
 use super::node::ADMIN;
 use super::policies::Change;
 use super::records;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
-/// How long a process that runs may take to answer, microseconds.
-const PATIENCE: u64 = 60_000_000;
+/// Time a running process has to reply, in microseconds.
+const TIMEOUT: u64 = 60_000_000;
 
-/// What is asked.
+/// A client operation.
 #[derive(Clone, Debug)]
 pub(super) enum Op {
     Create(String),
@@ -31,20 +31,20 @@ pub(super) enum Op {
     Delete(String),
     Split(String),
     Merge(String),
-    /// A cursor is asked for, to be committed for that group.
+    /// Obtains a cursor for a topic, then commits it for the named group.
     Seek(String, String),
     Commit(String, String),
     CreateUser(String),
     DeleteUser(String),
-    /// A login that failed is counted.
-    Fail(String),
+    /// Reports a failed login.
+    FailLogin(String),
     List,
     Describe(String),
-    /// Another number of vnodes is wished for.
+    /// Requests a new vnode count. 0 picks a random count and target node.
     Reshard(u32),
-    /// How members of groups stand: of every vnode, or of the cluster's.
-    Look {
-        of_ring: bool,
+    /// Queries Raft member status for every vnode, or for the cluster Raft group.
+    RaftStatus {
+        for_ring: bool,
     },
     Produce(String),
     Fetch(String),
@@ -52,27 +52,27 @@ pub(super) enum Op {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequest {
     op: Op,
-    at: u64,
+    sent_at: u64,
 }
 
-/// Who waits for what.
+/// Client-side state of the metadata workload.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    waiting: BTreeMap<(NodeId, RequestId), Waiting>,
-    /// What the last describe of each topic listed: ranges that may be split, and pairs that may be merged.
+    pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
+    /// Each topic's active ranges at its last description, used to pick splits and merges.
     ranges: BTreeMap<String, Vec<u64>>,
 }
 
 impl Clients {
-    /// Whether nobody waits.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.waiting.is_empty()
+    /// Whether no request is pending.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
     }
 
-    pub(super) fn shown(&self) -> String {
-        format!("{:?}", self.waiting)
+    pub(super) fn describe_pending(&self) -> String {
+        format!("{:?}", self.pending)
     }
 }
 
@@ -81,15 +81,15 @@ fn bytes(text: &str) -> Bytes {
 }
 
 impl World {
-    /// Somebody asks for something, and the next one comes a little later.
-    pub(super) fn ask(&mut self) -> Result<(), Violation> {
-        if self.healing || self.is_story {
+    /// Sends one random request and schedules the next.
+    pub(super) fn client_tick(&mut self) -> Result<(), Violation> {
+        if self.healing || self.is_scenario {
             return Ok(());
         }
         let pause = if self.rng.random_bool(0.04) { 2_500_000 } else { 90_000 };
         let pause = self.rng.random_range(1000..pause);
-        self.later(pause, Happening::Ask);
-        self.nobody_waits_long()?;
+        self.schedule_in(pause, SimEvent::ClientTick);
+        self.check_request_timeouts()?;
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.process.is_some()).map(|(id, _)| *id).collect();
         if ids.is_empty() {
@@ -100,15 +100,15 @@ impl World {
         if (!is_ready && self.rng.random_bool(0.9)) || self.now < self.nodes[&id].paused_until {
             return Ok(());
         }
-        let op = self.sample();
+        let op = self.random_op();
         self.request(id, op)?;
-        // It may have ended over that.
+        // The request may have ended the process.
         if self.nodes[&id].process.is_some() { self.administer(id) } else { Ok(()) }
     }
 
-    fn sample(&mut self) -> Op {
-        let number = self.number();
-        let topics = self.model.topics.keys().filter(|topic| !records::is_kept(topic));
+    fn random_op(&mut self) -> Op {
+        let number = self.next_number();
+        let topics = self.model.topics.keys().filter(|topic| !records::is_record_topic(topic));
         let topics: Vec<String> = topics.cloned().collect();
         let users: Vec<String> = self.model.users.keys().cloned().collect();
         let topic = (!topics.is_empty()).then(|| topics[self.rng.random_range(0..topics.len())].clone());
@@ -134,11 +134,11 @@ impl World {
             36..48 => Op::Seek(topic, format!("g{number}")),
             48..54 => Op::CreateUser(format!("u{number}")),
             54..56 => Op::DeleteUser(user),
-            56..70 => Op::Fail(user),
-            // Which of them is not drawn, so that other draws stay what they were.
+            56..70 => Op::FailLogin(user),
+            // Choose without the RNG, so existing seeds keep their behaviour.
             70..76 => match number % 4 {
-                0 => Op::Look { of_ring: true },
-                1 => Op::Look { of_ring: false },
+                0 => Op::RaftStatus { for_ring: true },
+                1 => Op::RaftStatus { for_ring: false },
                 _ => Op::List,
             },
             76..88 => Op::Describe(topic),
@@ -147,59 +147,71 @@ impl World {
         }
     }
 
-    /// Asks a node.
+    /// Sends an operation to a node.
     pub(super) fn request(&mut self, id: NodeId, op: Op) -> Result<(), Violation> {
         let request = match &op {
             Op::Create(topic) => {
                 let known = self.model.topic(topic);
-                if known.is_doomed {
+                if known.delete_requested {
                     return Ok(());
                 }
-                known.asked += 1;
+                known.create_requests += 1;
                 Request::CreateTopic { topic: Some(bytes(topic)), keyspace_bits: 16 }
             }
-            Op::Seal(topic) => Request::Admin(Admin::SealTopic { topic: Some(bytes(topic)) }),
+            Op::Seal(topic) => Request::Admin(AdminRequest::SealTopic { topic: Some(bytes(topic)) }),
             Op::Delete(topic) => {
-                // One that may be made a second time is not removed.
+                // Never delete a topic that a second create request could recreate.
                 let known = self.model.topic(topic);
-                if known.asked > 1 {
+                if known.create_requests > 1 {
                     return Ok(());
                 }
-                known.is_doomed = true;
-                Request::Admin(Admin::DeleteTopic { topic: Some(bytes(topic)) })
+                known.delete_requested = true;
+                Request::Admin(AdminRequest::DeleteTopic { topic: Some(bytes(topic)) })
             }
             Op::Split(topic) => {
-                let Some(range) = self.some_range(topic) else {
+                let Some(range) = self.random_range(topic) else {
                     return self.request(id, Op::Describe(topic.clone()));
                 };
-                Request::Admin(Admin::SplitRange { topic: Some(bytes(topic)), range })
+                Request::Admin(AdminRequest::SplitRange { topic: Some(bytes(topic)), range })
             }
             Op::Merge(topic) => {
-                let (Some(a), Some(b)) = (self.some_range(topic), self.some_range(topic)) else {
+                let (Some(a), Some(b)) = (self.random_range(topic), self.random_range(topic)) else {
                     return self.request(id, Op::Describe(topic.clone()));
                 };
-                Request::Admin(Admin::MergeRanges { topic: Some(bytes(topic)), a, b })
+                Request::Admin(AdminRequest::MergeRanges { topic: Some(bytes(topic)), a, b })
             }
-            Op::Seek(topic, _) => Request::Admin(Admin::SeekTime { topic: Some(bytes(topic)), at_ms: 0 }),
+            Op::Seek(topic, _) => {
+                Request::Admin(AdminRequest::SeekTime { topic: Some(bytes(topic)), at_ms: 0 })
+            }
             Op::Commit(..) => return Ok(()),
             Op::CreateUser(name) => {
                 let permissions = Permissions { admin: false, produce: true, consume: false };
-                Request::Users(Users::Create { username: bytes(name), hash: "$test$".into(), permissions })
+                Request::Users(UserRequest::Create {
+                    username: bytes(name),
+                    hash: "$test$".into(),
+                    permissions,
+                })
             }
-            Op::DeleteUser(name) => Request::Users(Users::Delete { username: bytes(name) }),
-            Op::Fail(name) => {
+            Op::DeleteUser(name) => Request::Users(UserRequest::Delete { username: bytes(name) }),
+            Op::FailLogin(name) => {
                 let login = Login::Failed { username: bytes(name), address: ADDRESS.into() };
-                let request = self.await_answer(id, op);
+                let request = self.register_request(id, op);
                 return self.step(id, Event::Login { id: request, login });
             }
-            Op::List => Request::Admin(Admin::ListTopics { prefix: None, after: None, max: 1000 }),
-            Op::Describe(topic) => {
-                Request::Admin(Admin::DescribeTopic { topic: Some(bytes(topic)), from_range: 0, max: 1000 })
+            Op::List => Request::Admin(AdminRequest::ListTopics { prefix: None, after: None, max: 1000 }),
+            Op::Describe(topic) => Request::Admin(AdminRequest::DescribeTopic {
+                topic: Some(bytes(topic)),
+                from_range: 0,
+                max: 1000,
+            }),
+            Op::Reshard(0) => return self.request_reshard(),
+            Op::Reshard(to) => Request::Cluster(ClusterRequest::Reshard { to: *to, dry_run: false }),
+            Op::RaftStatus { for_ring: true } => {
+                Request::Cluster(ClusterRequest::Ring { from_token: 0, max: 1000 })
             }
-            Op::Reshard(0) => return self.wish_for_vnodes(),
-            Op::Reshard(to) => Request::Cluster(OfCluster::Reshard { to: *to, dry_run: false }),
-            Op::Look { of_ring: true } => Request::Cluster(OfCluster::Ring { from_token: 0, max: 1000 }),
-            Op::Look { of_ring: false } => Request::Cluster(OfCluster::Status { after: None, max: 1 }),
+            Op::RaftStatus { for_ring: false } => {
+                Request::Cluster(ClusterRequest::Status { after: None, max: 1 })
+            }
             Op::Administer(change) => change.request(),
             Op::Produce(topic) => Request::Produce(one_record(topic)),
             Op::Fetch(topic) => Request::Fetch(Fetch {
@@ -209,170 +221,181 @@ impl World {
                 member: None,
                 max: 10,
                 wait_ms: 0,
-                form: Form::Records,
+                format: FetchFormat::Records,
             }),
         };
-        self.ask_node(id, op, request)
+        self.send_request(id, op, request)
     }
 
-    fn some_range(&mut self, topic: &str) -> Option<u64> {
+    fn random_range(&mut self, topic: &str) -> Option<u64> {
         let ranges = self.clients.ranges.get(topic).filter(|ranges| !ranges.is_empty())?;
         Some(ranges[self.rng.random_range(0..ranges.len())])
     }
 
-    fn await_answer(&mut self, id: NodeId, op: Op) -> RequestId {
-        let number = self.number();
+    fn register_request(&mut self, id: NodeId, op: Op) -> RequestId {
+        let number = self.next_number();
         let request = RequestId { connection: ConnectionId(number % 5), number };
-        self.say(|| format!("client asks node {id}: {op:?}"));
-        self.clients.waiting.insert((id, request), Waiting { op, at: self.now });
+        self.log(|| format!("client sends to node {id}: {op:?}"));
+        self.clients.pending.insert((id, request), PendingRequest { op, sent_at: self.now });
         request
     }
 
-    fn ask_node(&mut self, id: NodeId, op: Op, request: Request) -> Result<(), Violation> {
-        let number = self.await_answer(id, op);
+    fn send_request(&mut self, id: NodeId, op: Op, request: Request) -> Result<(), Violation> {
+        let request_id = self.register_request(id, op);
         let session = self.process(id).node.session(ADMIN);
-        self.step(id, Event::Request { id: number, session, request })
+        self.step(id, Event::Request { id: request_id, session, request })
     }
 
-    /// A node answers.
-    pub(super) fn replied(&mut self, id: NodeId, request: RequestId, reply: Reply) -> Result<(), Violation> {
-        if let Some(heard) = self.hear_records(id, request, &reply) {
-            return heard;
+    /// Checks a reply and records its outcome.
+    pub(super) fn on_reply(&mut self, id: NodeId, request: RequestId, reply: Reply) -> Result<(), Violation> {
+        if let Some(result) = self.on_record_reply(id, request, &reply) {
+            return result;
         }
-        let Some(Waiting { op, .. }) = self.clients.waiting.remove(&(id, request)) else {
-            return Err(Violation::new("INV-5", format!("node {id} answers {request:?} again: {reply:?}")));
+        let Some(PendingRequest { op, .. }) = self.clients.pending.remove(&(id, request)) else {
+            return Err(Violation::new(
+                "INV-5",
+                format!("node {id} sent a second reply to {request:?}: {reply:?}"),
+            ));
         };
-        self.note(request.number);
-        self.say(|| format!("node {id} answers {op:?}: {reply:?}"));
-        let told = match &reply {
-            Reply::Failed(reason) => self.failed(id, &op, *reason)?,
-            _ => Told::Done,
+        self.mix_trace(request.number);
+        self.log(|| format!("node {id} replies to {op:?}: {reply:?}"));
+        let outcome = match &reply {
+            Reply::Failed(reason) => self.classify_error(id, &op, *reason)?,
+            _ => Outcome::Acked,
         };
-        self.tell(&op, told);
-        if told == Told::Done {
-            self.done(id, &op, reply)?;
+        self.record_outcome(&op, outcome);
+        if outcome == Outcome::Acked {
+            self.on_success(id, &op, reply)?;
         }
         Ok(())
     }
 
-    /// What a failure says about whether something was done.
-    fn failed(&self, id: NodeId, op: &Op, reason: Reason) -> Result<Told, Violation> {
-        let wrong = |what: &str| {
-            Err(Violation::new("OUTCOME", format!("node {id} answers {op:?} with {reason:?}: {what}")))
+    /// Determines from an error whether the operation may have taken effect.
+    fn classify_error(&self, id: NodeId, op: &Op, reason: Reason) -> Result<Outcome, Violation> {
+        let violation = |detail: &str| {
+            Err(Violation::new("OUTCOME", format!("node {id} failed {op:?} with {reason:?}: {detail}")))
         };
         match (op, reason) {
             (Op::Create(topic), Reason::AlreadyExists) => {
                 let known = &self.model.topics[topic];
-                if known.asked < 2 { wrong("it was asked for once") } else { Ok(Told::Refused) }
+                if known.create_requests < 2 {
+                    violation("it was requested only once")
+                } else {
+                    Ok(Outcome::Refused)
+                }
             }
-            (Op::CreateUser(_), Reason::UserExists) => wrong("it was asked for once"),
-            // Nothing of these is recorded.
+            (Op::CreateUser(_), Reason::UserExists) => violation("it was requested only once"),
+            // `Unavailable` guarantees that these operations were not committed.
             (
                 Op::Create(_) | Op::Seal(_) | Op::Delete(_) | Op::Split(_) | Op::Merge(_) | Op::Commit(..),
                 Reason::Unavailable,
-            ) => Ok(Told::Refused),
-            (Op::Split(_) | Op::Merge(_), Reason::Sealed) => Ok(Told::Refused),
-            (_, Reason::InternalError) => wrong("nothing of that kind happened"),
+            ) => Ok(Outcome::Refused),
+            (Op::Split(_) | Op::Merge(_), Reason::Sealed) => Ok(Outcome::Refused),
+            (_, Reason::InternalError) => violation("no injected fault causes this error"),
             _ => match reason.effect() {
-                wire::reason::Effect::None => Ok(Told::Refused),
-                wire::reason::Effect::Unknown => Ok(Told::Unknown),
+                wire::reason::Effect::None => Ok(Outcome::Refused),
+                wire::reason::Effect::Unknown => Ok(Outcome::Unknown),
             },
         }
     }
 
-    fn tell(&mut self, op: &Op, told: Told) {
+    fn record_outcome(&mut self, op: &Op, outcome: Outcome) {
         let is_change = match op {
             Op::Create(topic) => {
-                self.model.topic(topic).created.note(told);
+                self.model.topic(topic).created.record(outcome);
                 true
             }
             Op::Seal(topic) => {
-                self.model.topic(topic).sealed.note(told);
+                self.model.topic(topic).sealed.record(outcome);
                 true
             }
             Op::Delete(topic) => {
-                self.model.topic(topic).deleted.note(told);
+                self.model.topic(topic).deleted.record(outcome);
                 true
             }
             Op::Split(topic) => {
-                self.model.topic(topic).splits.note(told);
+                self.model.topic(topic).splits.record(outcome);
                 true
             }
             Op::Merge(topic) => {
-                self.model.topic(topic).merges.note(told);
+                self.model.topic(topic).merges.record(outcome);
                 true
             }
             Op::Commit(topic, group) => {
-                self.model.topic(topic).groups.entry(group.clone()).or_default().note(told);
+                self.model.topic(topic).groups.entry(group.clone()).or_default().record(outcome);
                 true
             }
             Op::CreateUser(name) => {
-                self.model.user(name).created.note(told);
+                self.model.user(name).created.record(outcome);
                 true
             }
             Op::DeleteUser(name) => {
-                self.model.user(name).deleted.note(told);
+                self.model.user(name).deleted.record(outcome);
                 true
             }
-            Op::Fail(name) => {
-                self.model.user(name).failures.note(told);
+            Op::FailLogin(name) => {
+                self.model.user(name).failures.record(outcome);
                 true
             }
             Op::Administer(change) => {
-                self.administrators.told(change, told);
+                self.administrators.record_outcome(change, outcome);
                 true
             }
             Op::Seek(..)
             | Op::Reshard(_)
-            | Op::Look { .. }
+            | Op::RaftStatus { .. }
             | Op::List
             | Op::Describe(_)
             | Op::Produce(_)
             | Op::Fetch(_) => false,
         };
-        match told {
-            _ if !is_change => self.summary.reads += u64::from(told == Told::Done),
-            Told::Done => self.summary.acknowledged += 1,
-            Told::Unknown => self.summary.unknown += 1,
-            Told::Refused => self.summary.refused += 1,
+        match outcome {
+            _ if !is_change => self.summary.reads += u64::from(outcome == Outcome::Acked),
+            Outcome::Acked => self.summary.acknowledged += 1,
+            Outcome::Unknown => self.summary.unknown += 1,
+            Outcome::Refused => self.summary.refused += 1,
         }
     }
 
-    /// Something was done, or read.
-    fn done(&mut self, id: NodeId, op: &Op, reply: Reply) -> Result<(), Violation> {
+    /// Checks a successful reply.
+    fn on_success(&mut self, id: NodeId, op: &Op, reply: Reply) -> Result<(), Violation> {
         match (op, reply) {
             (Op::Create(topic), Reply::Created) => {
-                let home = self.home(id, topic);
-                // It may have moved on in the same step, to a vnode that this node has not heard of.
-                let is_there = home.is_some()
-                    || self.moves.lists(topic) && self.moves.has_changed()
-                    || self.model.topic(topic).is_doomed;
-                ensure(is_there, "READS", || format!("node {id} made {topic} and does not have it"))?;
-                self.acknowledge(home);
+                let owner = self.owning_vnode(id, topic);
+                // In the same step, the topic may have migrated to a vnode that this node does not know yet.
+                let exists = owner.is_some()
+                    || self.ring.lists(topic) && self.ring.has_changed()
+                    || self.model.topic(topic).delete_requested;
+                ensure(exists, "READS", || format!("node {id} created {topic}, but its metadata lacks it"))?;
+                self.acknowledge(owner);
             }
             (Op::Seal(topic) | Op::Delete(topic), Reply::Done) | (Op::Commit(topic, _), Reply::Committed) => {
-                let home = self.home(id, topic);
-                self.acknowledge(home);
+                let owner = self.owning_vnode(id, topic);
+                self.acknowledge(owner);
             }
             (Op::Split(topic), Reply::Split { left, right }) => {
-                self.model.is_born(topic, left)?;
-                self.model.is_born(topic, right)?;
-                let home = self.home(id, topic);
-                self.acknowledge(home);
+                self.model.add_child_range(topic, left)?;
+                self.model.add_child_range(topic, right)?;
+                let owner = self.owning_vnode(id, topic);
+                self.acknowledge(owner);
             }
             (Op::Merge(topic), Reply::Merged { child }) => {
-                self.model.is_born(topic, child)?;
-                let home = self.home(id, topic);
-                self.acknowledge(home);
+                self.model.add_child_range(topic, child)?;
+                let owner = self.owning_vnode(id, topic);
+                self.acknowledge(owner);
             }
-            (Op::CreateUser(_) | Op::DeleteUser(_) | Op::Fail(_), Reply::Done) => {
+            (Op::CreateUser(_) | Op::DeleteUser(_) | Op::FailLogin(_), Reply::Done) => {
                 let applied = self.applied(id, CLUSTER_GROUP).unwrap_or_default();
-                self.views.acknowledge(CLUSTER_GROUP, applied);
+                self.consistency.acknowledge(CLUSTER_GROUP, applied);
             }
-            (Op::Seek(topic, group), Reply::Sought(cursor)) => {
+            (Op::Seek(topic, group), Reply::Cursor(cursor)) => {
                 let commit =
                     Commit { topic: Some(bytes(topic)), group: Some(bytes(group)), cursor: Some(cursor) };
-                return self.ask_node(id, Op::Commit(topic.clone(), group.clone()), Request::Commit(commit));
+                return self.send_request(
+                    id,
+                    Op::Commit(topic.clone(), group.clone()),
+                    Request::Commit(commit),
+                );
             }
             (Op::List, Reply::Topics(topics, _)) => {
                 let sorted = topics.windows(2).all(|pair| pair[0].name < pair[1].name);
@@ -382,53 +405,56 @@ impl World {
                 let active = ranges.iter().filter(|range| range.state == RangeState::Active);
                 self.clients.ranges.insert(topic.clone(), active.map(|range| range.range).collect());
             }
-            (Op::Look { .. }, reply) => self.told_standing(id, &reply)?,
+            (Op::RaftStatus { .. }, reply) => self.check_status_report(id, &reply)?,
             (Op::Reshard(_), Reply::Resharding(_))
             | (Op::Administer(_), Reply::Done | Reply::Rebalancing(_) | Reply::FlagEnabled(_))
             | (Op::Produce(_), Reply::Stored(1))
             | (Op::Fetch(_), Reply::Fetched(_)) => {}
             (op, reply) => {
-                return Err(Violation::new("ANSWER", format!("node {id} answers {op:?} with {reply:?}")));
+                return Err(Violation::new(
+                    "REPLY",
+                    format!("unexpected reply from node {id} to {op:?}: {reply:?}"),
+                ));
             }
         }
         Ok(())
     }
 
-    /// The vnode that has a topic as a node sees it, and how far that vnode is there.
-    fn home(&self, id: NodeId, topic: &str) -> Option<(VnodeId, RaftIndex)> {
+    /// Returns the vnode that holds a topic in a node's metadata, with its applied index.
+    fn owning_vnode(&self, id: NodeId, topic: &str) -> Option<(VnodeId, RaftIndex)> {
         let name = TopicName::new(topic.as_bytes()).ok()?;
         let node = &self.nodes[&id].process.as_ref()?.node;
         let vnodes = self.groups_of(id).into_iter().filter(|group| *group != CLUSTER_GROUP);
-        let has = |vnode: &VnodeId| {
-            node.vnode_tables(*vnode).is_some_and(|tables| tables.topic_by_name(&name).is_some())
+        let has_topic = |vnode: &VnodeId| {
+            node.vnode_metadata(*vnode).is_some_and(|state| state.topic_by_name(&name).is_some())
         };
-        let vnode = vnodes.into_iter().find(has)?;
-        Some((vnode, node.vnode_tables(vnode)?.applied()))
+        let vnode = vnodes.into_iter().find(has_topic)?;
+        Some((vnode, node.vnode_metadata(vnode)?.applied()))
     }
 
-    fn acknowledge(&mut self, home: Option<(VnodeId, RaftIndex)>) {
-        if let Some((vnode, applied)) = home {
-            self.views.acknowledge(vnode, applied);
+    fn acknowledge(&mut self, owner: Option<(VnodeId, RaftIndex)>) {
+        if let Some((vnode, applied)) = owner {
+            self.consistency.acknowledge(vnode, applied);
         }
     }
 
-    /// A process is gone: nobody will hear what became of what it was asked.
-    pub(super) fn nobody_hears(&mut self, id: NodeId) {
-        self.hear_no_records(id);
-        let lost: Vec<_> = self.clients.waiting.keys().filter(|(node, _)| *node == id).copied().collect();
+    /// Marks the outcomes of a crashed node's pending requests as unknown.
+    pub(super) fn abandon_requests(&mut self, id: NodeId) {
+        self.abandon_record_requests(id);
+        let lost: Vec<_> = self.clients.pending.keys().filter(|(node, _)| *node == id).copied().collect();
         for key in lost {
-            if let Some(waiting) = self.clients.waiting.remove(&key) {
-                self.tell(&waiting.op, Told::Unknown);
+            if let Some(pending) = self.clients.pending.remove(&key) {
+                self.record_outcome(&pending.op, Outcome::Unknown);
             }
         }
     }
 
-    /// Nobody waits for ever, except for a process that stands still.
-    fn nobody_waits_long(&self) -> Result<(), Violation> {
-        for ((id, request), waiting) in &self.clients.waiting {
-            let since = waiting.at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
-            ensure(since + PATIENCE > self.now, "INV-5", || {
-                format!("node {id} does not answer {request:?}: {waiting:?}")
+    /// Checks that no request has waited longer than `TIMEOUT` since it was sent or its node last resumed.
+    fn check_request_timeouts(&self) -> Result<(), Violation> {
+        for ((id, request), pending) in &self.clients.pending {
+            let since = pending.sent_at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
+            ensure(since + TIMEOUT > self.now, "INV-5", || {
+                format!("node {id} did not reply to {request:?}: {pending:?}")
             })?;
         }
         Ok(())
@@ -447,6 +473,6 @@ fn one_record(topic: &str) -> Produce {
         records,
         count: 1,
         crc,
-        stamp: None,
+        sequence: None,
     }
 }

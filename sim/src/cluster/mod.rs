@@ -1,20 +1,25 @@
-//! Whole nodes that form one cluster: its metadata is judged, on bad disks, links and clocks.
+//! The `cluster` world: checks the metadata of a full cluster under disk, network and clock faults.
 //!
-//! One run is one seed: a node forms a cluster, others join it through any seed, topics, ranges, positions and users
-//! are changed and looked at on every node, nodes are added, drained, removed and come back with nothing as somebody
-//! else, under partitions, power cuts, full volumes, pauses and clocks that step. Then everything heals: every group
-//! must have its members, every node the same view, every change that was acknowledged must be there once, and nobody
-//! may wait.
+//! One node bootstraps the cluster and others join through any seed node. Clients change and read topics,
+//! ranges, positions and users on every node. Nodes are added, drained, removed and wiped. Faults include
+//! partitions, power losses, full volumes, pauses and clock steps.
 //!
-//! - [`ring`] is how the ring gets more vnodes and fewer meanwhile;
-//! - [`network`] is what connections between nodes do; [`weather`] is what goes wrong, [`operator`] what people do.
-//! - [`views`] judges the tables of every group on every node; [`model`] knows only what clients were told.
-//! - Records are only appended and read where their segment is: how they are replicated is not here.
+//! After the heal phase, every Raft group must have its intended members, all nodes must agree, each
+//! acknowledged change must have been applied exactly once, and no request may be pending.
+//!
+//! - [`ring`] adds and removes vnodes during the run.
+//! - [`network`] simulates peer connections, [`fault_schedule`] injects faults, and [`operator`] changes the
+//!   set of nodes.
+//! - [`consistency`] checks each Raft group's state on every node. [`model`] knows only the replies that
+//!   clients received.
+//! - Segment replication is checked by [`records`], which builds on this world.
 
 mod client;
-mod detect;
+mod consistency;
+mod failure_detector;
+mod fault_schedule;
 mod heal;
-pub mod least;
+mod member_status;
 mod model;
 mod network;
 mod node;
@@ -23,15 +28,13 @@ mod policies;
 mod probes;
 pub mod records;
 mod ring;
-mod standing;
-pub mod stories;
+pub mod scenarios;
+pub mod shrink;
 mod upgrade;
-mod views;
 mod voters;
-mod weather;
 mod world;
 
-use broker::planted::Bug;
+use broker::mutants::Mutant;
 
 use self::world::World;
 use crate::invariants::Violation;
@@ -39,126 +42,132 @@ use crate::outcome;
 
 pub use crate::outcome::Failure;
 
-/// A named situation, told with a seed.
-pub type Story = fn(u64, Options) -> Result<Summary, Failure>;
+/// A scripted scenario, parameterised by a seed.
+pub type Scenario = fn(u64, Options) -> Result<Summary, Failure>;
 
-/// The named situations by their names, for whoever wants to see one happen. Each has a test of its own.
-pub const STORIES: [(&str, Story); 11] = [
-    ("isolated-leader", stories::isolated_leader),
-    ("everything-off", stories::everything_off),
-    ("an-hour-away", stories::an_hour_away),
-    ("interrupted-ring", stories::interrupted_ring),
-    ("positions-while-the-ring-changes", stories::positions_change_while_the_ring_does),
-    ("one-lags-one-is-deleted", records::stories::one_lags_one_is_deleted),
-    ("one-lags-one-is-made-anew", records::stories::one_lags_one_is_made_anew),
-    ("one-lags-one-is-rotten", records::stories::one_lags_one_is_rotten),
-    ("no-room-for-what-it-lost", records::stories::one_has_no_room_for_what_it_lost),
-    ("back-to-what-ended-empty", records::stories::one_comes_back_to_what_ended_empty),
-    ("given-what-it-has-not-heard-of", records::stories::one_is_given_what_it_has_not_heard_of),
+/// The scenarios available through `--scenario`. Each also has its own test.
+pub const SCENARIOS: [(&str, Scenario); 15] = [
+    ("partial-partition-leader", |seed, options| {
+        scenarios::partial_partition(seed, false, options).map(|(_, summary)| summary)
+    }),
+    ("partial-partition-followers", |seed, options| {
+        scenarios::partial_partition(seed, true, options).map(|(_, summary)| summary)
+    }),
+    ("snapshots-corrupt", |seed, options| scenarios::snapshots_lost(seed, false, options)),
+    ("snapshots-deleted", |seed, options| scenarios::snapshots_lost(seed, true, options)),
+    ("isolated-leader", scenarios::isolated_leader),
+    ("full-power-loss", scenarios::full_power_loss),
+    ("hour-long-outage", scenarios::hour_long_outage),
+    ("interrupted-reshard", scenarios::interrupted_reshard),
+    ("commits-during-reshard", scenarios::commits_during_reshard),
+    ("lagging-and-deleted-replicas", records::scenarios::lagging_and_deleted_replicas),
+    ("lagging-and-rebuilding-replicas", records::scenarios::lagging_and_rebuilding_replicas),
+    ("lagging-and-corrupt-replicas", records::scenarios::lagging_and_corrupt_replicas),
+    ("repair-on-full-volume", records::scenarios::repair_on_full_volume),
+    ("stale-primary-of-empty-segment", records::scenarios::stale_primary_of_empty_segment),
+    ("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
 ];
 
-/// How to run.
+/// Options for a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put in.
-    pub bug: Option<Bug>,
-    /// A bug of the store of copies to put in.
-    pub store_bug: Option<storage::planted::Bug>,
-    /// Print everything that happens to standard error.
+    /// The broker mutant to enable, if any.
+    pub mutant: Option<Mutant>,
+    /// The storage mutant to enable, if any.
+    pub store_mutant: Option<storage::mutants::Mutant>,
+    /// Print every event to stderr.
     pub verbose: bool,
-    /// Which part of the run takes place.
-    pub part: least::Part,
+    /// Restricts the duration and fault kinds of the run.
+    pub scope: shrink::RunScope,
 }
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Process lifetimes.
-    pub lives: u64,
-    /// Nodes there were.
+    pub boots: u64,
+    /// Nodes created.
     pub nodes: u64,
-    /// Times a node began to lead a group.
+    /// Raft elections won.
     pub elections: u64,
     /// Changes acknowledged.
     pub acknowledged: u64,
-    /// Changes nobody knows the outcome of.
+    /// Changes with an unknown outcome.
     pub unknown: u64,
     /// Changes refused.
     pub refused: u64,
-    /// Lists and descriptions answered.
+    /// Successful requests other than tracked changes, such as lists and descriptions.
     pub reads: u64,
-    /// Times the links were cut somewhere.
+    /// Network partitions injected.
     pub partitions: u64,
-    /// Power cuts of a node.
-    pub cuts: u64,
+    pub power_losses: u64,
     /// Nodes drained and removed.
     pub removed: u64,
     /// Nodes whose directories were lost.
     pub wiped: u64,
-    /// Proposals that had to be refused.
+    /// Invalid proposals that the cluster had to reject.
     pub probes: u64,
-    /// Times a node was asked to hand over and go.
-    pub leaves: u64,
-    /// Rolling upgrades that ended with the switch on.
+    /// Graceful shutdowns requested.
+    pub graceful_shutdowns: u64,
+    /// Rolling upgrades that ended with the feature flag enabled.
     pub upgrades: u64,
-    /// Changes of the ring that were ended, as done or undone.
+    /// Ring changes completed or rolled back.
     pub ring_changes: u64,
-    /// Things done that only the leader of a vnode decides.
-    pub led: u64,
+    /// Applied commands that only a vnode leader may propose.
+    pub leader_only_commands: u64,
     /// Voters that left a group.
     pub voters_left: u64,
-    /// States of tables compared.
+    /// Metadata states compared across nodes.
     pub compared: u64,
-    /// Records acknowledged, of unknown outcome, and refused for sure.
+    /// Records acknowledged.
     pub records_acknowledged: u64,
-    /// See above.
+    /// Records with an unknown outcome.
     pub records_unknown: u64,
-    /// See above.
+    /// Records that were definitely not stored.
     pub records_refused: u64,
-    /// Produce requests sent again, and those refused because nobody remembered.
-    pub repeated: u64,
-    /// See above.
-    pub forgotten: u64,
-    /// Records that had to be read in the end.
-    pub records_due: u64,
-    /// Records given to readers.
+    /// Produce requests resent by idempotent producers.
+    pub produce_retries: u64,
+    /// Produce attempts refused because the broker no longer had the state to deduplicate them.
+    pub producer_state_expired: u64,
+    /// Records that had to be readable at the end.
+    pub records_required: u64,
+    /// Records delivered to readers.
     pub records_read: u64,
     /// Reads answered with an error.
     pub reads_failed: u64,
-    /// Records given to members and groups, and those of them that were given again.
-    pub given: u64,
-    /// See above.
-    pub given_again: u64,
+    /// Records delivered to consumer groups.
+    pub delivered: u64,
+    /// The subset of `delivered` that the group had received before.
+    pub redelivered: u64,
     /// Pushes to streams.
     pub pushes: u64,
-    /// Records that expired, or were destroyed in every copy.
-    pub forfeited: u64,
+    /// Records that expired or lost every replica.
+    pub records_dropped: u64,
     /// Commits acknowledged to consumers.
     pub commits: u64,
     /// Times a member left its group.
-    pub left: u64,
-    /// Answers to consumers that were failures.
-    pub consumers_failed: u64,
-    /// Copies damaged on purpose.
+    pub members_left: u64,
+    /// Error replies to consumers.
+    pub consumer_errors: u64,
+    /// Replicas damaged by fault injection.
     pub damaged: u64,
-    /// Times ranges were split or merged by what they took.
-    pub resized: u64,
-    /// Times the disks were looked at.
+    /// Load-triggered splits and merges.
+    pub auto_range_changes: u64,
+    /// Disk audits performed.
     pub audits: u64,
     /// Messages between nodes.
     pub messages: u64,
-    /// The longest time a run took to heal, microseconds.
-    pub healing: u64,
-    /// Virtual time, microseconds.
+    /// Duration of the longest heal phase, in microseconds.
+    pub heal_micros: u64,
+    /// Virtual time in microseconds.
     pub micros: u64,
-    /// Running digest of everything that happened.
+    /// Running digest of all events.
     pub trace: u64,
 }
 
 impl Summary {
-    /// Both together.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: Self) {
-        self.lives += other.lives;
+        self.boots += other.boots;
         self.nodes += other.nodes;
         self.elections += other.elections;
         self.acknowledged += other.acknowledged;
@@ -166,36 +175,36 @@ impl Summary {
         self.refused += other.refused;
         self.reads += other.reads;
         self.partitions += other.partitions;
-        self.cuts += other.cuts;
+        self.power_losses += other.power_losses;
         self.removed += other.removed;
         self.wiped += other.wiped;
         self.probes += other.probes;
-        self.leaves += other.leaves;
+        self.graceful_shutdowns += other.graceful_shutdowns;
         self.upgrades += other.upgrades;
         self.ring_changes += other.ring_changes;
-        self.led += other.led;
+        self.leader_only_commands += other.leader_only_commands;
         self.voters_left += other.voters_left;
         self.compared += other.compared;
         self.records_acknowledged += other.records_acknowledged;
         self.records_unknown += other.records_unknown;
         self.records_refused += other.records_refused;
-        self.repeated += other.repeated;
-        self.forgotten += other.forgotten;
-        self.records_due += other.records_due;
+        self.produce_retries += other.produce_retries;
+        self.producer_state_expired += other.producer_state_expired;
+        self.records_required += other.records_required;
         self.records_read += other.records_read;
         self.reads_failed += other.reads_failed;
-        self.given += other.given;
-        self.given_again += other.given_again;
+        self.delivered += other.delivered;
+        self.redelivered += other.redelivered;
         self.pushes += other.pushes;
-        self.forfeited += other.forfeited;
+        self.records_dropped += other.records_dropped;
         self.commits += other.commits;
-        self.left += other.left;
-        self.consumers_failed += other.consumers_failed;
+        self.members_left += other.members_left;
+        self.consumer_errors += other.consumer_errors;
         self.damaged += other.damaged;
-        self.resized += other.resized;
+        self.auto_range_changes += other.auto_range_changes;
         self.audits += other.audits;
         self.messages += other.messages;
-        self.healing = self.healing.max(other.healing);
+        self.heal_micros = self.heal_micros.max(other.heal_micros);
         self.micros += other.micros;
         self.trace = self.trace.rotate_left(1) ^ other.trace;
     }
@@ -204,22 +213,31 @@ impl Summary {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
-    world.records.plot = records::plot::Plot::of_ring(seed);
-    tell(&mut world, |world| world.live().and_then(|()| world.heal()))
+    world.records.targeted = records::targeted_faults::TargetedFaults::ring_only(seed);
+    run_world(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal()))
 }
 
-/// Lets a world do something.
-fn tell(
+/// Runs `script` and converts a violation or panic into a `Failure`.
+fn run_world(
     world: &mut World,
-    what: impl FnOnce(&mut World) -> Result<(), Violation>,
+    script: impl FnOnce(&mut World) -> Result<(), Violation>,
 ) -> Result<Summary, Failure> {
-    let Err(violation) = outcome::attempt(world, what) else { return Ok(world.summary()) };
-    let name = match (world.records.is_on(), world.is_story) {
-        (true, true) => "records-story",
-        (true, false) if world.records.has_groups() => "groups",
-        (true, false) if world.records.loss.is_on() => "loss",
-        (true, false) => "records",
-        (false, _) => "cluster",
+    let Err(violation) = outcome::catch_panic(world, script) else { return Ok(world.summary()) };
+    let name = match world.records.is_enabled() {
+        true if world.records.has_groups() => "groups",
+        true if world.records.loss.is_enabled() => "loss",
+        true => "records",
+        false => "cluster",
     };
-    Err(Failure { world: name, seed: world.seed, micros: world.now, violation })
+    Err(Failure { world: name, scenario: None, seed: world.seed, micros: world.now, violation })
+}
+
+/// Like [`run_world`], for the scenario that [`SCENARIOS`] lists as `name`.
+fn run_scenario(
+    name: &'static str,
+    world: &mut World,
+    script: impl FnOnce(&mut World) -> Result<(), Violation>,
+) -> Result<Summary, Failure> {
+    assert!(SCENARIOS.iter().any(|(known, _)| *known == name), "{name} is missing from SCENARIOS");
+    run_world(world, script).map_err(|failure| Failure { world: "scenario", scenario: Some(name), ..failure })
 }

@@ -1,7 +1,7 @@
-//! What clients were told, and what must therefore be there in the end.
+//! The metadata model: derives the legal final states from the replies that clients received.
 //!
-//! Knows nothing of nodes, groups or logs. A change whose outcome nobody knows may be there or not, once; one that was
-//! refused is not.
+//! It knows nothing of nodes, Raft groups or logs. A change with an unknown outcome may be applied at most
+//! once. A refused change must not be applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,75 +11,70 @@ use types::{TopicName, VnodeId};
 
 use crate::invariants::{Violation, ensure};
 
-/// How often something was done.
+/// How many times an operation was acknowledged or left with an unknown outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Count {
-    /// For sure.
-    pub(super) sure: u64,
-    /// Beside that, perhaps.
-    pub(super) maybe: u64,
+pub(super) struct OutcomeCount {
+    pub(super) acked: u64,
+    pub(super) unknown: u64,
 }
 
-impl Count {
-    pub(super) fn note(&mut self, told: Told) {
-        match told {
-            Told::Done => self.sure += 1,
-            Told::Unknown => self.maybe += 1,
-            Told::Refused => {}
+impl OutcomeCount {
+    pub(super) fn record(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Acked => self.acked += 1,
+            Outcome::Unknown => self.unknown += 1,
+            Outcome::Refused => {}
         }
     }
 
-    fn may_be(self, count: u64) -> bool {
-        (self.sure..=self.sure + self.maybe).contains(&count)
+    fn allows(self, count: u64) -> bool {
+        (self.acked..=self.acked + self.unknown).contains(&count)
     }
 
-    pub(super) fn may_have_been(self) -> bool {
-        self.sure + self.maybe > 0
+    pub(super) fn possibly_applied(self) -> bool {
+        self.acked + self.unknown > 0
     }
 }
 
-/// What became of a change, as far as a client was told.
+/// The outcome of a change as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Told {
-    Done,
+pub(super) enum Outcome {
+    Acked,
     Unknown,
     Refused,
 }
 
-/// A topic by its name, which no other topic ever has.
+/// The history of a topic. Topic names are never reused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topic {
-    /// How often its creation was asked for.
-    pub(super) asked: u64,
-    pub(super) created: Count,
-    pub(super) sealed: Count,
-    pub(super) deleted: Count,
-    /// Whether its removal was ever asked for.
-    pub(super) is_doomed: bool,
-    pub(super) splits: Count,
-    pub(super) merges: Count,
-    /// Ranges that took the place of others, as was told.
+    pub(super) create_requests: u64,
+    pub(super) created: OutcomeCount,
+    pub(super) sealed: OutcomeCount,
+    pub(super) deleted: OutcomeCount,
+    pub(super) delete_requested: bool,
+    pub(super) splits: OutcomeCount,
+    pub(super) merges: OutcomeCount,
+    /// Ranges created by acknowledged splits and merges.
     pub(super) children: BTreeSet<u64>,
-    pub(super) groups: BTreeMap<String, Count>,
+    pub(super) groups: BTreeMap<String, OutcomeCount>,
 }
 
-/// A user by its name, which no other ever has.
+/// The history of a user. Usernames are never reused.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct User {
-    pub(super) created: Count,
-    pub(super) deleted: Count,
+    pub(super) created: OutcomeCount,
+    pub(super) deleted: OutcomeCount,
     /// Logins that failed.
-    pub(super) failures: Count,
+    pub(super) failures: OutcomeCount,
 }
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) topics: BTreeMap<String, Topic>,
     pub(super) users: BTreeMap<String, User>,
 }
 
-/// Where failed logins come from.
+/// The source address of failed logins.
 pub(super) const ADDRESS: &str = "192.0.2.1";
 
 impl Model {
@@ -91,13 +86,13 @@ impl Model {
         self.users.entry(name.to_owned()).or_default()
     }
 
-    /// A range took the place of others, which no other may be said to have done.
-    pub(super) fn is_born(&mut self, name: &str, child: u64) -> Result<(), Violation> {
+    /// Records a range created by a split or merge, and checks that its number is new.
+    pub(super) fn add_child_range(&mut self, name: &str, child: u64) -> Result<(), Violation> {
         let is_new = self.topic(name).children.insert(child);
-        ensure(is_new, "OUTCOME", || format!("range {child} of {name} is born twice"))
+        ensure(is_new, "OUTCOME", || format!("range {child} of {name} was created twice"))
     }
 
-    /// Judges the tables of a node that has everything.
+    /// Checks the metadata of a fully caught-up node.
     pub(super) fn check(
         &self,
         cluster: &Cluster,
@@ -109,22 +104,26 @@ impl Model {
         for vnode in vnodes.values() {
             for (_, topic) in vnode.topics() {
                 let is_known = self.topics.contains_key(topic.name.as_str());
-                ensure(is_known, "OUTCOME", || format!("nobody asked for {}", topic.name.as_str()))?;
+                ensure(is_known, "OUTCOME", || {
+                    format!("topic {} exists but was never requested", topic.name.as_str())
+                })?;
             }
         }
-        let address = Address::new(ADDRESS.as_bytes()).expect("it is one");
+        let address = Address::new(ADDRESS.as_bytes()).expect("the address is valid");
         for (name, user) in &self.users {
-            let is_there = cluster.user(name).is_some();
-            // Deleting nobody succeeds, and a creation that was never answered may come behind that.
-            let may = is_there
-                && user.created.may_have_been()
-                && (user.deleted.sure == 0 || user.created.sure == 0);
-            let may_not = !is_there && (user.created.sure == 0 || user.deleted.may_have_been());
-            ensure(may || may_not, "DURABILITY", || format!("{name} is there: {is_there}; {user:?}"))?;
+            let exists = cluster.user(name).is_some();
+            // Deleting a nonexistent user succeeds, and an unanswered create may commit after that.
+            let valid_present = exists
+                && user.created.possibly_applied()
+                && (user.deleted.acked == 0 || user.created.acked == 0);
+            let valid_absent = !exists && (user.created.acked == 0 || user.deleted.possibly_applied());
+            ensure(valid_present || valid_absent, "DURABILITY", || {
+                format!("{name} exists: {exists}; {user:?}")
+            })?;
             let failures = cluster.lockout(name, &address).map_or(0, |lockout| u64::from(lockout.count));
-            // Nobody's failures are forgotten but with the user.
-            let may = user.failures.may_be(failures) || user.deleted.may_have_been();
-            ensure(may, "EXACTLY-ONCE", || format!("{failures} failures of {name}; {user:?}"))?;
+            // Only deleting the user resets its failure count.
+            let is_valid = user.failures.allows(failures) || user.deleted.possibly_applied();
+            ensure(is_valid, "EXACTLY-ONCE", || format!("{name} has {failures} failed logins; {user:?}"))?;
         }
         Ok(())
     }
@@ -135,48 +134,50 @@ impl Model {
         topic: &Topic,
         vnodes: &BTreeMap<VnodeId, &Vnode>,
     ) -> Result<(), Violation> {
-        let key = TopicName::new(name.as_bytes()).expect("clients make names of letters and digits");
-        let homes: Vec<_> =
+        let key = TopicName::new(name.as_bytes()).expect("generated topic names are valid");
+        let owners: Vec<_> =
             vnodes.iter().filter_map(|(id, vnode)| Some((id, vnode, vnode.topic_by_name(&key)?))).collect();
-        ensure(homes.len() <= 1, "C-3", || format!("{name} is on {} vnodes", homes.len()))?;
-        let Some((home, vnode, (id, listed))) = homes.first().copied() else {
-            let may_not = topic.created.sure == 0 || topic.deleted.may_have_been();
-            return ensure(may_not, "DURABILITY", || format!("{name} is gone; {topic:?}"));
+        ensure(owners.len() <= 1, "C-3", || format!("{name} is on {} vnodes", owners.len()))?;
+        let Some((owner, vnode, (id, row))) = owners.first().copied() else {
+            let valid_absent = topic.created.acked == 0 || topic.deleted.possibly_applied();
+            return ensure(valid_absent, "DURABILITY", || format!("{name} is missing; {topic:?}"));
         };
-        let may = topic.created.may_have_been() && topic.deleted.sure == 0;
-        ensure(may, "OUTCOME", || format!("{name} is there; {topic:?}"))?;
-        ensure(vnode.owns(&key), "INV-47", || format!("{name} is on {home}, which does not own it"))?;
-        let is_sealed = listed.state == TopicState::Sealed;
-        let may = if is_sealed { topic.sealed.may_have_been() } else { topic.sealed.sure == 0 };
-        ensure(may, "DURABILITY", || format!("{name} is sealed: {is_sealed}; {topic:?}"))?;
-        // Those that nobody asked for are told by what the row counts. A merge that ends in 0 of two that do not may
-        // be either.
-        let (mut splits, mut merges, mut either) = (0, 0, 0);
-        for (range, listed) in vnode.ranges_of(id) {
+        let is_valid = topic.created.possibly_applied() && topic.deleted.acked == 0;
+        ensure(is_valid, "OUTCOME", || format!("{name} should not exist; {topic:?}"))?;
+        ensure(vnode.owns(&key), "INV-47", || format!("{name} is on {owner}, which does not own it"))?;
+        let is_sealed = row.state == TopicState::Sealed;
+        let is_valid = if is_sealed { topic.sealed.possibly_applied() } else { topic.sealed.acked == 0 };
+        ensure(is_valid, "DURABILITY", || format!("{name} is sealed: {is_sealed}; {topic:?}"))?;
+        // `load_splits` identifies automatic splits and merges. A merge of two automatically split parents
+        // whose result has a count of 0 may be either manual or automatic.
+        let (mut splits, mut merges, mut ambiguous) = (0, 0, 0);
+        for (range, row) in vnode.ranges_of(id) {
             let by_load = |seq: &types::RangeSeq| {
                 vnode.range(types::RangeId { seq: *seq, ..range }).is_some_and(|range| range.load_splits > 0)
             };
-            match listed.parents.len() {
+            match row.parents.len() {
                 0 => {}
-                1 => splits += u64::from(listed.load_splits == 0),
-                _ if listed.load_splits > 0 => {}
-                _ if listed.parents.iter().all(by_load) => either += 1,
+                1 => splits += u64::from(row.load_splits == 0),
+                _ if row.load_splits > 0 => {}
+                _ if row.parents.iter().all(by_load) => ambiguous += 1,
                 _ => merges += 1,
             }
         }
-        let merged = (merges..=merges + either).any(|merges| topic.merges.may_be(merges));
-        let may = splits % 2 == 0 && topic.splits.may_be(splits / 2) && merged;
-        ensure(may, "EXACTLY-ONCE", || {
-            format!("{name} has {splits} ranges by splits and {merges} by merges; {topic:?}")
+        let merged = (merges..=merges + ambiguous).any(|merges| topic.merges.allows(merges));
+        let is_valid = splits % 2 == 0 && topic.splits.allows(splits / 2) && merged;
+        ensure(is_valid, "EXACTLY-ONCE", || {
+            format!("{name} has {splits} ranges from splits and {merges} from merges; {topic:?}")
         })?;
-        let there: BTreeSet<u64> = vnode.ranges_of(id).map(|(range, _)| range.seq.0).collect();
-        ensure(topic.children.is_subset(&there), "DURABILITY", || {
-            format!("{name} has ranges {there:?}; {topic:?}")
+        let present: BTreeSet<u64> = vnode.ranges_of(id).map(|(range, _)| range.seq.0).collect();
+        ensure(topic.children.is_subset(&present), "DURABILITY", || {
+            format!("{name} has ranges {present:?}; {topic:?}")
         })?;
         for (group, count) in &topic.groups {
-            let is_there = vnode.groups_of(id).any(|known| known.as_bytes() == group.as_bytes());
-            let may = if is_there { count.may_have_been() } else { count.sure == 0 };
-            ensure(may, "DURABILITY", || format!("group {group} of {name} is there: {is_there}; {count:?}"))?;
+            let exists = vnode.groups_of(id).any(|known| known.as_bytes() == group.as_bytes());
+            let is_valid = if exists { count.possibly_applied() } else { count.acked == 0 };
+            ensure(is_valid, "DURABILITY", || {
+                format!("group {group} of {name} exists: {exists}; {count:?}")
+            })?;
         }
         Ok(())
     }

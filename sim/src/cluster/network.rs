@@ -1,48 +1,48 @@
-//! Connections between nodes: made anew again and again, in order on each stream, and broken by silence.
+//! Peer connections, which preserve order within each stream, time out on silence and reconnect.
 //!
-//! What a cut link holds arrives in order when it heals in time; when it does not, both ends find that the connection
-//! broke, each at its own time, and what was on its way is lost.
+//! A partitioned link buffers its messages and delivers them in order if it heals in time. Otherwise each end
+//! detects the broken connection independently, and messages in flight are lost.
 
 use std::collections::BTreeMap;
 
-use broker::{AskId, CallId, Event, PeerEvent};
+use broker::{CallId, Event, PeerEvent, RpcId};
 use bytes::Buf;
-use peer::message::Shape;
+use peer::message::Category;
 use peer::{Message, Rope, StreamId};
 use rand::Rng;
 use types::NodeId;
 
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 use crate::raft::links::Links;
 
-/// Something on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
-pub(super) enum Parcel {
-    Said(Message),
-    Asked(AskId, Message),
-    Answered(AskId, Message),
+pub(super) enum Packet {
+    OneWay(Message),
+    Request(RpcId, Message),
+    Reply(RpcId, Message),
 }
 
-/// A connection, as the network has it. Its ends may not know of it yet, or know of one before it still.
+/// The network's view of a connection. Either end may not have seen it yet, or may still use its predecessor.
 #[derive(Debug)]
 struct Connection {
     number: u64,
-    /// When each end hears of it; nothing reaches it before.
+    /// When each end sees the connection open. Nothing is delivered to it earlier.
     up_at: BTreeMap<NodeId, u64>,
-    /// What comes next on each stream of each direction comes after this.
-    last: BTreeMap<(NodeId, Lane), u64>,
-    held: Vec<(NodeId, NodeId, Parcel)>,
+    /// The latest scheduled arrival for each sender and channel.
+    last_arrival: BTreeMap<(NodeId, Channel), u64>,
+    buffered: Vec<(NodeId, NodeId, Packet)>,
 }
 
-/// What keeps its order.
+/// The unit within which messages stay ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum Channel {
     Stream(StreamId),
-    Answer(AskId),
+    Reply(RpcId),
 }
 
-/// How nodes are connected.
+/// The links and connections between nodes.
 pub(super) struct Network {
     pub(super) links: Links<()>,
     connections: BTreeMap<(NodeId, NodeId), Connection>,
@@ -59,10 +59,10 @@ fn pair(a: NodeId, b: NodeId) -> (NodeId, NodeId) {
 }
 
 impl World {
-    /// Whoever wants a connection and has none tries to get one.
+    /// Opens missing connections for all nodes, and schedules the next attempt.
     pub(super) fn dial(&mut self) -> Result<(), Violation> {
-        let next = self.chaos.random_range(50_000..250_000);
-        self.later(next, Happening::Dial);
+        let next = self.fault_rng.random_range(50_000..250_000);
+        self.schedule_in(next, SimEvent::Dial);
         let ids = self.ids();
         for id in ids {
             self.dial_from(id);
@@ -70,13 +70,18 @@ impl World {
         Ok(())
     }
 
-    /// The same for one node and the others.
+    /// Opens the missing connections of one node.
     pub(super) fn dial_from(&mut self, id: NodeId) {
         for other in self.ids() {
             let (a, b) = pair(id, other);
-            let is_free = a != b && !self.network.connections.contains_key(&(a, b));
+            let is_unconnected = a != b && !self.network.connections.contains_key(&(a, b));
             let is_cut = self.is_cut(a, b) || self.is_cut(b, a);
-            if is_free && !is_cut && self.can_talk(a) && self.can_talk(b) && self.want(a, b) {
+            if is_unconnected
+                && !is_cut
+                && self.is_running(a)
+                && self.is_running(b)
+                && self.wants_connection(a, b)
+            {
                 self.connect(a, b);
             }
         }
@@ -86,157 +91,162 @@ impl World {
         self.network.links.cut.contains(&(from, to))
     }
 
-    /// Whether two processes hear each other, over the connection they have or one that can be made.
+    /// Whether two processes can communicate in both directions, connected or not.
     pub(super) fn is_reachable(&self, a: NodeId, b: NodeId) -> bool {
-        self.is_heard(a, b) && self.is_heard(b, a)
+        self.can_deliver(a, b) && self.can_deliver(b, a)
     }
 
-    /// The same of one direction.
-    pub(super) fn is_heard(&self, from: NodeId, by: NodeId) -> bool {
-        self.can_talk(from) && self.can_talk(by) && !self.is_cut(from, by)
+    /// Whether both processes are running and the link from `from` to `to` is intact.
+    pub(super) fn can_deliver(&self, from: NodeId, to: NodeId) -> bool {
+        self.is_running(from) && self.is_running(to) && !self.is_cut(from, to)
     }
 
-    fn can_talk(&self, id: NodeId) -> bool {
+    fn is_running(&self, id: NodeId) -> bool {
         let node = &self.nodes[&id];
         node.process.is_some() && node.paused_until <= self.now
     }
 
-    fn want(&self, a: NodeId, b: NodeId) -> bool {
+    fn wants_connection(&self, a: NodeId, b: NodeId) -> bool {
         let wants = |a: NodeId, b: NodeId| {
             let node = &self.nodes[&a];
-            let told = node.process.as_ref().is_some_and(|process| process.peers.contains(&b));
-            told || node.seeds.contains(&b)
+            let requested = node.process.as_ref().is_some_and(|process| process.peers.contains(&b));
+            requested || node.seeds.contains(&b)
         };
         wants(a, b) || wants(b, a)
     }
 
     fn connect(&mut self, a: NodeId, b: NodeId) {
-        let number = self.number();
+        let number = self.next_number();
         let mut up_at = BTreeMap::new();
         for (id, other) in [(a, b), (b, a)] {
-            let at = self.now + self.chaos.random_range(200..self.network.links.delay.max(400) * 3);
+            let at = self.now + self.fault_rng.random_range(200..self.network.links.delay.max(400) * 3);
             up_at.insert(id, at);
-            let life = (id, self.nodes[&id].life);
-            self.at(at, Happening::Up(life, other, number));
+            let process_id = (id, self.nodes[&id].boot_id);
+            self.schedule_at(at, SimEvent::Connected(process_id, other, number));
         }
-        let connection = Connection { number, up_at, last: BTreeMap::new(), held: Vec::new() };
+        let connection = Connection { number, up_at, last_arrival: BTreeMap::new(), buffered: Vec::new() };
         self.network.connections.insert(pair(a, b), connection);
     }
 
-    /// A connection ends; each end finds out after at most so long.
-    fn break_off(&mut self, a: NodeId, b: NodeId, within: u64) {
+    /// Breaks a connection. Each end notices within `delay_max` microseconds.
+    fn disconnect(&mut self, a: NodeId, b: NodeId, delay_max: u64) {
         let Some(connection) = self.network.connections.remove(&pair(a, b)) else { return };
         for (id, other) in [(a, b), (b, a)] {
-            let Some(life) = self.nodes.get(&id).map(|node| node.life) else { continue };
-            let soon = self.now + self.chaos.random_range(100..within.max(200));
-            let at = soon.max(connection.up_at.get(&id).copied().unwrap_or(0) + 1);
-            self.at(at, Happening::Down((id, life), other, connection.number));
+            let Some(boot_id) = self.nodes.get(&id).map(|node| node.boot_id) else { continue };
+            let detected_at = self.now + self.fault_rng.random_range(100..delay_max.max(200));
+            let at = detected_at.max(connection.up_at.get(&id).copied().unwrap_or(0) + 1);
+            self.schedule_at(at, SimEvent::Disconnected((id, boot_id), other, connection.number));
         }
     }
 
-    /// A process is gone, and with it its connections.
-    pub(super) fn break_all(&mut self, id: NodeId, within: u64) {
+    /// Breaks all connections of a node.
+    pub(super) fn disconnect_all(&mut self, id: NodeId, delay_max: u64) {
         let keys: Vec<_> = self.network.connections.keys().copied().collect();
         for (a, b) in keys.into_iter().filter(|(a, b)| *a == id || *b == id) {
-            self.break_off(a, b, within);
+            self.disconnect(a, b, delay_max);
         }
     }
 
-    /// Links were cut: whoever hears nothing for a while gives its connection up.
-    pub(super) fn notice_cuts(&mut self) {
+    /// Schedules an idle timeout for each connection on a cut link.
+    pub(super) fn on_partition(&mut self) {
         let cut: Vec<_> = self.network.links.cut.iter().copied().collect();
         for (from, to) in cut {
             let Some(connection) = self.network.connections.get(&pair(from, to)) else { continue };
             let number = connection.number;
-            let patience = self.chaos.random_range(800_000..5_000_000);
-            self.later(patience, Happening::Silence(from, to, number));
+            let timeout = self.fault_rng.random_range(800_000..5_000_000);
+            self.schedule_in(timeout, SimEvent::IdleTimeout(from, to, number));
         }
         self.summary.partitions += 1;
     }
 
-    pub(super) fn silence(&mut self, a: NodeId, b: NodeId, number: u64) {
+    pub(super) fn on_idle_timeout(&mut self, a: NodeId, b: NodeId, number: u64) {
         let is_same = self.network.connections.get(&pair(a, b)).is_some_and(|known| known.number == number);
         if is_same && (self.is_cut(a, b) || self.is_cut(b, a)) {
-            self.break_off(a, b, 2_000_000);
+            self.disconnect(a, b, 2_000_000);
         }
     }
 
-    /// Links carry again, and bring what they held.
-    pub(super) fn calm_network(&mut self) {
-        self.network.links.calm(&mut self.chaos, self.now);
-        self.release_held();
+    /// Restores all links and delivers their buffered messages.
+    pub(super) fn heal_network(&mut self) {
+        self.network.links.heal(&mut self.fault_rng, self.now);
+        self.release_buffered();
     }
 
-    /// What is held on links that are not cut any more goes on.
-    pub(super) fn release_held(&mut self) {
-        let mut free = Vec::new();
+    /// Delivers the messages buffered on links that are no longer cut.
+    pub(super) fn release_buffered(&mut self) {
+        let mut released = Vec::new();
         for connection in self.network.connections.values_mut() {
-            for (from, to, parcel) in std::mem::take(&mut connection.held) {
+            for (from, to, packet) in std::mem::take(&mut connection.buffered) {
                 if self.network.links.cut.contains(&(from, to)) {
-                    connection.held.push((from, to, parcel));
+                    connection.buffered.push((from, to, packet));
                 } else {
-                    free.push((from, to, connection.number, parcel));
+                    released.push((from, to, connection.number, packet));
                 }
             }
         }
-        for (from, to, number, parcel) in free {
-            self.send(from, to, number, parcel);
+        for (from, to, number, packet) in released {
+            self.send(from, to, number, packet);
         }
     }
 
-    /// Sends over the connection of that number, if it is still there.
-    pub(super) fn send(&mut self, from: NodeId, to: NodeId, number: u64, parcel: Parcel) {
+    /// Sends on connection `number`, or drops the packet if that connection has closed.
+    pub(super) fn send(&mut self, from: NodeId, to: NodeId, number: u64, packet: Packet) {
         let is_cut = self.is_cut(from, to);
         let delay = self.network.links.delay;
-        let stray = self.network.links.stray;
-        let Some(life) = self.nodes.get(&to).map(|node| node.life) else { return };
+        let extra_delay_max = self.network.links.straggler_delay;
+        let Some(boot_id) = self.nodes.get(&to).map(|node| node.boot_id) else { return };
         let Some(connection) = self.network.connections.get_mut(&pair(from, to)) else { return };
         if connection.number != number {
             return;
         }
         if is_cut {
-            return connection.held.push((from, to, parcel));
+            return connection.buffered.push((from, to, packet));
         }
-        let mut at = self.now + self.chaos.random_range(100..=delay.max(200));
-        // A segment that is sent again holds up its stream.
-        if self.chaos.random_bool(0.003) {
-            at += self.chaos.random_range(0..200_000);
+        let mut at = self.now + self.fault_rng.random_range(100..=delay.max(200));
+        // A TCP retransmission stalls the stream.
+        if self.fault_rng.random_bool(0.003) {
+            at += self.fault_rng.random_range(0..200_000);
         }
-        if stray > 0 && self.chaos.random_bool(0.01) {
-            at += self.chaos.random_range(0..stray);
+        if extra_delay_max > 0 && self.fault_rng.random_bool(0.01) {
+            at += self.fault_rng.random_range(0..extra_delay_max);
         }
         at = at.max(connection.up_at.get(&to).copied().unwrap_or(0) + 1);
-        let last = connection.last.entry((from, lane(&parcel))).or_default();
-        at = at.max(*last + 1);
-        *last = at;
-        self.at(at, Happening::Deliver((to, life), from, number, parcel));
+        let last_arrival = connection.last_arrival.entry((from, channel(&packet))).or_default();
+        at = at.max(*last_arrival + 1);
+        *last_arrival = at;
+        self.schedule_at(at, SimEvent::Deliver((to, boot_id), from, number, packet));
     }
 
-    pub(super) fn up(&mut self, id: NodeId, other: NodeId, number: u64) -> Result<(), Violation> {
-        let before = self.process(id).up.get(&other).copied();
+    pub(super) fn on_connected(&mut self, id: NodeId, other: NodeId, number: u64) -> Result<(), Violation> {
+        let before = self.process(id).connections.get(&other).copied();
         if before.is_some_and(|before| before >= number) {
             return Ok(());
         }
         if let Some(before) = before {
-            self.down(id, other, before)?;
+            self.on_disconnected(id, other, before)?;
         }
         if let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) {
-            process.up.insert(other, number);
-            self.say(|| format!("node {id} has a connection to {other}"));
+            process.connections.insert(other, number);
+            self.log(|| format!("node {id} connected to {other}"));
             self.step(id, Event::Peer(other, PeerEvent::Up))?;
         }
         Ok(())
     }
 
-    pub(super) fn down(&mut self, id: NodeId, other: NodeId, number: u64) -> Result<(), Violation> {
+    pub(super) fn on_disconnected(
+        &mut self,
+        id: NodeId,
+        other: NodeId,
+        number: u64,
+    ) -> Result<(), Violation> {
         let process = self.process(id);
-        if process.up.get(&other) != Some(&number) {
+        if process.connections.get(&other) != Some(&number) {
             return Ok(());
         }
-        process.up.remove(&other);
-        process.asks.retain(|_, (to, _)| *to != other);
-        process.calls.retain(|_, (from, ..)| *from != other);
-        self.say(|| format!("node {id} has no connection to {other} any more"));
+        process.connections.remove(&other);
+        process.outgoing_rpcs.retain(|_, (to, _)| *to != other);
+        process.incoming_rpcs.retain(|_, (from, ..)| *from != other);
+        self.log(|| format!("node {id} disconnected from {other}"));
         self.step(id, Event::Peer(other, PeerEvent::Down))
     }
 
@@ -245,62 +255,62 @@ impl World {
         id: NodeId,
         from: NodeId,
         number: u64,
-        parcel: Parcel,
+        packet: Packet,
     ) -> Result<(), Violation> {
         let process = self.process(id);
-        if process.up.get(&from) != Some(&number) {
+        if process.connections.get(&from) != Some(&number) {
             return Ok(());
         }
-        let event = match parcel {
-            Parcel::Said(message) => PeerEvent::Said(message),
-            Parcel::Asked(ask, message) => {
-                process.calls_made += 1;
-                let call = CallId(process.calls_made);
-                process.calls.insert(call, (from, number, ask));
-                PeerEvent::Asked { call, message }
+        let event = match packet {
+            Packet::OneWay(message) => PeerEvent::Message(message),
+            Packet::Request(rpc_id, message) => {
+                process.incoming_rpc_count += 1;
+                let call = CallId(process.incoming_rpc_count);
+                process.incoming_rpcs.insert(call, (from, number, rpc_id));
+                PeerEvent::Request { call, message }
             }
-            Parcel::Answered(ask, message) => {
-                if process.asks.remove(&ask).is_none() {
+            Packet::Reply(rpc_id, message) => {
+                if process.outgoing_rpcs.remove(&rpc_id).is_none() {
                     return Ok(());
                 }
-                PeerEvent::Answered { ask, message }
+                PeerEvent::Response { rpc: rpc_id, message }
             }
         };
         self.summary.messages += 1;
-        self.voters.hear(from, id, self.now);
-        self.say(|| format!("node {id} from {from}: {}", shown(&event)));
+        self.voters.on_message(from, id, self.now);
+        self.log(|| format!("node {id} from {from}: {}", describe_event(&event)));
         self.step(id, Event::Peer(from, event))
     }
 
-    /// An answer takes too long.
-    pub(super) fn late(&mut self, id: NodeId, ask: AskId) -> Result<(), Violation> {
-        match self.process(id).asks.remove(&ask) {
-            Some((to, _)) => self.step(id, Event::Peer(to, PeerEvent::Unanswered { ask })),
+    /// Fails an RPC if it is still pending.
+    pub(super) fn on_rpc_timeout(&mut self, id: NodeId, rpc_id: RpcId) -> Result<(), Violation> {
+        match self.process(id).outgoing_rpcs.remove(&rpc_id) {
+            Some((to, _)) => self.step(id, Event::Peer(to, PeerEvent::RpcFailed { rpc: rpc_id })),
             None => Ok(()),
         }
     }
 
-    /// A node asks another.
-    pub(super) fn ask_peer(&mut self, id: NodeId, to: NodeId, ask: AskId, message: Message, within: u64) {
-        let life = (id, self.nodes[&id].life);
-        self.say(|| format!("node {id} asks {to} {ask:?}: {message:?}"));
+    /// Sends an RPC request and schedules its timeout. Without a connection it fails immediately.
+    pub(super) fn send_rpc(&mut self, id: NodeId, to: NodeId, rpc_id: RpcId, message: Message, timeout: u64) {
+        let process_id = (id, self.nodes[&id].boot_id);
+        self.log(|| format!("node {id} sends {rpc_id:?} to {to}: {message:?}"));
         let process = self.process(id);
-        let Some(number) = process.up.get(&to).copied() else {
-            process.asks.insert(ask, (to, 0));
-            return self.later(1, Happening::Late(life, ask));
+        let Some(number) = process.connections.get(&to).copied() else {
+            process.outgoing_rpcs.insert(rpc_id, (to, 0));
+            return self.schedule_in(1, SimEvent::RpcTimeout(process_id, rpc_id));
         };
-        process.asks.insert(ask, (to, number));
-        self.later(within, Happening::Late(life, ask));
-        self.send(id, to, number, Parcel::Asked(ask, message));
+        process.outgoing_rpcs.insert(rpc_id, (to, number));
+        self.schedule_in(timeout, SimEvent::RpcTimeout(process_id, rpc_id));
+        self.send(id, to, number, Packet::Request(rpc_id, message));
     }
 
-    pub(super) fn say_peer(&mut self, id: NodeId, to: NodeId, message: Message) {
-        if let Some(number) = self.process(id).up.get(&to).copied() {
-            self.send(id, to, number, Parcel::Said(message));
+    pub(super) fn send_message(&mut self, id: NodeId, to: NodeId, message: Message) {
+        if let Some(number) = self.process(id).connections.get(&to).copied() {
+            self.send(id, to, number, Packet::OneWay(message));
         }
     }
 
-    pub(super) fn answer_peer(
+    pub(super) fn send_rpc_reply(
         &mut self,
         id: NodeId,
         to: NodeId,
@@ -309,43 +319,43 @@ impl World {
     ) -> Result<(), Violation> {
         let process = self.process(id);
         let is_first = process.answered.insert(call);
-        ensure(is_first, "ANSWER", || format!("node {id} answers {call:?} of {to} twice: {message:?}"))?;
-        match process.calls.remove(&call) {
-            Some((_, number, ask)) => self.send(id, to, number, Parcel::Answered(ask, message)),
-            None => self.overheard.push((to, message)),
+        ensure(is_first, "REPLY", || format!("node {id} replied twice to {call:?} from {to}: {message:?}"))?;
+        match process.incoming_rpcs.remove(&call) {
+            Some((_, number, rpc_id)) => self.send(id, to, number, Packet::Reply(rpc_id, message)),
+            None => self.unmatched_replies.push((to, message)),
         }
         Ok(())
     }
 }
 
-/// The stream a parcel goes on: what is large is in nobody's way, and answers come in any order.
-fn lane(parcel: &Parcel) -> Lane {
-    match parcel {
-        Parcel::Said(message) | Parcel::Asked(_, message) => Lane::Stream(message.stream()),
-        Parcel::Answered(ask, _) => Lane::Answer(*ask),
+/// Selects a packet's channel. Bulk streams do not block others, and replies may arrive in any order.
+fn channel(packet: &Packet) -> Channel {
+    match packet {
+        Packet::OneWay(message) | Packet::Request(_, message) => Channel::Stream(message.stream()),
+        Packet::Reply(rpc_id, _) => Channel::Reply(*rpc_id),
     }
 }
 
-/// A message as it arrives: through the codec.
-pub(super) fn carried(message: &Message) -> Result<Message, Violation> {
-    // Answers go on the stream of the question, which is not known here.
-    if message.kind().shape() != Shape::Answers && !message.fits() {
+/// Encodes and decodes a message, and checks that it is unchanged.
+pub(super) fn round_trip(message: &Message) -> Result<Message, Violation> {
+    // A reply uses its request's stream, whose size limit is not known here.
+    if message.kind().category() != Category::Reply && !message.fits_stream() {
         return Err(Violation::new("CODEC", format!("{:?} is too large to be sent", message.kind())));
     }
     let mut rope = Rope::new();
     message.encode(&mut rope);
     let bytes = rope.copy_to_bytes(rope.remaining());
-    let arrived = Message::decode(message.kind(), bytes);
-    match arrived {
-        Ok(arrived) if arrived == *message => Ok(arrived),
+    let decoded = Message::decode(message.kind(), bytes);
+    match decoded {
+        Ok(decoded) if decoded == *message => Ok(decoded),
         other => Err(Violation::new("CODEC", format!("{message:?} arrives as {other:?}"))),
     }
 }
 
-fn shown(event: &PeerEvent) -> String {
-    let PeerEvent::Said(Message::Raft(letters)) = event else { return format!("{event:?}") };
-    let letter = |of: &peer::message::OfGroup| {
-        format!("{}: {:?}", of.vnode, consensus::Letter::decode(of.message.clone()))
+fn describe_event(event: &PeerEvent) -> String {
+    let PeerEvent::Message(Message::Raft(envelopes)) = event else { return format!("{event:?}") };
+    let describe = |entry: &peer::message::RaftGroupMessage| {
+        format!("{}: {:?}", entry.vnode, consensus::RaftEnvelope::decode(entry.message.clone()))
     };
-    letters.iter().map(letter).collect::<Vec<_>>().join("; ")
+    envelopes.iter().map(describe).collect::<Vec<_>>().join("; ")
 }

@@ -1,92 +1,91 @@
-//! One node: its two disks, and the process over them while it runs.
+//! A simulated node: its two disks and its current process.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::upkeep::Notice as UpkeepNotice;
+use broker::api::maintenance_config::LogEvent as MaintenanceLogEvent;
 use broker::{
-    Action, Actions, AskId, CallId, Config, Event, Formation, LockoutRules, Notice, Own, Permissions,
-    SeedUser, Stop, Volume,
+    Action, Actions, BootstrapMode, CallId, Config, Event, LockoutRules, LogEvent, NodeIdentity, Permissions,
+    RpcId, SeedUser, StopReason, Volume,
 };
 use rand::Rng;
 use storage::disk::{Completion, Disk};
 use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
-use super::detect::{Heard, first_incarnation};
-use super::network::carried;
-use super::records::platter::Memo;
-use super::world::{Happening, World};
+use super::failure_detector::{PeerView, first_incarnation};
+use super::network::round_trip;
+use super::records::durable_image::ReplicaCache;
+use super::world::{SimEvent, World};
 use crate::disk::{Faults, SimDisk};
-use crate::invariants::{Violation, ensure, inv_39, inv_50, rest};
+use crate::invariants::{Violation, busy_loop, ensure, inv_39, inv_50};
 
-/// The wall clock at the beginning.
+/// Wall-clock time at the start of a run, in Unix milliseconds.
 const WALL_MS: u64 = 1_700_000_000_000;
-/// Whoever asks for anything.
+/// The user that sends all requests.
 pub(super) const ADMIN: &str = "admin";
 
 /// A running process.
 pub(super) struct Process {
     pub(super) node: broker::Node,
-    /// What the node's own clock is ahead of the world's: it starts anew, anywhere.
-    pub(super) clock: u64,
-    pub(super) began: u64,
+    /// Offset of the node's monotonic clock from virtual time, chosen at random on each boot.
+    pub(super) clock_offset: u64,
+    pub(super) started_at: u64,
     pub(super) ready: bool,
-    /// Only another start helps.
-    pub(super) is_hopeless: bool,
-    /// It was asked to hand over.
+    /// The process hit an error that only a restart clears.
+    pub(super) needs_restart: bool,
+    /// A graceful shutdown is in progress.
     pub(super) is_leaving: bool,
     wake_at: Option<u64>,
-    /// See [`rest`].
-    restless: u32,
+    /// Consecutive minimum-length timers; see [`busy_loop`].
+    immediate_wakeups: u32,
     busy: [bool; 2],
-    /// Whom the node wants to be connected to.
+    /// The peers that the node wants connections to.
     pub(super) peers: BTreeSet<NodeId>,
-    /// Connections it knows of, by number.
-    pub(super) up: BTreeMap<NodeId, u64>,
-    pub(super) asks: BTreeMap<AskId, (NodeId, u64)>,
-    pub(super) calls: BTreeMap<CallId, (NodeId, u64, AskId)>,
+    /// Number of the current connection to each peer, as this process sees it.
+    pub(super) connections: BTreeMap<NodeId, u64>,
+    pub(super) outgoing_rpcs: BTreeMap<RpcId, (NodeId, u64)>,
+    pub(super) incoming_rpcs: BTreeMap<CallId, (NodeId, u64, RpcId)>,
     pub(super) answered: BTreeSet<CallId>,
-    pub(super) calls_made: u64,
-    /// What failure detection told it.
-    pub(super) heard: BTreeMap<NodeId, Heard>,
-    /// How far the tables of each group were.
-    pub(super) seen: BTreeMap<VnodeId, RaftIndex>,
-    /// Groups it leads.
-    pub(super) leads: BTreeSet<VnodeId>,
-    /// How far whoever asked before this process began was told that each group is.
-    pub(super) floors: BTreeMap<VnodeId, RaftIndex>,
-    /// More events may belong to the burst under way: what it gathered was not sent yet.
-    gathers: bool,
+    pub(super) incoming_rpc_count: u64,
+    /// The failure detector's last report on each peer.
+    pub(super) peer_views: BTreeMap<NodeId, PeerView>,
+    /// The last observed applied index of each Raft group.
+    pub(super) last_applied: BTreeMap<VnodeId, RaftIndex>,
+    pub(super) led_groups: BTreeSet<VnodeId>,
+    /// Each Raft group's highest acknowledged index when this process started.
+    pub(super) acked_at_start: BTreeMap<VnodeId, RaftIndex>,
+    /// An event batch is open, and its buffered work has not been flushed.
+    batching: bool,
 }
 
 /// A node. Its disks outlive its processes.
 pub(super) struct Node {
     pub(super) name: String,
-    /// Counts processes, so that what was meant for an earlier one is known.
-    pub(super) life: u64,
-    /// It lives as at the moment, as far as failure detection is concerned.
+    /// Incremented on each boot, so events for earlier processes can be dropped.
+    pub(super) boot_id: u64,
+    /// The node's current incarnation in the failure detector.
     pub(super) incarnation: Incarnation,
     pub(super) disks: [SimDisk; 2],
-    pub(super) memo: Memo,
+    pub(super) replica_cache: ReplicaCache,
     pub(super) process: Option<Process>,
-    /// The process does nothing until then.
+    /// Virtual time until which the process is paused.
     pub(super) paused_until: u64,
-    /// The wall clock is so many milliseconds off.
+    /// Wall-clock skew in milliseconds.
     pub(super) skew_ms: i64,
-    pub(super) forms: bool,
-    /// Whom it asks when it knows nobody.
+    pub(super) bootstraps: bool,
+    /// The seed nodes used to join the cluster.
     pub(super) seeds: Vec<NodeId>,
 }
 
 impl World {
-    /// A new node with empty disks, which joins unless it is the first of all.
+    /// Adds a node with empty disks. The first node bootstraps the cluster and later ones join it.
     pub(super) fn add_node(&mut self) -> NodeId {
-        let number = self.number();
+        let number = self.next_number();
         let id = NodeId(u128::from(number) << 64 | u128::from(number));
         let ids = self.ids();
         let seeds = if ids.is_empty() {
             Vec::new()
         } else {
-            // One is enough, wherever it is.
+            // Any one reachable seed node is enough.
             let mut seeds = vec![ids[self.rng.random_range(0..ids.len())], ids[0]];
             seeds.dedup();
             seeds
@@ -94,17 +93,18 @@ impl World {
         let seed = self.seed.rotate_left(11) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let node = Node {
             name: format!("n{number}"),
-            life: 0,
+            boot_id: 0,
             incarnation: Incarnation::ZERO,
-            disks: [seed, !seed].map(|own| SimDisk::new(own, Faults::none()).in_run(self.seed)),
-            memo: Memo::default(),
+            disks: [seed, !seed]
+                .map(|disk_seed| SimDisk::new(disk_seed, Faults::none()).with_ordering_for_seed(self.seed)),
+            replica_cache: ReplicaCache::default(),
             process: None,
             paused_until: 0,
             skew_ms: 0,
-            forms: ids.is_empty(),
+            bootstraps: ids.is_empty(),
             seeds,
         };
-        self.say(|| format!("there is a node {id}"));
+        self.log(|| format!("node {id} added"));
         self.nodes.insert(id, node);
         self.summary.nodes += 1;
         id
@@ -112,38 +112,46 @@ impl World {
 
     fn config(&mut self, id: NodeId) -> Config {
         let setup = self.setup;
-        let seed: u128 = self.chaos.random();
+        let seed: u128 = self.fault_rng.random();
         let node = &self.nodes[&id];
-        let formation = if node.forms { Formation::Forms { vnodes: setup.vnodes } } else { Formation::Joins };
+        let formation = if node.bootstraps {
+            BootstrapMode::Create { vnodes: setup.vnodes }
+        } else {
+            BootstrapMode::Join
+        };
         let permissions = Permissions { admin: true, produce: true, consume: true };
         let mut config = Config::new(id, seed);
-        config.own = Own {
+        config.identity = NodeIdentity {
             name: node.name.as_str().into(),
             peer: format!("{}:4043", node.name).into(),
             client: Some(format!("{}:4040", node.name).into()),
-            attributes: inv_50::attributes(id, node.life),
-            flags: self.upgrade.starts(id),
-            incarnation: first_incarnation(node.life),
+            attributes: inv_50::attributes(id, node.boot_id),
+            flags: self.upgrade.on_boot(id),
+            incarnation: first_incarnation(node.boot_id),
         };
-        config.formation = formation;
+        config.bootstrap = formation;
         config.vnode_replicas = setup.vnode_replicas;
         config.replace_after = setup.replace_after;
         config.snapshot_entries = setup.snapshot_entries;
         config.seed_users = vec![SeedUser { name: ADMIN.into(), hash: "$test$".into(), permissions }];
-        // Failures are counted and never lock: how often each was counted is what is looked at.
+        // Never lock accounts: the model uses the failure counter to check exactly-once application.
         let attempts_max = std::num::NonZeroU32::MAX;
-        config.lockout =
-            LockoutRules { attempts_max, duration_ms: 1, progressive: false, forget_ms: 1_000_000_000_000 };
+        config.lockout = LockoutRules {
+            attempts_max,
+            duration_ms: 1,
+            progressive: false,
+            retention_ms: 1_000_000_000_000,
+        };
         config.store.block_bytes = crate::disk::block_bytes(seed as u64);
         config.store.preallocate_bytes = (0, 0);
         config.store.journal_bytes = 100_000;
-        config.store.spare_bytes = 3000;
+        config.store.prealloc_file_bytes = 3000;
         config.store.seed = seed as u64;
         config.raft_log.seed = (seed >> 64) as u64;
         config.raft_log.file_bytes = setup.log_file_bytes;
         self.records.configure(&mut config);
-        config.bug = self.options.bug;
-        config.store.bug = self.options.store_bug;
+        config.mutant = self.options.mutant;
+        config.store.mutant = self.options.store_mutant;
         config
     }
 
@@ -153,55 +161,55 @@ impl World {
         if node.process.is_some() {
             return Ok(());
         }
-        node.life += 1;
+        node.boot_id += 1;
         node.paused_until = 0;
         let config = self.config(id);
         let process = Process {
             node: broker::Node::new(config),
-            clock: self.chaos.random_range(0..1 << 40),
-            began: self.now,
+            clock_offset: self.fault_rng.random_range(0..1 << 40),
+            started_at: self.now,
             ready: false,
-            is_hopeless: false,
+            needs_restart: false,
             is_leaving: false,
             wake_at: None,
-            restless: 0,
+            immediate_wakeups: 0,
             busy: [false; 2],
             peers: BTreeSet::new(),
-            up: BTreeMap::new(),
-            asks: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            outgoing_rpcs: BTreeMap::new(),
+            incoming_rpcs: BTreeMap::new(),
             answered: BTreeSet::new(),
-            calls_made: 0,
-            heard: BTreeMap::new(),
-            seen: BTreeMap::new(),
-            leads: BTreeSet::new(),
-            floors: self.views.acknowledged(),
-            gathers: false,
+            incoming_rpc_count: 0,
+            peer_views: BTreeMap::new(),
+            last_applied: BTreeMap::new(),
+            led_groups: BTreeSet::new(),
+            acked_at_start: self.consistency.acknowledged(),
+            batching: false,
         };
         self.node(id).process = Some(process);
-        self.summary.lives += 1;
-        self.say(|| format!("node {id} starts"));
+        self.summary.boots += 1;
+        self.log(|| format!("node {id} starts"));
         self.step(id, Event::Start)?;
-        // What others say may come before anything on the disks is read.
-        if self.chaos.random_bool(0.4) {
+        // Peer messages may arrive before recovery has read the disks.
+        if self.fault_rng.random_bool(0.4) {
             self.dial_from(id);
         }
         Ok(())
     }
 
     pub(super) fn node(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.get_mut(&id).expect("somebody has just looked at it")
+        self.nodes.get_mut(&id).expect("the node exists")
     }
 
     pub(super) fn process(&mut self, id: NodeId) -> &mut Process {
-        self.node(id).process.as_mut().expect("it has just acted")
+        self.node(id).process.as_mut().expect("the node is running")
     }
 
-    /// Ends a node's process.
-    pub(super) fn end(&mut self, id: NodeId, with_power: bool) {
+    /// Ends a node's process with a power loss or a kill.
+    pub(super) fn stop_process(&mut self, id: NodeId, power_loss: bool) {
         let node = self.node(id);
         for disk in &mut node.disks {
-            if with_power {
+            if power_loss {
                 disk.crash();
             } else {
                 disk.kill();
@@ -210,80 +218,79 @@ impl World {
         if node.process.take().is_none() {
             return;
         }
-        self.say(|| format!("node {id} ends, power {with_power}"));
-        self.healer_ends(id);
-        self.summary.cuts += u64::from(with_power);
-        self.break_all(id, if with_power { 3_000_000 } else { 50_000 });
-        self.nobody_hears(id);
+        self.log(|| format!("node {id} crashes (power loss: {power_loss})"));
+        self.extend_verify_window(id);
+        self.summary.power_losses += u64::from(power_loss);
+        self.disconnect_all(id, if power_loss { 3_000_000 } else { 50_000 });
+        self.abandon_requests(id);
     }
 
-    /// Somebody sees to a node.
+    /// Clears a node's disk faults. Restarts it if it needs that, and otherwise half of the time.
     pub(super) fn restart(&mut self, id: NodeId) -> Result<(), Violation> {
-        let is_hopeless = self.process(id).is_hopeless;
-        if is_hopeless || self.chaos.random_bool(0.5) {
-            let with_power = self.chaos.random_bool(0.7);
-            self.end(id, with_power);
+        let needs_restart = self.process(id).needs_restart;
+        if needs_restart || self.fault_rng.random_bool(0.5) {
+            let power_loss = self.fault_rng.random_bool(0.7);
+            self.stop_process(id, power_loss);
         }
-        self.calm_disks(id);
+        self.clear_disk_faults(id);
         self.boot(id)
     }
 
-    pub(super) fn calm_disks(&mut self, id: NodeId) {
+    pub(super) fn clear_disk_faults(&mut self, id: NodeId) {
         for disk in &mut self.node(id).disks {
             disk.clear_injections();
-            let names = disk.faults_mut().names;
-            *disk.faults_mut() = Faults { names, ..Faults::none() };
+            let dir_entry_loss = disk.faults_mut().dir_entry_loss;
+            *disk.faults_mut() = Faults { dir_entry_loss, ..Faults::none() };
         }
     }
 
-    /// What a node's wall clock shows.
     fn wall(&self, id: NodeId) -> WallTime {
         WallTime((WALL_MS + self.now / 1000).saturating_add_signed(self.nodes[&id].skew_ms))
     }
 
-    /// What a node's own clock shows.
+    /// Reads a node's monotonic clock.
     pub(super) fn clock(&self, id: NodeId) -> Instant {
-        Instant(self.nodes[&id].process.as_ref().map_or(0, |process| process.clock) + self.now)
+        Instant(self.nodes[&id].process.as_ref().map_or(0, |process| process.clock_offset) + self.now)
     }
 
-    /// Feeds one event to a node and performs what it asks for.
+    /// Feeds one event to a node and performs the resulting actions.
     pub(super) fn step(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
-        self.act(id, |node, now, actions| node.step(now, event, actions))
+        self.drive_node(id, |node, now, actions| node.step(now, event, actions))
     }
 
-    /// Makes a node do something.
-    pub(super) fn act(
+    /// Calls `operation` on a node, possibly ends the event batch, and performs the resulting actions.
+    pub(super) fn drive_node(
         &mut self,
         id: NodeId,
-        what: impl FnOnce(&mut broker::Node, Instant, &mut Actions),
+        operation: impl FnOnce(&mut broker::Node, Instant, &mut Actions),
     ) -> Result<(), Violation> {
         let (wall, now) = (self.wall(id), self.clock(id));
         let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
             return Ok(());
         };
         let mut actions = Actions::new();
-        process.node.step(now, Event::Wall(wall), &mut actions);
-        what(&mut process.node, now, &mut actions);
-        if process.gathers {
+        process.node.step(now, Event::WallClock(wall), &mut actions);
+        operation(&mut process.node, now, &mut actions);
+        if process.batching {
             return self.perform_all(id, actions);
         }
-        let is_over = self.setup.burst_micros == 0 || self.pace.random_bool(0.4);
+        let ends_batch = self.setup.batch_micros == 0 || self.batch_rng.random_bool(0.4);
         let process = self.process(id);
-        if is_over {
+        if ends_batch {
             process.node.flush(&mut actions);
         } else {
-            process.gathers = true;
-            let life = (id, self.nodes[&id].life);
-            let within = self.pace.random_range(1..=self.setup.burst_micros);
-            self.later(within, Happening::Flush(life));
+            process.batching = true;
+            let process_id = (id, self.nodes[&id].boot_id);
+            let delay = self.batch_rng.random_range(1..=self.setup.batch_micros);
+            self.schedule_in(delay, SimEvent::Flush(process_id));
         }
         self.perform_all(id, actions)
     }
 
-    /// A burst of events is over.
+    /// Ends a node's event batch.
     pub(super) fn flush(&mut self, id: NodeId) -> Result<(), Violation> {
         let process = self.process(id);
-        process.gathers = false;
+        process.batching = false;
         let mut actions = Actions::new();
         process.node.flush(&mut actions);
         self.perform_all(id, actions)
@@ -293,137 +300,147 @@ impl World {
         for action in actions {
             self.perform(id, action)?;
         }
-        self.look_at_builds(id)?;
-        self.look(id)
+        self.check_feature_flag(id)?;
+        self.check_node(id)
     }
 
     fn perform(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
-        let life = (id, self.nodes[&id].life);
+        let process_id = (id, self.nodes[&id].boot_id);
         match action {
-            Action::Reply { id: request, reply } => return self.replied(id, request, reply),
+            Action::Reply { id: request, reply } => return self.on_reply(id, request, reply),
             Action::Disk(volume, job) => {
                 let volume = usize::from(volume == Volume::Raft);
                 self.node(id).disks[volume].submit(job);
                 if !std::mem::replace(&mut self.process(id).busy[volume], true) {
-                    self.later(1, Happening::DiskStep(life, volume));
+                    self.schedule_in(1, SimEvent::DiskStep(process_id, volume));
                 }
             }
             Action::WakeAt(at) => {
-                let at = at.0.saturating_sub(self.process(id).clock).max(self.now);
-                // A real process of the earlier build would have ended when it stopped.
-                if !(self.upgrade.is_behind(id) && self.process(id).is_hopeless) {
-                    rest::sleeps(id, at - self.now, &mut self.process(id).restless)?;
+                let at = at.0.saturating_sub(self.process(id).clock_offset).max(self.now);
+                // A real process of the old build would have exited when it stopped.
+                if !(self.upgrade.runs_old_build(id) && self.process(id).needs_restart) {
+                    busy_loop::check(id, at - self.now, &mut self.process(id).immediate_wakeups)?;
                 }
                 self.process(id).wake_at = Some(at);
-                self.say(|| format!("node {id} wakes at {at}"));
-                self.at(at, Happening::Wake(life, at));
+                self.log(|| format!("node {id} wakes at {at}"));
+                self.schedule_at(at, SimEvent::Wake(process_id, at));
             }
-            Action::Ready => return self.is_ready(id),
-            Action::Say { to, message } => {
-                let message = carried(&message)?;
-                self.say_peer(id, to, message);
+            Action::Ready => return self.on_ready(id),
+            Action::Send { to, message } => {
+                let message = round_trip(&message)?;
+                self.send_message(id, to, message);
             }
-            Action::Ask { to, ask, message, within } => {
-                let within = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-                let message = carried(&message)?;
-                if let peer::Message::Copy(of) = &message
-                    && of.request == peer::message::copy::Request::Verify
+            Action::SendRequest { to, rpc, message, timeout } => {
+                let timeout = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+                let message = round_trip(&message)?;
+                if let peer::Message::Replica(request) = &message
+                    && request.request == peer::message::replica::Request::Verify
                 {
-                    // Its own copy it reads without a word.
-                    self.records.verified_at.extend([to, id].map(|node| ((node, of.segment), self.now)));
+                    // The sender also verifies its own replica, which needs no message.
+                    self.records.verified_at.extend([to, id].map(|node| ((node, request.segment), self.now)));
                 }
-                self.ask_peer(id, to, ask, message, within);
+                self.send_rpc(id, to, rpc, message, timeout);
             }
-            Action::Answer { to, call, message } => {
-                let message = carried(&message)?;
-                return self.answer_peer(id, to, call, message);
+            Action::SendResponse { to, call, message } => {
+                let message = round_trip(&message)?;
+                return self.send_rpc_reply(id, to, call, message);
             }
-            Action::Peers(peers) => {
-                self.say(|| format!("node {id} wants to be connected to {peers:?}"));
+            Action::SetPeers(peers) => {
+                self.log(|| format!("node {id} requests connections to {peers:?}"));
                 self.process(id).peers = peers.into_iter().map(|(peer, _)| peer).collect();
             }
             Action::Stop(stop) => {
-                self.say(|| format!("node {id} STOPS: {stop}"));
-                // One that is listed was judged when the switch went on.
-                let is_outdated = matches!(stop, Stop::UnknownFlag { .. }) && self.upgrade.is_behind(id);
+                self.log(|| format!("node {id} STOPS: {stop}"));
+                // Stopping on an unknown flag is expected here. `check_feature_flag` already reports
+                // registered nodes that run the old build.
+                let is_outdated =
+                    matches!(stop, StopReason::UnknownFlag { .. }) && self.upgrade.runs_old_build(id);
                 let is_faulty = self.is_faulty(id) || is_outdated;
-                ensure(is_faulty, "START", || format!("no fault was ordered, and node {id} stops: {stop}"))?;
-                self.process(id).is_hopeless = true;
+                ensure(is_faulty, "START", || {
+                    format!("node {id} stopped without an injected fault: {stop}")
+                })?;
+                self.process(id).needs_restart = true;
             }
-            Action::Notice(Notice::MetadataStopped { detail }) => {
-                self.say(|| format!("node {id} takes no more metadata: {detail}"));
+            Action::Log(LogEvent::MetadataStopped { detail }) => {
+                self.log(|| format!("the metadata log of node {id} stopped: {detail}"));
                 let is_faulty = self.is_faulty(id);
                 ensure(is_faulty, "START", || {
-                    format!("no fault was ordered, and the metadata of node {id} stops: {detail}")
+                    format!("the metadata log of node {id} stopped without an injected fault: {detail}")
                 })?;
-                self.process(id).is_hopeless = true;
+                self.process(id).needs_restart = true;
             }
-            Action::Notice(Notice::ReplicaLost { group }) => {
-                self.say(|| format!("node {id} has lost its replica of {group}"));
+            Action::Log(LogEvent::RaftReplicaLost { group }) => {
+                self.log(|| format!("node {id} has lost its replica of {group}"));
                 let is_faulty = self.is_faulty(id);
                 ensure(is_faulty, "START", || {
-                    format!("no fault was ordered, and node {id} has lost its replica of {group}")
+                    format!("node {id} lost its Raft replica of {group} without an injected fault")
                 })?;
-                self.process(id).is_hopeless = true;
+                self.process(id).needs_restart = true;
             }
-            Action::Notice(Notice::Upkeep(UpkeepNotice::OrphanRemoved { segment })) => {
-                self.say(|| format!("node {id} removed its copy of {segment}, which nobody lists"));
-                return inv_39::unlisted(segment, self.is_listed_with(segment, id));
+            Action::Log(LogEvent::Maintenance(MaintenanceLogEvent::OrphanRemoved { segment })) => {
+                self.log(|| format!("node {id} removed its orphan replica of {segment}"));
+                return inv_39::unlisted(segment, self.is_listed_replica(segment, id));
             }
-            Action::Notice(notice) => {
-                if let Notice::Store(storage::store::Notice::Stopped { segment, .. }) = notice {
-                    self.records.stopped.insert((id, segment));
+            Action::Log(log_event) => {
+                if let LogEvent::Store(storage::store::LogEvent::Stopped { segment, .. }) = log_event {
+                    self.records.write_failed.insert((id, segment));
                 }
-                self.records.loss.heard(&notice);
-                self.summary.resized += u64::from(is_resize(&notice));
-                self.say(|| format!("node {id} {notice:?}"));
-                if let Notice::SegmentOpened { segment, copies, .. } = notice {
-                    return self.opened(segment, copies);
+                self.records.loss.on_log_event(&log_event);
+                self.summary.auto_range_changes += u64::from(is_auto_range_change(&log_event));
+                self.log(|| format!("node {id} {log_event:?}"));
+                if let LogEvent::SegmentOpened { segment, replicas, .. } = log_event {
+                    return self.on_segment_opened(segment, replicas);
                 }
             }
-            Action::Left => {
+            Action::HandoffComplete => {
                 let leaving = std::mem::take(&mut self.process(id).is_leaving);
-                ensure(leaving, "ANSWER", || format!("nobody waits for node {id} to leave"))?;
-                self.say(|| format!("node {id} has handed over"));
-                self.later(1, Happening::Gone(life));
+                ensure(leaving, "REPLY", || format!("node {id} left without a shutdown request"))?;
+                self.log(|| format!("node {id} finished its graceful shutdown"));
+                self.schedule_in(1, SimEvent::FinishShutdown(process_id));
             }
             Action::Suspended => {
-                return Err(Violation::new("ANSWER", "a node stops serving, and nothing was upgraded"));
+                return Err(Violation::new("REPLY", "a node suspended service without an upgrade"));
             }
-            Action::Push { stream, fetched } => return self.pushed(stream, &fetched),
-            Action::StreamEnded { stream, .. } => return self.stream_ended(stream),
-            Action::Seeded { .. } | Action::Renewed { .. } | Action::Revoked { .. } => {}
+            Action::Push { stream, fetched } => return self.on_push(stream, &fetched),
+            Action::StreamEnded { stream, .. } => return self.on_stream_ended(stream),
+            Action::UserSeeded { .. } | Action::SessionRenewed { .. } | Action::SessionsRevoked { .. } => {}
         }
         Ok(())
     }
 
-    /// Whether a node's disks were told to fail in this lifetime.
+    /// Whether disk faults were injected during the node's current boot.
     fn is_faulty(&mut self, id: NodeId) -> bool {
-        self.operator.faulty.get(&id) == Some(&self.nodes[&id].life)
+        self.operator.faulty.get(&id) == Some(&self.nodes[&id].boot_id)
     }
 
     pub(super) fn disk_step(&mut self, id: NodeId, volume: usize) -> Result<(), Violation> {
-        let life = (id, self.nodes[&id].life);
+        let process_id = (id, self.nodes[&id].boot_id);
         let disk = &mut self.node(id).disks[volume];
-        let took = disk.step();
+        let elapsed = disk.step();
         let mut completed = Vec::new();
-        while let Some(completion) = disk.ready() {
+        while let Some(completion) = disk.pop_completion() {
             completed.push(completion);
         }
-        let micros = took.map_or(0, |took| u64::try_from(took.as_micros()).unwrap_or(u64::MAX)).max(1);
+        let micros =
+            elapsed.map_or(0, |elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)).max(1);
         for completion in completed {
-            self.later(micros, Happening::DiskDone(life, volume, completion));
+            self.schedule_in(micros, SimEvent::DiskDone(process_id, volume, completion));
         }
-        self.process(id).busy[volume] = took.is_some();
-        if took.is_some() {
-            self.later(micros, Happening::DiskStep(life, volume));
+        self.process(id).busy[volume] = elapsed.is_some();
+        if elapsed.is_some() {
+            self.schedule_in(micros, SimEvent::DiskStep(process_id, volume));
         }
         Ok(())
     }
 
-    pub(super) fn disk_done(&mut self, id: NodeId, volume: usize, done: Completion) -> Result<(), Violation> {
+    pub(super) fn on_disk_completion(
+        &mut self,
+        id: NodeId,
+        volume: usize,
+        completion: Completion,
+    ) -> Result<(), Violation> {
         let volume = if volume == 0 { Volume::Log } else { Volume::Raft };
-        self.step(id, Event::Disk(volume, done))
+        self.step(id, Event::Disk(volume, completion))
     }
 
     pub(super) fn wake(&mut self, id: NodeId, at: u64) -> Result<(), Violation> {
@@ -431,7 +448,12 @@ impl World {
     }
 }
 
-/// Whether ranges were split or merged by what they took.
-fn is_resize(notice: &Notice) -> bool {
-    matches!(notice, Notice::Upkeep(UpkeepNotice::RangeSplit { .. } | UpkeepNotice::RangesMerged { .. }))
+/// Whether the event reports a load-triggered split or merge.
+fn is_auto_range_change(log_event: &LogEvent) -> bool {
+    matches!(
+        log_event,
+        LogEvent::Maintenance(
+            MaintenanceLogEvent::RangeSplit { .. } | MaintenanceLogEvent::RangesMerged { .. }
+        )
+    )
 }

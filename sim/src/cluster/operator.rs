@@ -1,84 +1,90 @@
-//! What people do: they add nodes, drain and remove them, and set a new one in the place of one that lost everything.
+//! The simulated operator, who adds, drains and removes nodes and replaces wiped ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::witness::CLUSTER_GROUP;
+use broker::test_hooks::CLUSTER_GROUP;
 use metadata::cluster::{ChangeNode, Command, NodeState};
 use raft::Group;
 use rand::Rng;
 use types::{NodeId, VnodeId};
 
-use super::least::Kind;
-use super::world::{Happening, World};
+use super::shrink::FaultKind;
+use super::world::{SimEvent, World};
 use crate::invariants::Violation;
 
-/// What people know.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Nodes whose disks were told to fail, in which lifetime.
+    /// For each node, the last boot during which disk faults were injected.
     pub(super) faulty: BTreeMap<NodeId, u64>,
-    /// Nodes that lost everything and were not removed yet.
-    gone: BTreeSet<NodeId>,
+    /// Wiped nodes, which the operator must force-remove.
+    wiped: BTreeSet<NodeId>,
 }
 
 impl World {
-    /// People look, and look again a little later.
-    pub(super) fn operate(&mut self) -> Result<(), Violation> {
+    /// Takes the operator's next action and schedules another.
+    pub(super) fn operator_tick(&mut self) -> Result<(), Violation> {
         let next = self.rng.random_range(500_000..4_000_000);
-        self.later(next, Happening::Operate);
-        self.roll_on();
-        // What no copy has whole cannot be handed on, so its nodes are never drained.
-        if self.is_story || self.records.loss.ruins || self.options.part.lacks(Kind::People) {
+        self.schedule_in(next, SimEvent::OperatorTick);
+        self.upgrade_next_node();
+        // A segment with no intact replica cannot be moved, so a drain would never finish in runs that
+        // destroy segments.
+        if self.is_scenario
+            || self.records.loss.destroys_segments
+            || self.options.scope.excludes(FaultKind::Operator)
+        {
             return Ok(());
         }
-        let Some(via) = self.some_ready() else { return Ok(()) };
-        let tables = self.process(via).node.cluster_tables();
-        let listed: BTreeMap<NodeId, NodeState> = tables.nodes().map(|(id, node)| (id, node.state)).collect();
-        let expected = tables.nodes_revision();
-        let gone = self.operator.gone.iter().copied().find(|id| listed.contains_key(id));
-        if let Some(node) = gone {
-            self.say(|| format!("node {node} is taken off the list, because it lost everything"));
+        let Some(via) = self.random_ready_node() else { return Ok(()) };
+        let state = self.process(via).node.cluster_metadata();
+        let registered: BTreeMap<NodeId, NodeState> =
+            state.nodes().map(|(id, node)| (id, node.state)).collect();
+        let expected = state.nodes_revision();
+        let wiped = self.operator.wiped.iter().copied().find(|id| registered.contains_key(id));
+        if let Some(node) = wiped {
+            self.log(|| format!("force-removing wiped node {node}"));
             let change = ChangeNode { node, expected };
             return self.propose(via, Command::RemoveNode { change, force: true });
         }
-        let draining = listed.iter().find(|(_, state)| **state == NodeState::Draining).map(|(id, _)| *id);
+        let draining = registered.iter().find(|(_, state)| **state == NodeState::Draining).map(|(id, _)| *id);
         if let Some(node) = draining {
-            if self.is_free(node) {
+            if self.is_drained(node) {
                 let change = ChangeNode { node, expected };
                 return self.propose(via, Command::RemoveNode { change, force: false });
             }
             return Ok(());
         }
-        self.switch_off(via);
+        self.decommission_removed(via);
         if self.healing {
             return Ok(());
         }
-        let active = listed.values().filter(|state| **state == NodeState::Active).count();
+        let active = registered.values().filter(|state| **state == NodeState::Active).count();
         match self.rng.random_range(0..100) {
             0..20 if self.nodes.len() < self.setup.nodes_max => {
                 let id = self.add_node();
                 let delay = self.rng.random_range(0..1_000_000);
-                self.later(delay, Happening::Boot(id));
+                self.schedule_in(delay, SimEvent::Boot(id));
             }
             20..35 if active > 1 => {
-                let active: Vec<NodeId> = listed
+                let active: Vec<NodeId> = registered
                     .iter()
                     .filter(|(_, state)| **state == NodeState::Active)
                     .map(|(id, _)| *id)
                     .collect();
                 let node = active[self.rng.random_range(0..active.len())];
-                self.say(|| format!("node {node} is drained"));
+                self.log(|| format!("draining node {node}"));
                 return self.propose(via, Command::DrainNode(ChangeNode { node, expected }));
             }
-            35..50 if active > 2 && self.operator.gone.is_empty() && self.is_settled().is_none() => {
-                return self.lose_directory();
+            35..50
+                if active > 2 && self.operator.wiped.is_empty() && self.convergence_blocker().is_none() =>
+            {
+                return self.wipe_node();
             }
             _ => {}
         }
         Ok(())
     }
 
-    pub(super) fn some_ready(&mut self) -> Option<NodeId> {
+    pub(super) fn random_ready_node(&mut self) -> Option<NodeId> {
         let now = self.now;
         let is_ready = |node: &super::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
@@ -89,79 +95,81 @@ impl World {
     }
 
     pub(super) fn propose(&mut self, via: NodeId, command: Command) -> Result<(), Violation> {
-        self.act(via, |node, _, actions| node.propose(&command, actions))
+        self.drive_node(via, |node, _, actions| node.propose(&command, actions))
     }
 
-    /// Whoever leads a group in the highest term, and its replica.
+    /// Returns the group's ready leader with the highest term, and its Raft replica.
     pub(super) fn leader(&self, group: VnodeId) -> Option<(NodeId, &Group)> {
         let replicas = self.nodes.iter().filter_map(|(id, node)| {
-            let replica = node.process.as_ref()?.node.replica(group)?;
+            let replica = node.process.as_ref()?.node.raft_replica(group)?;
             replica.is_ready().then_some((*id, replica))
         });
         replicas.max_by_key(|(_, replica)| replica.term())
     }
 
-    /// The groups there are, as the leader of the cluster's has it.
+    /// Returns the Raft groups known to the leader of the cluster Raft group.
     pub(super) fn groups(&self) -> Vec<VnodeId> {
         self.leader(CLUSTER_GROUP).map_or_else(Vec::new, |(id, _)| self.groups_of(id))
     }
 
-    /// Whether no group has a node for a member.
-    fn is_free(&self, node: NodeId) -> bool {
+    /// Whether the node holds no segment replicas and belongs to no Raft group.
+    fn is_drained(&self, node: NodeId) -> bool {
         let groups = self.groups();
         !groups.is_empty()
-            && !self.holds_records(node)
+            && !self.has_segment_replicas(node)
             && groups.iter().all(|group| {
                 self.leader(*group).is_some_and(|(_, replica)| replica.members().of_node(node).is_none())
             })
     }
 
-    /// A node that was removed and that nobody needs any more is switched off for good.
-    fn switch_off(&mut self, via: NodeId) {
+    /// Permanently shuts down removed nodes that no longer hold anything.
+    fn decommission_removed(&mut self, via: NodeId) {
         let ids = self.ids();
         for id in ids {
-            let is_removed = self.process(via).node.cluster_tables().is_node_removed(id);
-            let holds = self.groups().into_iter().any(|group| {
+            let is_removed = self.process(via).node.cluster_metadata().is_node_removed(id);
+            let hosts_groups = self.groups().into_iter().any(|group| {
                 let process = self.nodes[&id].process.as_ref();
                 process.is_some_and(|process| process.node.has_group(group))
             });
-            if is_removed && id != via && self.is_free(id) && !holds {
-                self.say(|| format!("node {id} was removed and is switched off"));
-                self.take_away(id, None);
+            if is_removed && id != via && self.is_drained(id) && !hosts_groups {
+                self.log(|| format!("decommissioning removed node {id}"));
+                self.destroy_node(id, None);
                 self.summary.removed += 1;
             }
         }
     }
 
-    /// A node is gone with its disks; whoever would ask it first asks another.
-    fn take_away(&mut self, id: NodeId, heir: Option<NodeId>) {
-        self.end(id, true);
+    /// Discards a node and its disks, and replaces it in the other nodes' seed lists.
+    fn destroy_node(&mut self, id: NodeId, replacement: Option<NodeId>) {
+        self.stop_process(id, true);
         self.nodes.remove(&id);
-        let heir = heir.or_else(|| self.nodes.keys().next().copied());
+        let replacement = replacement.or_else(|| self.nodes.keys().next().copied());
         for (other, node) in &mut self.nodes {
             for seed in &mut node.seeds {
-                if let Some(heir) = heir.filter(|heir| heir != other && *seed == id) {
-                    *seed = heir;
+                if let Some(replacement) =
+                    replacement.filter(|replacement| replacement != other && *seed == id)
+                {
+                    *seed = replacement;
                 }
             }
         }
     }
 
-    /// A directory is gone, and the node comes back as another.
-    fn lose_directory(&mut self) -> Result<(), Violation> {
+    /// Wipes a random node if its data survives elsewhere, and starts a replacement with a new id.
+    fn wipe_node(&mut self) -> Result<(), Violation> {
         let ids = self.ids();
-        let id = ids[self.chaos.random_range(0..ids.len())];
-        if !self.may_lose(id)? {
+        let id = ids[self.fault_rng.random_range(0..ids.len())];
+        if !self.survives_node_loss(id)? {
             return Ok(());
         }
-        self.say(|| format!("node {id} loses everything"));
-        let heir = self.add_node();
-        self.node(heir).seeds = ids.iter().copied().filter(|other| *other != id).collect();
-        self.take_away(id, Some(heir));
-        self.operator.gone.insert(id);
+        self.log(|| format!("node {id} is wiped"));
+        let replacement = self.add_node();
+        self.node(replacement).seeds = ids.iter().copied().filter(|other| *other != id).collect();
+        self.destroy_node(id, Some(replacement));
+        self.operator.wiped.insert(id);
         self.summary.wiped += 1;
-        let delay = self.chaos.random_range(0..1_000_000);
-        self.later(delay, Happening::Boot(heir));
+        let delay = self.fault_rng.random_range(0..1_000_000);
+        self.schedule_in(delay, SimEvent::Boot(replacement));
         Ok(())
     }
 }

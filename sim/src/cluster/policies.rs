@@ -1,13 +1,13 @@
-//! What administrators change while everything goes wrong: policies, what topics point at, where vnodes lie, a switch.
+//! The admin workload: policies, topic bindings, metadata rebalancing and a feature flag.
 //!
-//! Owns what they were told, and the judge of where copies lie in the end. They are there in every third seed, and draw
-//! from a stream of their own. Topics of records are given policies that only say where copies lie: what expires of them
-//! is the world `loss`'s.
+//! It runs in every third seed with its own RNG, tracks outcomes, and checks the final rack placement of
+//! replicas. Topics of the record workload get only placement policies, because the `loss` world covers
+//! retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::witness::CLUSTER_GROUP;
-use broker::{OfCluster, Policies, Request};
+use broker::test_hooks::CLUSTER_GROUP;
+use broker::{ClusterRequest, PolicyRequest, Request};
 use bytes::Bytes;
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Vnode;
@@ -16,22 +16,22 @@ use rand::{Rng, SeedableRng};
 use types::{NodeId, SegmentId, TopicName, VnodeId};
 
 use super::client::Op;
-use super::model::{Count, Told};
-use super::records::is_kept;
+use super::model::{Outcome, OutcomeCount};
+use super::records::is_record_topic;
 use super::world::World;
 use crate::invariants::inv_50::{RACK, rack};
 use crate::invariants::{Violation, ensure};
 
-/// The switch that every node can honour, but for those that wait for a rolling upgrade.
+/// A feature flag that all nodes support, except those awaiting a rolling upgrade.
 pub(super) const FLAG: &str = "simulated";
 
-/// What an administrator asks for.
+/// An admin request.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    /// Under a name that no other policy ever has.
+    /// Defines a policy. Policy names are never reused.
     Define(String, Policy),
     Delete(String, bool),
-    /// A topic, and which of those asked for it this is.
+    /// The topic, the index of this request among its bindings, and the policy name.
     Bind(String, usize, Option<String>),
     Rebalance,
     EnableFlag,
@@ -42,138 +42,154 @@ impl Change {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         match self {
             Self::Define(name, policy) => {
-                Request::Policies(Policies::Define { name: bytes(name), policy: policy.clone() })
+                Request::Policies(PolicyRequest::Define { name: bytes(name), policy: policy.clone() })
             }
             Self::Delete(name, force) => {
-                Request::Policies(Policies::Delete { name: bytes(name), force: *force })
+                Request::Policies(PolicyRequest::Delete { name: bytes(name), force: *force })
             }
-            Self::Bind(topic, _, name) => Request::Policies(Policies::Bind {
+            Self::Bind(topic, _, name) => Request::Policies(PolicyRequest::Bind {
                 topic: Some(bytes(topic)),
                 name: name.as_deref().map(bytes),
             }),
-            Self::Rebalance => Request::Cluster(OfCluster::Rebalance { dry_run: false }),
+            Self::Rebalance => Request::Cluster(ClusterRequest::Rebalance { dry_run: false }),
             Self::EnableFlag => {
-                Request::Cluster(OfCluster::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
+                Request::Cluster(ClusterRequest::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
             }
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Defined {
+struct PolicyHistory {
     policy: Policy,
-    defined: Count,
-    deleted: Count,
+    defined: OutcomeCount,
+    deleted: OutcomeCount,
 }
 
-/// One request to point a topic at something.
+/// One request to bind a topic to a policy, or to unbind it.
 #[derive(Debug)]
 struct Binding {
     name: Option<String>,
-    told: Told,
-    /// Those that were acknowledged before this one was asked for.
+    outcome: Outcome,
+    /// Indexes of the bindings acknowledged before this one was sent.
     replaces: Vec<usize>,
 }
 
-/// What administrators know.
+/// The state and model of the admin workload.
 #[derive(Debug)]
 pub(super) struct Administrators {
     rng: Option<SmallRng>,
-    policies: BTreeMap<String, Defined>,
+    policies: BTreeMap<String, PolicyHistory>,
     bindings: BTreeMap<String, Vec<Binding>>,
-    flag: Count,
+    flag: OutcomeCount,
 }
 
 impl Administrators {
     pub(super) fn new(seed: u64) -> Self {
         let rng = (seed % 3 == 2).then(|| SmallRng::seed_from_u64(seed ^ 0x706f_6c69_6369_6573));
-        Self { rng, policies: BTreeMap::new(), bindings: BTreeMap::new(), flag: Count::default() }
+        Self { rng, policies: BTreeMap::new(), bindings: BTreeMap::new(), flag: OutcomeCount::default() }
     }
 
-    /// What one of them asks for now, if anything.
+    /// Picks the next request, if any.
     fn sample(&mut self, topics: &[String]) -> Option<Change> {
         let rng = self.rng.as_mut()?;
         if topics.is_empty() || !rng.random_bool(0.15) {
             return None;
         }
-        let kept: Vec<&String> = topics.iter().filter(|topic| is_kept(topic)).collect();
-        let topic = match kept.len() {
-            count if count > 0 && rng.random_bool(0.5) => kept[rng.random_range(0..count)],
+        let record_topics: Vec<&String> = topics.iter().filter(|topic| is_record_topic(topic)).collect();
+        let topic = match record_topics.len() {
+            count if count > 0 && rng.random_bool(0.5) => record_topics[rng.random_range(0..count)],
             _ => &topics[rng.random_range(0..topics.len())],
         };
-        let fits = |known: &Defined| !is_kept(topic) || known.policy.bytes_max == Setting::Inherit;
+        let fits =
+            |history: &PolicyHistory| !is_record_topic(topic) || history.policy.bytes_max == Setting::Inherit;
         let names: Vec<&String> =
-            self.policies.iter().filter(|(_, it)| fits(it)).map(|(name, _)| name).collect();
+            self.policies.iter().filter(|(_, history)| fits(history)).map(|(name, _)| name).collect();
         let name = names.get(rng.random_range(0..=names.len())).map(|name| (*name).clone());
         Some(match (rng.random_range(0..20), name) {
             (0..2, _) => Change::Rebalance,
             (2, _) => Change::EnableFlag,
             (3..5, Some(name)) => Change::Delete(name, rng.random_bool(0.5)),
             (5..9, _) => {
-                let (name, policy) = (format!("p{}", self.policies.len()), some_policy(rng));
-                self.policies.insert(name.clone(), Defined { policy: policy.clone(), ..Defined::default() });
+                let (name, policy) = (format!("p{}", self.policies.len()), random_policy(rng));
+                self.policies.insert(
+                    name.clone(),
+                    PolicyHistory { policy: policy.clone(), ..PolicyHistory::default() },
+                );
                 Change::Define(name, policy)
             }
             (_, name) => {
-                let all = self.bindings.entry(topic.clone()).or_default();
-                let replaces = (0..all.len()).filter(|at| all[*at].told == Told::Done).collect();
-                all.push(Binding { name: name.clone(), told: Told::Unknown, replaces });
-                Change::Bind(topic.clone(), all.len() - 1, name)
+                let bindings = self.bindings.entry(topic.clone()).or_default();
+                let replaces =
+                    (0..bindings.len()).filter(|index| bindings[*index].outcome == Outcome::Acked).collect();
+                bindings.push(Binding { name: name.clone(), outcome: Outcome::Unknown, replaces });
+                Change::Bind(topic.clone(), bindings.len() - 1, name)
             }
         })
     }
 
-    pub(super) fn told(&mut self, change: &Change, told: Told) {
+    pub(super) fn record_outcome(&mut self, change: &Change, recorded: Outcome) {
         match change {
-            Change::Define(name, _) => self.policies.entry(name.clone()).or_default().defined.note(told),
-            Change::Delete(name, _) => self.policies.entry(name.clone()).or_default().deleted.note(told),
-            Change::Bind(topic, at, _) => self.bindings.entry(topic.clone()).or_default()[*at].told = told,
-            Change::EnableFlag => self.flag.note(told),
+            Change::Define(name, _) => {
+                self.policies.entry(name.clone()).or_default().defined.record(recorded)
+            }
+            Change::Delete(name, _) => {
+                self.policies.entry(name.clone()).or_default().deleted.record(recorded)
+            }
+            Change::Bind(topic, index, _) => {
+                self.bindings.entry(topic.clone()).or_default()[*index].outcome = recorded
+            }
+            Change::EnableFlag => self.flag.record(recorded),
             Change::Rebalance => {}
         }
     }
 
-    /// Judges the tables of a node that has everything.
+    /// Checks the metadata of a fully caught-up node.
     pub(super) fn check(
         &self,
         cluster: &Cluster,
         vnodes: &BTreeMap<VnodeId, &Vnode>,
     ) -> Result<(), Violation> {
-        let is_on = cluster.is_enabled(FLAG);
-        let may = if is_on { self.flag.may_have_been() } else { self.flag.sure == 0 };
-        ensure(may, "DURABILITY", || format!("the switch is on: {is_on}; {:?}", self.flag))?;
-        for (name, known) in &self.policies {
-            let may = match cluster.policy(name) {
+        let is_enabled = cluster.is_enabled(FLAG);
+        let is_valid = if is_enabled { self.flag.possibly_applied() } else { self.flag.acked == 0 };
+        ensure(is_valid, "DURABILITY", || format!("feature flag enabled: {is_enabled}; {:?}", self.flag))?;
+        for (name, history) in &self.policies {
+            let is_valid = match cluster.policy(name) {
                 Some(policy) => {
-                    *policy == known.policy && known.defined.may_have_been() && known.deleted.sure == 0
+                    *policy == history.policy
+                        && history.defined.possibly_applied()
+                        && history.deleted.acked == 0
                 }
-                None => known.defined.sure == 0 || known.deleted.may_have_been(),
+                None => history.defined.acked == 0 || history.deleted.possibly_applied(),
             };
-            ensure(may, "DURABILITY", || format!("policy {name} is {:?}; {known:?}", cluster.policy(name)))?;
+            ensure(is_valid, "DURABILITY", || {
+                format!("policy {name} is {:?}; {history:?}", cluster.policy(name))
+            })?;
         }
-        for (topic, all) in &self.bindings {
-            let key = TopicName::new(topic.as_bytes()).expect("clients make names of letters and digits");
+        for (topic, bindings) in &self.bindings {
+            let key = TopicName::new(topic.as_bytes()).expect("generated topic names are valid");
             let Some((_, row)) = vnodes.values().find_map(|vnode| vnode.topic_by_name(&key)) else {
                 continue;
             };
             let bound = row.policy.as_ref().map(|name| name.as_str());
-            let done = || all.iter().filter(|binding| binding.told == Told::Done);
-            let is_last = |(at, binding): (usize, &Binding)| {
-                binding.told != Told::Refused
+            let acked = || bindings.iter().filter(|binding| binding.outcome == Outcome::Acked);
+            let is_last = |(index, binding): (usize, &Binding)| {
+                binding.outcome != Outcome::Refused
                     && binding.name.as_deref() == bound
-                    && !done().any(|later| later.replaces.contains(&at))
+                    && !acked().any(|later| later.replaces.contains(&index))
             };
-            let may = all.iter().enumerate().any(is_last) || (bound.is_none() && done().count() == 0);
-            ensure(may, "DURABILITY", || format!("{topic} points at {bound:?}; {all:?}"))?;
+            let is_valid =
+                bindings.iter().enumerate().any(is_last) || (bound.is_none() && acked().count() == 0);
+            ensure(is_valid, "DURABILITY", || format!("{topic} is bound to {bound:?}; {bindings:?}"))?;
         }
         Ok(())
     }
 }
 
-fn some_policy(rng: &mut SmallRng) -> Policy {
+fn random_policy(rng: &mut SmallRng) -> Policy {
     let spread_by = match rng.random_range(0..6) {
         0 => Setting::Off,
-        // Which changes whenever a node starts.
+        // This attribute changes on every boot.
         1 => Setting::Value(Bytes::from_static(b"odd")),
         _ => Setting::Value(Bytes::from_static(RACK.as_bytes())),
     };
@@ -182,26 +198,31 @@ fn some_policy(rng: &mut SmallRng) -> Policy {
 }
 
 impl World {
-    /// An administrator may ask a node for something.
+    /// Occasionally sends an admin request.
     pub(super) fn administer(&mut self, id: NodeId) -> Result<(), Violation> {
         let topics: Vec<String> = self.model.topics.keys().cloned().collect();
         let Some(change) = self.administrators.sample(&topics) else { return Ok(()) };
-        // Any other refuses it.
+        // Only the leader of the cluster Raft group accepts a rebalance.
         let leader = self.leader(CLUSTER_GROUP).map(|(leader, _)| leader);
-        let asked = leader.filter(|leader| {
+        let target = leader.filter(|leader| {
             matches!(change, Change::Rebalance) && self.nodes[leader].paused_until <= self.now
         });
-        self.request(asked.unwrap_or(id), Op::Administer(change))
+        self.request(target.unwrap_or(id), Op::Administer(change))
     }
 
-    /// How a sealed segment lies in fewer racks than it could, if its topic's policy asks for that.
-    pub(super) fn crowded(&self, tables: &Vnode, segment: SegmentId, replicas: &[NodeId]) -> Option<String> {
+    /// Reports a sealed segment that spans fewer racks than possible although its policy spreads by rack.
+    pub(super) fn rack_spread_violation(
+        &self,
+        state: &Vnode,
+        segment: SegmentId,
+        replicas: &[NodeId],
+    ) -> Option<String> {
         let (leader, _) = self.leader(CLUSTER_GROUP)?;
-        let cluster = self.nodes[&leader].process.as_ref()?.node.cluster_tables();
-        let policy = cluster.policy(tables.topic(segment.range.topic)?.policy.as_ref()?.as_str())?;
+        let cluster = self.nodes[&leader].process.as_ref()?.node.cluster_metadata();
+        let policy = cluster.policy(state.topic(segment.range.topic)?.policy.as_ref()?.as_str())?;
         let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<BTreeSet<_>>().len();
-        let (has, could) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
-        (policy.spread_by == Setting::Value(Bytes::from_static(RACK.as_bytes())) && has < could)
-            .then(|| format!("{segment} lies in {has} racks on {replicas:?}, and could in {could}"))
+        let (actual, possible) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
+        (policy.spread_by == Setting::Value(Bytes::from_static(RACK.as_bytes())) && actual < possible)
+            .then(|| format!("{segment} spans {actual} racks on {replicas:?}, but could span {possible}"))
     }
 }

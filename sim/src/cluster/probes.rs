@@ -1,47 +1,47 @@
-//! What nobody should propose, proposed all the same: changes of the ring under fences that are over, commands of vnodes'
-//! leaders in terms that are over, and commands of a later version of the rules. Whatever comes of it is judged on every
-//! node.
+//! Invalid proposals: ring changes with a stale fence token, leader-only commands from a stale term, and
+//! commands from a future version. Every node is checked to have rejected them.
 
-use broker::witness::CLUSTER_GROUP;
+use broker::test_hooks::CLUSTER_GROUP;
 use bytes::Bytes;
-use metadata::cluster::{ChangeRing, Cluster, Command, CreateUser, PasswordHash, RingAct};
+use metadata::cluster::{ChangeRing, Cluster, Command, CreateUser, PasswordHash, RingAction};
 use metadata::vnode::CreateTopic;
 use rand::Rng;
 use types::{FenceToken, NodeId, Term, TopicId, VnodeId, WallTime};
 
-use super::detect::life_of;
-use super::world::{Happening, World};
+use super::failure_detector::boot_id_of;
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, c_13, inv_48, inv_49, inv_50};
 
-/// A change of the ring that was proposed under an old fence: members in an order in which nobody else places them.
+/// A placement proposed with a stale fence token. It is recognisable by a member order that no real placement
+/// uses.
 #[derive(Debug)]
-struct Old {
+struct StaleRingChange {
     fence: FenceToken,
-    /// Of the ring, if it were done.
+    /// The ring version that applying it would produce.
     version: u64,
     vnode: VnodeId,
     nodes: Vec<NodeId>,
 }
 
-/// What was proposed.
+/// The stale ring changes proposed so far.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    old: Vec<Old>,
+    stale: Vec<StaleRingChange>,
 }
 
 impl Probes {
-    /// Judges the cluster's tables as a node has them.
-    pub(super) fn judge(&self, tables: &Cluster) -> Result<(), Violation> {
-        inv_48::unchanged(tables.users().map(|(name, _)| name.as_str()))?;
-        for (id, node) in tables.nodes().filter(|(_, node)| node.incarnation.0 > 0) {
-            inv_50::of_this_life(id, life_of(node.incarnation), &node.attributes)?;
+    /// Checks one node's cluster metadata.
+    pub(super) fn check(&self, state: &Cluster) -> Result<(), Violation> {
+        inv_48::unchanged(state.users().map(|(name, _)| name.as_str()))?;
+        for (id, node) in state.nodes().filter(|(_, node)| node.incarnation.0 > 0) {
+            inv_50::check(id, boot_id_of(node.incarnation), &node.attributes)?;
         }
-        let Some(topology) = tables.topology() else { return Ok(()) };
-        for Old { fence, version, vnode, nodes } in &self.old {
+        let Some(topology) = state.topology() else { return Ok(()) };
+        for StaleRingChange { fence, version, vnode, nodes } in &self.stale {
             if *version == topology.version
                 && let Some(placed) = topology.placements.get(vnode)
             {
-                inv_49::refused(placed, nodes, *fence)?;
+                inv_49::stale_fence_rejected(placed, nodes, *fence)?;
             }
         }
         Ok(())
@@ -49,79 +49,81 @@ impl Probes {
 }
 
 impl World {
-    /// Something of that kind is proposed, and the next a little later.
+    /// Makes one invalid proposal and schedules the next.
     pub(super) fn probe(&mut self) -> Result<(), Violation> {
-        if self.healing || self.is_story {
+        if self.healing || self.is_scenario {
             return Ok(());
         }
         let next = self.rng.random_range(500_000..4_000_000);
-        self.later(next, Happening::Probe);
-        let Some(via) = self.some_ready() else { return Ok(()) };
+        self.schedule_in(next, SimEvent::Probe);
+        let Some(via) = self.random_ready_node() else { return Ok(()) };
         match self.rng.random_range(0..10) {
-            0..3 => self.propose_later(via),
-            3..6 => self.propose_unled(via),
-            _ => self.propose_old(via),
+            0..3 => self.propose_future_version(via),
+            3..6 => self.propose_stale_term(via),
+            _ => self.propose_stale_fence(via),
         }
     }
 
-    /// A topic is to be created by whoever led its vnode in a term that is over for everybody.
-    fn propose_unled(&mut self, via: NodeId) -> Result<(), Violation> {
+    /// Proposes a topic creation as the vnode leader of a term that all running replicas have left.
+    fn propose_stale_term(&mut self, via: NodeId) -> Result<(), Violation> {
         let vnodes: Vec<VnodeId> =
             self.groups_of(via).into_iter().filter(|group| *group != CLUSTER_GROUP).collect();
         let Some(vnode) = vnodes.get(self.rng.random_range(0..vnodes.len().max(1))).copied() else {
             return Ok(());
         };
-        let running = self.nodes.values().filter_map(|node| node.process.as_ref()?.node.replica(vnode));
-        // Whoever believes to lead may record it, and may believe so for a while after another leads.
+        let running = self.nodes.values().filter_map(|node| node.process.as_ref()?.node.raft_replica(vnode));
+        // A deposed leader may keep appending in its term for a while, so pick a term below all current ones.
         let oldest = running.map(|replica| replica.term().0).min().unwrap_or(0);
         if oldest < 2 {
             return Ok(());
         }
-        let led = Term(self.rng.random_range(1..oldest));
-        let name = format!("{}{}", c_13::NAME, self.number());
-        self.say(|| format!("{name} is to be created by whoever led {vnode} in {led:?}"));
+        let stale_term = Term(self.rng.random_range(1..oldest));
+        let name = format!("{}{}", c_13::NAME_PREFIX, self.next_number());
+        self.log(|| format!("proposing {name} as the leader of {vnode} in stale {stale_term:?}"));
         self.summary.probes += 1;
         let create = metadata::vnode::Command::CreateTopic(CreateTopic {
             name: Bytes::from(name),
-            id: TopicId(u128::from(self.number()) << 64 | 13),
+            id: TopicId(u128::from(self.next_number()) << 64 | 13),
             keyspace_bits: 8,
             key_hash: 1,
         });
-        self.act(via, |node, _, actions| node.propose_led(vnode, led, &create.encode(), actions))
+        self.drive_node(via, |node, _, actions| {
+            node.propose_as_leader(vnode, stale_term, &create.encode(), actions)
+        })
     }
 
-    fn propose_old(&mut self, via: NodeId) -> Result<(), Violation> {
-        let tables = self.process(via).node.cluster_tables();
-        let (now, Some(topology)) = (tables.lease().fence, tables.topology()) else { return Ok(()) };
-        let several = topology.placements.iter().filter(|(_, nodes)| nodes.len() > 1);
-        let several: Vec<(VnodeId, Vec<NodeId>)> =
-            several.map(|(vnode, nodes)| (*vnode, nodes.clone())).collect();
+    fn propose_stale_fence(&mut self, via: NodeId) -> Result<(), Violation> {
+        let state = self.process(via).node.cluster_metadata();
+        let (current_fence, Some(topology)) = (state.lease().fence, state.topology()) else { return Ok(()) };
+        let replicated = topology.placements.iter().filter(|(_, nodes)| nodes.len() > 1);
+        let replicated: Vec<(VnodeId, Vec<NodeId>)> =
+            replicated.map(|(vnode, nodes)| (*vnode, nodes.clone())).collect();
         let expected = topology.version;
-        if now.0 < 2 || several.is_empty() {
+        if current_fence.0 < 2 || replicated.is_empty() {
             return Ok(());
         }
-        let fence = FenceToken(self.rng.random_range(1..now.0));
-        let (vnode, mut nodes) = several[self.rng.random_range(0..several.len())].clone();
+        let fence = FenceToken(self.rng.random_range(1..current_fence.0));
+        let (vnode, mut nodes) = replicated[self.rng.random_range(0..replicated.len())].clone();
         nodes.rotate_left(1);
-        self.say(|| format!("{fence:?} is over, and under it {vnode} shall be on {nodes:?}"));
+        self.log(|| format!("proposing {vnode} on {nodes:?} with stale {fence:?}"));
         self.summary.probes += 1;
-        self.probes.old.push(Old { fence, version: expected + 1, vnode, nodes: nodes.clone() });
-        let act = RingAct::SetPlacement { vnode, nodes };
-        self.propose(via, Command::ChangeRing(ChangeRing { expected, fence, act }))
+        self.probes.stale.push(StaleRingChange { fence, version: expected + 1, vnode, nodes: nodes.clone() });
+        let action = RingAction::SetPlacement { vnode, nodes };
+        self.propose(via, Command::ChangeRing(ChangeRing { expected, fence, action }))
     }
 
-    fn propose_later(&mut self, via: NodeId) -> Result<(), Violation> {
-        let name = format!("{}{}", inv_48::NAME, self.number());
+    fn propose_future_version(&mut self, via: NodeId) -> Result<(), Violation> {
+        let name = format!("{}{}", inv_48::NAME_PREFIX, self.next_number());
         self.summary.probes += 1;
         let create = Command::CreateUser(CreateUser {
             user: Bytes::from(name),
-            hash: PasswordHash::new(b"$test$").expect("it has the form of one"),
+            hash: PasswordHash::new(b"$test$").expect("the hash is well formed"),
             permissions: metadata::cluster::Permissions::default(),
             role: None,
             at: WallTime(1),
         });
         let mut entry = create.encode().to_vec();
         entry[1] += 1;
-        self.act(via, |node, _, actions| node.propose_entry(&entry, actions))
+        self.drive_node(via, |node, _, actions| node.propose_entry(&entry, actions))
     }
 }

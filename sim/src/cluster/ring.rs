@@ -1,52 +1,51 @@
-//! The ring changes: what people wish for, and the judgement of what moves.
+//! Resharding requests and the checks on topic migration.
 //!
-//! Judged on the furthest tables of each vnode that anybody has shown so far:
-//! - INV-46: a topic that leaves a vnode is on another; INV-47: topics are created where they belong, and no place of
-//!   the ring is two vnodes' at once;
-//! - C-5: whenever no change is under way every vnode has the arc of the ring, and every topic is where the ring says;
-//! - no node removes a copy that the tables list.
+//! The checks use the newest state of each vnode observed on any node:
+//! - INV-46: a topic that leaves a vnode exists on another.
+//! - INV-47: topics are created on their owning vnode, and token ranges never overlap.
+//! - C-5: with no ring change in progress, token ranges and topic locations match the ring.
+//! - No node removes a replica that the metadata lists.
 
 use std::collections::BTreeMap;
 
-use broker::witness::CLUSTER_GROUP;
-use metadata::vnode::{Share, Vnode};
+use broker::test_hooks::CLUSTER_GROUP;
+use metadata::vnode::{Ownership, Vnode};
 use rand::Rng;
 use types::keyspace::KeyHash;
-use types::{NodeId, RaftIndex, RingArc, TopicId, VnodeId};
+use types::{NodeId, RaftIndex, TokenRange, TopicId, VnodeId};
 
 use super::client::Op;
 use super::world::World;
 use crate::invariants::{Violation, ensure, inv_46, inv_47};
 
-/// Most vnodes anybody wishes for; in one seed of eight three more.
+/// The largest vnode count requested. About one seed in eight adds three.
 const VNODES_MAX: u32 = 5;
 
-/// A vnode as it was seen furthest.
+/// The newest observed state of a vnode.
 #[derive(Debug, Default)]
-struct Seen {
+struct VnodeSnapshot {
     applied: RaftIndex,
-    share: Share,
+    ownership: Ownership,
     ring_version: u64,
-    /// With their names.
+    /// Topic names by id.
     topics: BTreeMap<TopicId, String>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Moves {
-    vnodes: BTreeMap<VnodeId, Seen>,
-    /// How far the cluster's tables were seen, and how many vnodes the ring had most.
-    cluster: RaftIndex,
-    vnodes_most: usize,
-    /// Changes of the ring that were seen to be over.
+pub(super) struct RingChecker {
+    vnodes: BTreeMap<VnodeId, VnodeSnapshot>,
+    /// The highest observed applied index of the cluster Raft group.
+    cluster_applied: RaftIndex,
+    vnodes_peak: usize,
+    /// Ring changes observed to finish.
     pub(super) changes: u64,
     was_pending: bool,
 }
 
-impl Moves {
-    /// Whether a vnode was seen last with a topic of that name.
+impl RingChecker {
+    /// Whether any vnode's newest state has a topic with this name.
     pub(super) fn lists(&self, name: &str) -> bool {
-        self.vnodes.values().any(|seen| seen.topics.values().any(|topic| topic == name))
+        self.vnodes.values().any(|snapshot| snapshot.topics.values().any(|topic| topic == name))
     }
 
     /// Whether the ring has ever begun to change.
@@ -54,29 +53,29 @@ impl Moves {
         self.changes > 0 || self.was_pending
     }
 
-    fn is_elsewhere(&self, topic: TopicId, left: VnodeId) -> bool {
-        self.vnodes.iter().any(|(vnode, seen)| *vnode != left && seen.topics.contains_key(&topic))
+    fn is_elsewhere(&self, topic: TopicId, source: VnodeId) -> bool {
+        self.vnodes.iter().any(|(vnode, snapshot)| *vnode != source && snapshot.topics.contains_key(&topic))
     }
 
-    fn arc(&self, vnode: VnodeId) -> Option<RingArc> {
-        match self.vnodes.get(&vnode)?.share {
-            Share::Arc(arc) => Some(arc),
-            Share::Whole | Share::Nothing => None,
+    fn token_range(&self, vnode: VnodeId) -> Option<TokenRange> {
+        match self.vnodes.get(&vnode)?.ownership {
+            Ownership::Tokens(token_range) => Some(token_range),
+            Ownership::All | Ownership::Nothing => None,
         }
     }
 }
 
 impl World {
-    /// Somebody wants another number of vnodes. Whoever leads the cluster's group is asked as often as not.
-    pub(super) fn wish_for_vnodes(&mut self) -> Result<(), Violation> {
+    /// Requests a random vnode count, usually from the leader of the cluster Raft group.
+    pub(super) fn request_reshard(&mut self) -> Result<(), Violation> {
         let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.process.is_some()).map(|(id, _)| *id).collect();
         if ids.is_empty() {
             return Ok(());
         }
-        let anybody = ids[self.rng.random_range(0..ids.len())];
-        let id = leader.filter(|_| self.rng.random_bool(0.8)).unwrap_or(anybody);
+        let random_node = ids[self.rng.random_range(0..ids.len())];
+        let id = leader.filter(|_| self.rng.random_bool(0.8)).unwrap_or(random_node);
         if self.now < self.nodes[&id].paused_until {
             return Ok(());
         }
@@ -84,148 +83,159 @@ impl World {
         self.request(id, Op::Reshard(to))
     }
 
-    /// Looks at a group's tables on a node, which have changed.
-    pub(super) fn look_at_moves(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
-        if group == CLUSTER_GROUP { self.look_at_ring(id) } else { self.look_at_topics(id, group) }
+    /// Runs the checks after a node applies entries of a Raft group.
+    pub(super) fn check_migrations(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+        if group == CLUSTER_GROUP { self.check_ring(id) } else { self.check_vnode_topics(id, group) }
     }
 
-    fn look_at_topics(&mut self, id: NodeId, vnode: VnodeId) -> Result<(), Violation> {
+    fn check_vnode_topics(&mut self, id: NodeId, vnode: VnodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
-        let Some(tables) = process.node.vnode_tables(vnode) else { return Ok(()) };
-        let before = self.moves.vnodes.remove(&vnode).unwrap_or_default();
-        if tables.applied() <= before.applied {
-            self.moves.vnodes.insert(vnode, before);
+        let Some(state) = process.node.vnode_metadata(vnode) else { return Ok(()) };
+        let before = self.ring.vnodes.remove(&vnode).unwrap_or_default();
+        if state.applied() <= before.applied {
+            self.ring.vnodes.insert(vnode, before);
             return Ok(());
         }
         let named = |(topic, row): (TopicId, &metadata::vnode::Topic)| (topic, row.name.as_str().to_owned());
-        let now = Seen {
-            applied: tables.applied(),
-            share: tables.arc(),
-            ring_version: tables.ring_version(),
-            topics: tables.topics().map(named).collect(),
+        let current = VnodeSnapshot {
+            applied: state.applied(),
+            ownership: state.ownership(),
+            ring_version: state.ring_version(),
+            topics: state.topics().map(named).collect(),
         };
-        // Of tables that come as a whole the share at each creation is not known.
-        let same_share = before.share == now.share && before.ring_version == now.ring_version;
-        for (topic, name) in now.topics.iter().filter(|(topic, _)| !before.topics.contains_key(topic)) {
-            let is_created = tables.topic(*topic).is_some_and(|row| row.arrived_by.is_none());
-            if is_created && same_share {
-                let place = KeyHash::Xxh32.of(name.as_bytes());
-                inv_47::created_inside(name, place, vnode, now.share, self.moves.vnodes_most)?;
+        // If ownership changed between observations, as with a snapshot, its value at each creation is
+        // unknown.
+        let same_ownership =
+            before.ownership == current.ownership && before.ring_version == current.ring_version;
+        for (topic, name) in current.topics.iter().filter(|(topic, _)| !before.topics.contains_key(topic)) {
+            let is_created = state.topic(*topic).is_some_and(|row| row.last_migration.is_none());
+            if is_created && same_ownership {
+                let token = KeyHash::Xxh32.of(name.as_bytes());
+                inv_47::created_on_owner(name, token, vnode, current.ownership, self.ring.vnodes_peak)?;
             }
         }
-        let gone: Vec<(TopicId, String)> =
-            before.topics.into_iter().filter(|(topic, _)| !now.topics.contains_key(topic)).collect();
-        self.moves.vnodes.insert(vnode, now);
-        for (topic, name) in gone {
-            let is_doomed = self.model.topics.get(&name).is_some_and(|topic| topic.is_doomed);
-            let is_elsewhere = is_doomed || self.moves.is_elsewhere(topic, vnode);
-            inv_46::still_somewhere(&name, vnode, is_elsewhere)?;
+        let removed: Vec<(TopicId, String)> =
+            before.topics.into_iter().filter(|(topic, _)| !current.topics.contains_key(topic)).collect();
+        self.ring.vnodes.insert(vnode, current);
+        for (topic, name) in removed {
+            let delete_requested = self.model.topics.get(&name).is_some_and(|topic| topic.delete_requested);
+            let is_elsewhere = delete_requested || self.ring.is_elsewhere(topic, vnode);
+            inv_46::check(&name, vnode, is_elsewhere)?;
         }
-        if let Some(arc) = self.moves.arc(vnode) {
-            for other in self.moves.vnodes.keys().filter(|other| **other != vnode) {
-                if let Some(other_arc) = self.moves.arc(*other) {
-                    inv_47::apart((vnode, arc), (*other, other_arc))?;
+        if let Some(token_range) = self.ring.token_range(vnode) {
+            for other in self.ring.vnodes.keys().filter(|other| **other != vnode) {
+                if let Some(other_range) = self.ring.token_range(*other) {
+                    inv_47::disjoint((vnode, token_range), (*other, other_range))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn look_at_ring(&mut self, id: NodeId) -> Result<(), Violation> {
+    fn check_ring(&mut self, id: NodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
-        let tables = process.node.cluster_tables();
-        let Some(topology) = tables.topology().filter(|_| tables.applied() > self.moves.cluster) else {
+        let state = process.node.cluster_metadata();
+        let Some(topology) = state.topology().filter(|_| state.applied() > self.ring.cluster_applied) else {
             return Ok(());
         };
-        let was_pending = std::mem::replace(&mut self.moves.was_pending, topology.pending.is_some());
-        self.moves.cluster = tables.applied();
-        self.moves.vnodes_most = self.moves.vnodes_most.max(topology.ring.len());
-        self.moves.changes += u64::from(was_pending && topology.pending.is_none());
+        let was_pending = std::mem::replace(&mut self.ring.was_pending, topology.pending.is_some());
+        self.ring.cluster_applied = state.applied();
+        self.ring.vnodes_peak = self.ring.vnodes_peak.max(topology.ring.len());
+        self.ring.changes += u64::from(was_pending && topology.pending.is_none());
         if topology.pending.is_some() {
             return Ok(());
         }
-        for (vnode, arc) in topology.ring.arcs() {
-            let Some(seen) = self.moves.vnodes.get(&vnode) else { continue };
-            // Told nothing yet, which it is before anybody serves.
-            let is_first = seen.share == Share::Whole;
-            ensure(is_first || seen.share == Share::Arc(arc), "C-5", || {
-                format!("no change is under way, and vnode {vnode} has {:?} and not {arc:?}", seen.share)
+        for (vnode, token_range) in topology.ring.token_ranges() {
+            let Some(snapshot) = self.ring.vnodes.get(&vnode) else { continue };
+            // The vnode has no token range yet. It gets one before any node becomes ready.
+            let is_unassigned = snapshot.ownership == Ownership::All;
+            ensure(is_unassigned || snapshot.ownership == Ownership::Tokens(token_range), "C-5", || {
+                format!(
+                    "vnode {vnode} owns {:?} instead of {token_range:?} with no ring change in progress",
+                    snapshot.ownership
+                )
             })?;
-            let stray = seen.topics.values().find(|name| !arc.covers(KeyHash::Xxh32.of(name.as_bytes())));
+            let stray =
+                snapshot.topics.values().find(|name| !token_range.covers(KeyHash::Xxh32.of(name.as_bytes())));
             ensure(stray.is_none(), "C-5", || {
-                format!("no change is under way, and vnode {vnode} has {stray:?}, outside {arc:?}")
+                format!(
+                    "vnode {vnode} holds {stray:?} outside {token_range:?} with no ring change in progress"
+                )
             })?;
         }
-        let strays = self.moves.vnodes.iter().filter(|(vnode, _)| topology.ring.token(**vnode).is_none());
-        for (vnode, seen) in strays {
-            ensure(seen.topics.is_empty(), "C-5", || {
-                format!("vnode {vnode} left the ring with {:?}", seen.topics)
+        let strays = self.ring.vnodes.iter().filter(|(vnode, _)| topology.ring.token(**vnode).is_none());
+        for (vnode, snapshot) in strays {
+            ensure(snapshot.topics.is_empty(), "C-5", || {
+                format!("vnode {vnode} left the ring with {:?}", snapshot.topics)
             })?;
         }
         Ok(())
     }
 
-    /// Whether some node knows that a vnode is off the ring. The tables that others still have of it are of no account.
+    /// Whether any node has seen the vnode leave the ring, which makes other nodes' state for it obsolete.
     fn has_left(&self, vnode: VnodeId) -> bool {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        processes.filter_map(|process| process.node.cluster_tables().topology()).any(|topology| {
-            let comes = topology.coming().is_some_and(|(coming, _)| coming == vnode);
-            vnode < topology.next_vnode && !comes && !topology.placements.contains_key(&vnode)
+        processes.filter_map(|process| process.node.cluster_metadata().topology()).any(|topology| {
+            let is_joining = topology.joining_vnode().is_some_and(|(joining, _)| joining == vnode);
+            vnode < topology.next_vnode && !is_joining && !topology.placements.contains_key(&vnode)
         })
     }
 
-    /// No node is about to remove a copy that the furthest tables list.
-    pub(super) fn look_at_removals(&self, id: NodeId) -> Result<(), Violation> {
+    /// Checks that a node is not removing a replica that the newest metadata lists.
+    pub(super) fn check_removals(&self, id: NodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         for segment in process.node.removals() {
-            let tables = |vnode: VnodeId| -> Option<&Vnode> {
+            let state = |vnode: VnodeId| -> Option<&Vnode> {
                 let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-                let tables = processes.filter_map(|process| process.node.vnode_tables(vnode));
-                tables.max_by_key(|tables| tables.applied())
+                let state = processes.filter_map(|process| process.node.vnode_metadata(vnode));
+                state.max_by_key(|state| state.applied())
             };
-            let listed = self.moves.vnodes.keys().filter(|vnode| !self.has_left(**vnode)).find(|vnode| {
-                tables(**vnode).is_some_and(|tables| {
-                    // A topic that moved may be deleted where it is, and still be listed where it was.
-                    let is_there = |topic: &metadata::vnode::Topic| {
-                        !self.model.topics.get(topic.name.as_str()).is_some_and(|told| told.is_doomed)
+            let listed = self.ring.vnodes.keys().filter(|vnode| !self.has_left(**vnode)).find(|vnode| {
+                state(**vnode).is_some_and(|state| {
+                    // A migrated topic may be deleted on its new vnode while the old one still lists it.
+                    let is_live = |topic: &metadata::vnode::Topic| {
+                        !self
+                            .model
+                            .topics
+                            .get(topic.name.as_str())
+                            .is_some_and(|history| history.delete_requested)
                     };
-                    tables.topic(segment.range.topic).is_some_and(is_there)
-                        && tables.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
+                    state.topic(segment.range.topic).is_some_and(is_live)
+                        && state.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
                 })
             });
             ensure(listed.is_none() || self.was_deleted(segment), "INV-46", || {
-                format!("node {id} removes its copy of {segment:?}, which vnode {listed:?} lists")
+                format!("node {id} is removing its replica of {segment:?}, which vnode {listed:?} lists")
             })?;
         }
         Ok(())
     }
 
-    /// A node serves, so every vnode of a ring of several was told what is its own.
-    pub(super) fn ready_is_told(&self, id: NodeId) -> Result<(), Violation> {
+    /// Checks that every vnode of a multi-vnode ring has its token range when a node becomes ready.
+    pub(super) fn check_token_ranges_assigned(&self, id: NodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
-        let Some(topology) = process.node.cluster_tables().topology() else {
-            return Err(Violation::new("INV-47", format!("node {id} serves before there is a ring")));
+        let Some(topology) = process.node.cluster_metadata().topology() else {
+            return Err(Violation::new("INV-47", format!("node {id} is ready before the ring exists")));
         };
-        let untold = topology
-            .ring
-            .iter()
-            .find(|(vnode, _)| self.moves.vnodes.get(vnode).is_none_or(|seen| seen.share == Share::Whole));
-        ensure(topology.ring.len() == 1 || untold.is_none(), "INV-47", || {
-            format!("node {id} serves before vnode {untold:?} was told what is its own")
+        let unassigned = topology.ring.iter().find(|(vnode, _)| {
+            self.ring.vnodes.get(vnode).is_none_or(|snapshot| snapshot.ownership == Ownership::All)
+        });
+        ensure(topology.ring.len() == 1 || unassigned.is_none(), "INV-47", || {
+            format!("node {id} is ready before vnode {unassigned:?} has a token range")
         })
     }
 
-    /// What keeps the vnodes from being those of the ring, on every node; `None` when nothing does.
-    pub(super) fn ring_unsettled(&self) -> Option<String> {
+    /// Describes a node that still hosts a vnode removed from the ring, if any.
+    pub(super) fn ring_blocker(&self) -> Option<String> {
         let (leader, _) = self.leader(CLUSTER_GROUP)?;
-        let topology = self.nodes[&leader].process.as_ref()?.node.cluster_tables().topology()?;
-        let gone =
+        let topology = self.nodes[&leader].process.as_ref()?.node.cluster_metadata().topology()?;
+        let removed =
             (0..topology.next_vnode.0).map(VnodeId).filter(|vnode| topology.ring.token(*vnode).is_none());
-        for vnode in gone {
-            let has = |node: &super::node::Node| {
+        for vnode in removed {
+            let hosts = |node: &super::node::Node| {
                 node.process.as_ref().is_some_and(|process| process.node.has_group(vnode))
             };
-            if let Some((id, _)) = self.nodes.iter().find(|(_, node)| has(node)) {
+            if let Some((id, _)) = self.nodes.iter().find(|(_, node)| hosts(node)) {
                 return Some(format!("node {id} has vnode {vnode}, which left the ring"));
             }
         }

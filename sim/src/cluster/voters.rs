@@ -1,177 +1,194 @@
-//! Members of groups, as whoever leads them has them, and who of them could be reached when (C-7).
+//! Tracks each Raft group's members and their reachability from its leader, to check C-7.
 //!
-//! A voter counts as reached from the leader while its process runs and has the group, and the leader hears it;
-//! and for a moment longer, because no leader can know earlier.
+//! A voter is reachable while its process runs, it hosts the group and its messages reach the leader. It
+//! counts as reachable slightly longer, because a leader cannot detect a failure instantly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::witness::CLUSTER_GROUP;
+use broker::test_hooks::CLUSTER_GROUP;
 use metadata::cluster::NodeState;
-use raft::{Part, Role};
+use raft::{MemberRole, Role};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-use super::heal::cluster_members;
+use super::heal::cluster_group_size;
 use super::world::World;
 use crate::invariants::{Violation, c_07};
 
-/// How long a leader may take a voter for there that is not, microseconds.
-const BELIEVED: u64 = 5_000_000;
-/// How long a change of members is on its way, microseconds.
-const STEP_TAKES: u64 = 500_000;
-/// How often it is looked who can be reached while nothing is applied, microseconds.
-const LOOK_EVERY: u64 = 20_000;
+/// How long a leader may consider a failed voter reachable, in microseconds.
+const DETECTION_DELAY: u64 = 5_000_000;
+/// How long a membership change may be in flight, in microseconds.
+const CHANGE_LATENCY: u64 = 500_000;
+/// Interval between reachability samples while no entries are applied, in microseconds.
+const SAMPLE_INTERVAL: u64 = 20_000;
 
-/// One group's members as a leader had them last.
+/// A Raft group's members as last observed on its leader.
 #[derive(Debug, Default)]
-struct Seen {
+struct ObservedMembers {
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
-    /// How far that leader had applied the group's log.
+    /// The leader's applied index for this group.
     applied: RaftIndex,
-    /// And the cluster's.
-    placed: RaftIndex,
+    /// The leader's applied index for the cluster Raft group.
+    cluster_applied: RaftIndex,
     term: Term,
-    at: u64,
-    /// The voters that could be reached when the change that is under way began.
-    began: Option<BTreeSet<NodeId>>,
-    /// How many were wanted, and until when.
-    wanted: BTreeMap<usize, u64>,
+    observed_at: u64,
+    /// The voters that were reachable when the current membership change began.
+    reachable_at_start: Option<BTreeSet<NodeId>>,
+    /// Recent target voter counts, each with the time it last applied.
+    recent_targets: BTreeMap<usize, u64>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Voters {
-    groups: BTreeMap<VnodeId, Seen>,
-    /// When a node could be reached last by whoever leads a group.
-    reached: BTreeMap<(VnodeId, NodeId), u64>,
-    /// When it could not.
-    missed: BTreeMap<(VnodeId, NodeId), u64>,
-    /// When something of the first node came to the second last.
-    heard: BTreeMap<(NodeId, NodeId), u64>,
+pub(super) struct VoterChecker {
+    groups: BTreeMap<VnodeId, ObservedMembers>,
+    /// When each member was last reachable from its group's leader.
+    reachable_at: BTreeMap<(VnodeId, NodeId), u64>,
+    /// When each member was last unreachable from its group's leader.
+    unreachable_at: BTreeMap<(VnodeId, NodeId), u64>,
+    /// Time of the last delivery for each (sender, receiver).
+    last_message_at: BTreeMap<(NodeId, NodeId), u64>,
 }
 
-impl Voters {
-    /// A link that carries for a moment brings all it held, and may be cut again before anybody looks.
-    pub(super) fn hear(&mut self, from: NodeId, by: NodeId, now: u64) {
-        self.heard.insert((from, by), now);
+impl VoterChecker {
+    /// Records a delivery. A flapping link can deliver its buffered messages and be cut again between two
+    /// samples.
+    pub(super) fn on_message(&mut self, from: NodeId, to: NodeId, now: u64) {
+        self.last_message_at.insert((from, to), now);
     }
 
-    fn of(&self, group: VnodeId, voters: &BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
-        let is_reached =
-            |node: &&NodeId| self.reached.get(&(group, **node)).is_some_and(|at| at + BELIEVED >= now);
-        voters.iter().filter(is_reached).copied().collect()
+    fn recently_reachable(&self, group: VnodeId, voters: &BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
+        let is_reachable = |node: &&NodeId| {
+            self.reachable_at.get(&(group, **node)).is_some_and(|at| at + DETECTION_DELAY >= now)
+        };
+        voters.iter().filter(is_reachable).copied().collect()
     }
 }
 
 impl World {
-    /// Looks at the members of a group that a node leads.
-    pub(super) fn look_at_voters(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+    /// Checks C-7 for a Raft group that node `id` leads.
+    pub(super) fn check_voters(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
-        let Some(replica) = process.node.replica(group) else { return Ok(()) };
+        let Some(replica) = process.node.raft_replica(group) else { return Ok(()) };
         let (now, applied, term) = (self.now, replica.applied(), replica.term());
-        let placed = process.node.cluster_tables().applied();
-        if self.voters.groups.get(&group).is_some_and(|seen| {
-            (seen.applied, seen.placed) == (applied, placed) && now < seen.at + LOOK_EVERY
+        let cluster_applied = process.node.cluster_metadata().applied();
+        if self.voters.groups.get(&group).is_some_and(|observed| {
+            (observed.applied, observed.cluster_applied) == (applied, cluster_applied)
+                && now < observed.observed_at + SAMPLE_INTERVAL
         }) {
             return Ok(());
         }
-        let with = |wanted: Part| {
-            let parts = replica.members().iter().filter(move |(_, part)| *part == wanted);
-            parts.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
+        let with_role = |role: MemberRole| {
+            let members = replica.members().iter().filter(move |(_, member_role)| *member_role == role);
+            members.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
         };
-        let (voters, learners) = (with(Part::Voter), with(Part::Learner));
-        self.look_at_reach(id, group);
-        let Some(wanted) = self.wanted(id, group) else { return Ok(()) };
-        // Who leads anew may have to apply what another leader did already: its members are those of earlier.
-        if self.voters.groups.get(&group).is_some_and(|seen| applied < seen.applied) {
+        let (voters, learners) = (with_role(MemberRole::Voter), with_role(MemberRole::Learner));
+        self.sample_reachability(id, group);
+        let Some(target) = self.target_voters(id, group) else { return Ok(()) };
+        // A new leader may not have applied its predecessor's changes yet, so its membership is stale.
+        if self.voters.groups.get(&group).is_some_and(|observed| applied < observed.applied) {
             return Ok(());
         }
-        let mut seen = self.voters.groups.remove(&group).unwrap_or_default();
-        seen.wanted.insert(wanted, now);
-        seen.wanted.retain(|_, until| *until + BELIEVED >= now);
-        let changed = seen.voters != voters || seen.learners != learners;
+        let mut observed = self.voters.groups.remove(&group).unwrap_or_default();
+        observed.recent_targets.insert(target, now);
+        observed.recent_targets.retain(|_, until| *until + DETECTION_DELAY >= now);
+        let changed = observed.voters != voters || observed.learners != learners;
         if changed {
-            self.say(|| {
+            self.log(|| {
                 format!(
-                    "node {id} has the members of {group}: {voters:?}, learners {learners:?}, of {wanted}"
+                    "node {id} sees {group} with voters {voters:?}, learners {learners:?}, target {target}"
                 )
             });
         }
-        let mut began = seen.began;
-        if changed && began.is_none() {
-            began = Some(self.voters.of(group, &seen.voters, now));
+        let mut reachable_at_start = observed.reachable_at_start;
+        if changed && reachable_at_start.is_none() {
+            reachable_at_start = Some(self.voters.recently_reachable(group, &observed.voters, now));
         }
-        let after = self.voters.of(group, &voters, now);
-        // Whom this leader cannot reach any more it may take for gone: another may have known more a moment ago.
-        // Or one that came back while the step was on its way.
-        let was_there =
-            |node: &NodeId| self.voters.missed.get(&(group, *node)).is_none_or(|at| at + STEP_TAKES < now);
-        let left = seen.voters.difference(&voters).copied().filter(was_there);
-        let left: BTreeSet<NodeId> =
-            left.filter(|node| self.reaches(id, *node, group) && self.is_reachable(id, *node)).collect();
-        // One that was taken off the list by force lost everything a moment ago.
-        let tables = self.nodes[&id].process.as_ref().map(|process| process.node.cluster_tables());
-        let left = left.iter().find(|node| tables.is_some_and(|tables| tables.node(**node).is_some()));
-        // A new leader has no say in a step that it finds in its log, however long ago that was proposed.
-        if let (Some(before), Some(left)) = (&began, left)
-            && seen.term == term
+        let after = self.voters.recently_reachable(group, &voters, now);
+        // The leader may remove a voter it cannot reach, even if an earlier leader just could. It may also
+        // remove one that came back while the change was in flight.
+        let stayed_reachable = |node: &NodeId| {
+            self.voters.unreachable_at.get(&(group, *node)).is_none_or(|at| at + CHANGE_LATENCY < now)
+        };
+        let removed = observed.voters.difference(&voters).copied().filter(stayed_reachable);
+        let removed: BTreeSet<NodeId> =
+            removed.filter(|node| self.reaches(id, *node, group) && self.is_reachable(id, *node)).collect();
+        // Ignore force-removed nodes, which have just been wiped.
+        let state = self.nodes[&id].process.as_ref().map(|process| process.node.cluster_metadata());
+        let removed = removed.iter().find(|node| state.is_some_and(|state| state.node(**node).is_some()));
+        // A new leader cannot veto a change it finds in its log, however old.
+        if let (Some(before), Some(removed)) = (&reachable_at_start, removed)
+            && observed.term == term
         {
             self.summary.voters_left += 1;
-            // Whom a fault took away since is not missing by the change.
-            let before = self.voters.of(group, before, now);
-            // The step may have been proposed when fewer were wanted: a node joined since.
-            let least = seen.wanted.keys().next().copied().unwrap_or(wanted);
-            c_07::enough((group, *left), &before, &after, least)?;
+            // Voters lost to a fault since then do not count against the change.
+            let before = self.voters.recently_reachable(group, before, now);
+            // The target may have been lower when the change was proposed, if a node has joined since.
+            let target_min = observed.recent_targets.keys().next().copied().unwrap_or(target);
+            c_07::enough_reachable_voters((group, *removed), &before, &after, target_min)?;
         }
-        if learners.is_empty() && voters.len() == wanted {
-            began = None;
+        if learners.is_empty() && voters.len() == target {
+            reachable_at_start = None;
         }
         self.voters.groups.insert(
             group,
-            Seen { voters, learners, applied, placed, term, at: now, began, wanted: seen.wanted },
+            ObservedMembers {
+                voters,
+                learners,
+                applied,
+                cluster_applied,
+                term,
+                observed_at: now,
+                reachable_at_start,
+                recent_targets: observed.recent_targets,
+            },
         );
         Ok(())
     }
 
-    /// Notes whom a leader reaches; also one that is not ready yet, since it believes later what it hears now.
-    pub(super) fn look_at_reach(&mut self, id: NodeId, group: VnodeId) {
+    /// Records which members a leader can reach. This includes a leader that is not ready yet, because it
+    /// later acts on what it receives now.
+    pub(super) fn sample_reachability(&mut self, id: NodeId, group: VnodeId) {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
-        let Some(replica) = process.and_then(|process| process.node.replica(group)) else { return };
-        // A learner that was there a moment ago is believed in as a voter.
+        let Some(replica) = process.and_then(|process| process.node.raft_replica(group)) else { return };
+        // Include learners, whose recent reachability carries over when they are promoted.
         for node in replica.members().iter().map(|(member, _)| member.node).collect::<Vec<_>>() {
             if self.reaches(id, node, group) {
-                self.voters.reached.insert((group, node), self.now);
+                self.voters.reachable_at.insert((group, node), self.now);
             } else {
-                self.voters.missed.insert((group, node), self.now);
-                if let Some(heard) =
-                    self.voters.heard.get(&(node, id)).filter(|_| self.takes_part(node, group))
+                self.voters.unreachable_at.insert((group, node), self.now);
+                if let Some(last_message_at) = self
+                    .voters
+                    .last_message_at
+                    .get(&(node, id))
+                    .filter(|_| self.has_live_replica(node, group))
                 {
-                    let reached = self.voters.reached.entry((group, node)).or_default();
-                    *reached = (*reached).max(*heard);
+                    let reachable_at = self.voters.reachable_at.entry((group, node)).or_default();
+                    *reachable_at = (*reachable_at).max(*last_message_at);
                 }
             }
         }
     }
 
-    /// How many voters a group shall have, as a node has the tables; `None` for one that is on its way out.
-    fn wanted(&self, id: NodeId, group: VnodeId) -> Option<usize> {
-        let tables = self.nodes.get(&id)?.process.as_ref()?.node.cluster_tables();
+    /// Returns a group's target voter count according to a node's metadata, or `None` if the group is being
+    /// removed.
+    fn target_voters(&self, id: NodeId, group: VnodeId) -> Option<usize> {
+        let state = self.nodes.get(&id)?.process.as_ref()?.node.cluster_metadata();
         if group == CLUSTER_GROUP {
-            // One that has not said a word yet need not come, and may.
-            let active = tables.nodes().filter(|(_, node)| node.state == NodeState::Active).count();
-            return Some(cluster_members(active));
+            // Count only active nodes. A node that is still joining may or may not become a member.
+            let active = state.nodes().filter(|(_, node)| node.state == NodeState::Active).count();
+            return Some(cluster_group_size(active));
         }
-        tables.topology()?.placements.get(&group).map(Vec::len)
+        state.topology()?.placements.get(&group).map(Vec::len)
     }
 
     /// Whether a leader can reach a member of its group.
     fn reaches(&self, leader: NodeId, node: NodeId, group: VnodeId) -> bool {
-        self.takes_part(node, group) && (node == leader || self.is_heard(node, leader))
+        self.has_live_replica(node, group) && (node == leader || self.can_deliver(node, leader))
     }
 
-    fn takes_part(&self, node: NodeId, group: VnodeId) -> bool {
+    fn has_live_replica(&self, node: NodeId, group: VnodeId) -> bool {
         let process = self.nodes.get(&node).and_then(|node| node.process.as_ref());
-        let replica = process.and_then(|process| process.node.replica(group));
+        let replica = process.and_then(|process| process.node.raft_replica(group));
         replica.is_some_and(|replica| replica.role() != Role::Stopped)
     }
 }

@@ -1,9 +1,9 @@
-//! Time, and what happens when.
+//! World state, the virtual clock and the event queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::AskId;
+use broker::RpcId;
 use peer::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,70 +11,70 @@ use storage::disk::Completion;
 use types::NodeId;
 
 use super::client::Clients;
-use super::least::Kind;
+use super::consistency::ConsistencyChecker;
+use super::member_status::StatusReports;
 use super::model::Model;
-use super::network::{Network, Parcel};
+use super::network::{Network, Packet};
 use super::node::Node;
 use super::operator::Operator;
 use super::policies::Administrators;
 use super::probes::Probes;
 use super::records::Records;
-use super::ring::Moves;
-use super::standing::Told;
+use super::ring::RingChecker;
+use super::shrink::FaultKind;
 use super::upgrade::Upgrade;
-use super::views::Views;
-use super::voters::Voters;
+use super::voters::VoterChecker;
 use super::{Options, Summary};
 use crate::invariants::{Violation, ensure};
 use crate::outcome;
 
-/// Happenings in one run: far more than any seed has. Nodes that keep themselves busy are found by it.
-const HAPPENINGS_MAX: u64 = 3_000_000;
+/// Event limit for detecting livelock, far above what any healthy run needs.
+const EVENTS_MAX: u64 = 3_000_000;
 
-/// One process of a node.
-pub(super) type Life = (NodeId, u64);
+/// One process of a node, as (node id, boot id).
+pub(super) type ProcessId = (NodeId, u64);
 
-/// Something that will happen. What belongs to a process that is gone by then is dropped when its turn comes.
+/// A scheduled event. Events for a process that has since ended are dropped.
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     Boot(NodeId),
-    /// Somebody sees to a node that takes no more writes.
-    Restart(Life),
-    /// Its disks have room and speed again, and nobody does anything else.
-    Calm(Life),
-    Wake(Life, u64),
-    /// A burst of events is over.
-    Flush(Life),
-    DiskStep(Life, usize),
-    DiskDone(Life, usize, Completion),
+    /// The operator clears a node's disk faults and may restart it.
+    Restart(ProcessId),
+    /// A full or slow disk recovers without a restart.
+    ClearDiskFaults(ProcessId),
+    Wake(ProcessId, u64),
+    /// The current event batch ends.
+    Flush(ProcessId),
+    DiskStep(ProcessId, usize),
+    DiskDone(ProcessId, usize, Completion),
     Dial,
-    Up(Life, NodeId, u64),
-    Down(Life, NodeId, u64),
-    Deliver(Life, NodeId, u64, Parcel),
-    Late(Life, AskId),
-    /// Whoever is connected notices when nothing has come for a while.
-    Silence(NodeId, NodeId, u64),
-    /// Clients ask for something.
-    Ask,
+    Connected(ProcessId, NodeId, u64),
+    Disconnected(ProcessId, NodeId, u64),
+    Deliver(ProcessId, NodeId, u64, Packet),
+    RpcTimeout(ProcessId, RpcId),
+    /// A connection breaks if its link is still cut.
+    IdleTimeout(NodeId, NodeId, u64),
+    /// The metadata workload sends a request.
+    ClientTick,
     /// Clients write and read records.
-    Records,
-    /// Consumers read as groups.
-    Consume,
-    /// Several faults come together.
-    Plot,
-    /// People change the cluster.
-    Operate,
-    /// Every node looks who is there.
-    Detect,
-    /// Somebody proposes what is to be refused.
+    RecordsTick,
+    /// A consumer group member takes its next action.
+    ConsumerTick,
+    /// The next step of a targeted fault sequence.
+    TargetedFault,
+    /// The operator may add, drain or remove a node.
+    OperatorTick,
+    /// Every node probes its peers.
+    FailureDetectorTick,
+    /// A node makes a proposal that must be rejected.
     Probe,
-    /// A node is asked to hand over and go.
-    Leave(Life),
-    /// It has, or has had time enough to.
-    Gone(Life),
-    /// The weather changes.
-    Weather,
-    /// Links flap.
+    /// A node begins a graceful shutdown.
+    StartShutdown(ProcessId),
+    /// A graceful shutdown finished or timed out.
+    FinishShutdown(ProcessId),
+    /// The fault schedule advances.
+    ChangeFaults,
+    /// Links flap this many more times.
     Flap(u32),
 }
 
@@ -82,22 +82,22 @@ pub(super) enum Happening {
 pub(super) struct World {
     pub(super) options: Options,
     pub(super) seed: u64,
-    /// Of clients and people.
+    /// Drives the clients and the operator.
     pub(super) rng: SmallRng,
-    /// Of faults.
-    pub(super) chaos: SmallRng,
-    /// Of how what nodes hear falls into bursts.
-    pub(super) pace: SmallRng,
-    /// Microseconds since the beginning.
+    /// Drives faults.
+    pub(super) fault_rng: SmallRng,
+    /// Drives the grouping of events into batches.
+    pub(super) batch_rng: SmallRng,
+    /// Virtual time in microseconds.
     pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Box<Happening>>,
-    happened: u64,
+    queue: BTreeMap<(u64, u64), Box<SimEvent>>,
+    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) network: Network,
-    pub(super) views: Views,
-    pub(super) voters: Voters,
-    pub(super) moves: Moves,
-    pub(super) standing: Told,
+    pub(super) consistency: ConsistencyChecker,
+    pub(super) voters: VoterChecker,
+    pub(super) ring: RingChecker,
+    pub(super) status_reports: StatusReports,
     pub(super) clients: Clients,
     pub(super) model: Model,
     pub(super) operator: Operator,
@@ -106,17 +106,17 @@ pub(super) struct World {
     pub(super) probes: Probes,
     pub(super) records: Records,
     pub(super) setup: Setup,
-    /// Of happenings, nodes, connections, requests and names.
-    pub(super) numbers: u64,
+    /// Counter shared by events, nodes, connections, requests and generated names.
+    pub(super) last_number: u64,
     pub(super) healing: bool,
-    /// Nothing goes wrong but what a story orders.
-    pub(super) is_story: bool,
-    /// Answers that nobody waits for any more.
-    pub(super) overheard: Vec<(NodeId, Message)>,
+    /// Random faults and workloads are off, because a scenario scripts the run.
+    pub(super) is_scenario: bool,
+    /// RPC replies that matched no pending request.
+    pub(super) unmatched_replies: Vec<(NodeId, Message)>,
     pub(super) summary: Summary,
 }
 
-/// What is the same for all nodes of one run.
+/// Settings shared by all nodes of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
     pub(super) vnodes: u32,
@@ -125,15 +125,15 @@ pub(super) struct Setup {
     pub(super) snapshot_entries: u64,
     pub(super) log_file_bytes: u64,
     pub(super) nodes_max: usize,
-    /// What nodes hear within so many microseconds may belong to one burst; 0 when each event is one.
-    pub(super) burst_micros: u64,
+    /// Maximum length of an event batch in microseconds. 0 flushes after every event.
+    pub(super) batch_micros: u64,
 }
 
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x636c_7573_7465_7200);
-        let chaos = SmallRng::seed_from_u64(seed.rotate_left(29) ^ 0x7765_6174_6865_7200);
-        let mut pace = pace(seed);
+        let fault_rng = SmallRng::seed_from_u64(seed.rotate_left(29) ^ 0x7765_6174_6865_7200);
+        let mut batch_rng = batch_rng(seed);
         let setup = Setup {
             vnodes: [1, 1, 2, 3][rng.random_range(0..4)],
             vnode_replicas: [3, 3, 3, 5][rng.random_range(0..4)],
@@ -141,35 +141,35 @@ impl World {
             snapshot_entries: [10, 40, 1_000_000][rng.random_range(0..3)],
             log_file_bytes: [16 * 1024, 256 * 1024][rng.random_range(0..2)],
             nodes_max: rng.random_range(4..=7),
-            burst_micros: [0, 30, 300, 3000][pace.random_range(0..4)],
+            batch_micros: [0, 30, 300, 3000][batch_rng.random_range(0..4)],
         };
         let count = [1, 2, 3, 3, 3, 4, 5][rng.random_range(0..7)];
-        Self::with(seed, options, setup, rng, chaos, count)
+        Self::with_setup(seed, options, setup, rng, fault_rng, count)
     }
 
-    pub(super) fn with(
+    pub(super) fn with_setup(
         seed: u64,
         options: Options,
         setup: Setup,
         rng: SmallRng,
-        chaos: SmallRng,
+        fault_rng: SmallRng,
         count: usize,
     ) -> Self {
         let mut world = Self {
             options,
             seed,
             rng,
-            chaos,
-            pace: pace(!seed),
+            fault_rng,
+            batch_rng: batch_rng(!seed),
             now: 1,
             queue: BTreeMap::new(),
-            happened: 0,
+            event_count: 0,
             nodes: BTreeMap::new(),
             network: Network::new(),
-            views: Views::default(),
-            voters: Voters::default(),
-            moves: Moves::default(),
-            standing: Told::default(),
+            consistency: ConsistencyChecker::default(),
+            voters: VoterChecker::default(),
+            ring: RingChecker::default(),
+            status_reports: StatusReports::default(),
             clients: Clients::default(),
             model: Model::default(),
             operator: Operator::default(),
@@ -178,14 +178,14 @@ impl World {
             probes: Probes::default(),
             records: Records::default(),
             setup,
-            numbers: 0,
+            last_number: 0,
             healing: false,
-            is_story: false,
-            overheard: Vec::new(),
+            is_scenario: false,
+            unmatched_replies: Vec::new(),
             summary: Summary::default(),
         };
-        if options.part.lacks(Kind::Bursts) {
-            world.setup.burst_micros = 0;
+        if options.scope.excludes(FaultKind::Batching) {
+            world.setup.batch_micros = 0;
         }
         for _ in 0..count {
             world.add_node();
@@ -196,168 +196,172 @@ impl World {
     pub(super) fn summary(&self) -> Summary {
         let disks = self.nodes.values().flat_map(|node| &node.disks);
         let disks = disks.fold(0, |sum: u64, disk| sum.rotate_left(1) ^ disk.trace_hash());
-        let healing = self.summary.healing;
+        let heal_micros = self.summary.heal_micros;
         Summary {
-            ring_changes: self.moves.changes,
+            ring_changes: self.ring.changes,
             micros: self.now,
             trace: self.summary.trace ^ disks,
-            healing,
+            heal_micros,
             ..self.summary
         }
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
-        outcome::say(self.options.verbose, self.now, line);
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
+        outcome::log(self.options.verbose, self.now, line);
     }
 
-    /// Mixes something that happened into the run's digest.
-    pub(super) fn note(&mut self, what: u64) {
-        self.summary.trace = outcome::mixed(self.summary.trace, what, self.now);
+    /// Mixes a value into the trace digest.
+    pub(super) fn mix_trace(&mut self, value: u64) {
+        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
     }
 
-    /// A number nothing had before.
-    pub(super) fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    /// Returns a number that is unique within the run.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
     }
 
-    pub(super) fn later(&mut self, delay: u64, happening: Happening) {
-        self.at(self.now + delay, happening);
+    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    pub(super) fn at(&mut self, at: u64, happening: Happening) {
-        let number = self.number();
-        self.queue.insert((at, number), Box::new(happening));
+    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
+        let number = self.next_number();
+        self.queue.insert((at, number), Box::new(event));
     }
 
     pub(super) fn ids(&self) -> Vec<NodeId> {
         self.nodes.keys().copied().collect()
     }
 
-    /// The part of the run in which things go wrong.
-    pub(super) fn live(&mut self) -> Result<(), Violation> {
+    /// Runs the workload under random faults.
+    pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         self.upgrade = Upgrade::new(self.seed, self.ids());
         self.boot_all();
         let first = self.rng.random_range(2_000_000..8_000_000);
-        self.later(1_000_000, Happening::Ask);
-        self.begin_records();
-        self.begin_plots();
-        self.later(first, Happening::Operate);
-        self.later(first, Happening::Weather);
-        self.later(first, Happening::Probe);
+        self.schedule_in(1_000_000, SimEvent::ClientTick);
+        self.start_record_workload();
+        self.start_targeted_faults();
+        self.schedule_in(first, SimEvent::OperatorTick);
+        self.schedule_in(first, SimEvent::ChangeFaults);
+        self.schedule_in(first, SimEvent::Probe);
         let end = self.rng.random_range(20_000_000..60_000_000);
-        self.run_until(end.min(self.options.part.until.unwrap_or(u64::MAX)))
+        self.run_until(end.min(self.options.scope.until.unwrap_or(u64::MAX)))
     }
 
     pub(super) fn boot_all(&mut self) {
         for id in self.ids() {
-            let delay = self.chaos.random_range(0..500_000);
-            self.later(delay, Happening::Boot(id));
+            let delay = self.fault_rng.random_range(0..500_000);
+            self.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.later(1000, Happening::Dial);
-        self.later(400_000, Happening::Detect);
+        self.schedule_in(1000, SimEvent::Dial);
+        self.schedule_in(400_000, SimEvent::FailureDetectorTick);
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
         while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
-            let ((at, _), happening) = next.remove_entry();
+            let ((at, _), event) = next.remove_entry();
             self.now = at;
-            self.happened += 1;
-            ensure(self.happened < HAPPENINGS_MAX, "LIVENESS", || "the nodes never come to rest".to_owned())?;
-            self.happen(*happening)?;
+            self.event_count += 1;
+            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || {
+                "event limit exceeded; the nodes never go idle".to_owned()
+            })?;
+            self.dispatch(*event)?;
         }
         self.now = end;
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), Violation> {
-        self.meet_ambush(&happening);
-        // A process that stands still takes everything later, in order.
-        if let Some(life) = of_process(&happening) {
-            match self.nodes.get(&life.0) {
-                Some(node) if node.life == life.1 && node.process.is_some() => {
+    fn dispatch(&mut self, event: SimEvent) -> Result<(), Violation> {
+        self.trigger_armed_fault(&event);
+        // Defer the events of a paused process, preserving their order.
+        if let Some(process_id) = target_process(&event) {
+            match self.nodes.get(&process_id.0) {
+                Some(node) if node.boot_id == process_id.1 && node.process.is_some() => {
                     if self.now < node.paused_until {
                         let at = node.paused_until;
-                        self.at(at, happening);
+                        self.schedule_at(at, event);
                         return Ok(());
                     }
                 }
                 Some(_) | None => return Ok(()),
             }
         }
-        match happening {
-            Happening::Boot(id) => self.boot(id),
-            Happening::Restart((id, _)) => self.restart(id),
-            Happening::Calm((id, _)) => {
-                self.calm_disks(id);
+        match event {
+            SimEvent::Boot(id) => self.boot(id),
+            SimEvent::Restart((id, _)) => self.restart(id),
+            SimEvent::ClearDiskFaults((id, _)) => {
+                self.clear_disk_faults(id);
                 Ok(())
             }
-            Happening::Wake((id, _), at) => self.wake(id, at),
-            Happening::Flush((id, _)) => self.flush(id),
-            Happening::DiskStep((id, _), volume) => self.disk_step(id, volume),
-            Happening::DiskDone((id, _), volume, done) => self.disk_done(id, volume, done),
-            Happening::Dial => self.dial(),
-            Happening::Up((id, _), other, number) => self.up(id, other, number),
-            Happening::Down((id, _), other, number) => self.down(id, other, number),
-            Happening::Deliver((id, _), from, number, parcel) => self.deliver(id, from, number, parcel),
-            Happening::Late((id, _), ask) => self.late(id, ask),
-            Happening::Silence(a, b, number) => {
-                self.silence(a, b, number);
+            SimEvent::Wake((id, _), at) => self.wake(id, at),
+            SimEvent::Flush((id, _)) => self.flush(id),
+            SimEvent::DiskStep((id, _), volume) => self.disk_step(id, volume),
+            SimEvent::DiskDone((id, _), volume, completion) => {
+                self.on_disk_completion(id, volume, completion)
+            }
+            SimEvent::Dial => self.dial(),
+            SimEvent::Connected((id, _), other, number) => self.on_connected(id, other, number),
+            SimEvent::Disconnected((id, _), other, number) => self.on_disconnected(id, other, number),
+            SimEvent::Deliver((id, _), from, number, packet) => self.deliver(id, from, number, packet),
+            SimEvent::RpcTimeout((id, _), rpc_id) => self.on_rpc_timeout(id, rpc_id),
+            SimEvent::IdleTimeout(a, b, number) => {
+                self.on_idle_timeout(a, b, number);
                 Ok(())
             }
-            Happening::Ask => self.ask(),
-            Happening::Records => self.handle_records(),
-            Happening::Consume => self.handle_groups(),
-            Happening::Plot => self.go_on_plotting(),
-            Happening::Operate => self.operate(),
-            Happening::Detect => self.detect(),
-            Happening::Probe => self.probe(),
-            Happening::Leave((id, _)) => self.leave(id),
-            Happening::Gone((id, _)) => {
-                self.gone(id);
+            SimEvent::ClientTick => self.client_tick(),
+            SimEvent::RecordsTick => self.records_tick(),
+            SimEvent::ConsumerTick => self.consumer_tick(),
+            SimEvent::TargetedFault => self.advance_targeted_fault(),
+            SimEvent::OperatorTick => self.operator_tick(),
+            SimEvent::FailureDetectorTick => self.failure_detector_tick(),
+            SimEvent::Probe => self.probe(),
+            SimEvent::StartShutdown((id, _)) => self.start_shutdown(id),
+            SimEvent::FinishShutdown((id, _)) => {
+                self.finish_shutdown(id);
                 Ok(())
             }
-            Happening::Weather => {
-                self.change_weather();
+            SimEvent::ChangeFaults => {
+                self.change_faults();
                 Ok(())
             }
-            Happening::Flap(left) => {
-                self.flap(left);
+            SimEvent::Flap(remaining) => {
+                self.flap(remaining);
                 Ok(())
             }
         }
     }
 }
 
-fn pace(seed: u64) -> SmallRng {
+fn batch_rng(seed: u64) -> SmallRng {
     SmallRng::seed_from_u64(seed.rotate_left(13) ^ 0x6275_7273_7473_0000)
 }
 
-fn of_process(happening: &Happening) -> Option<Life> {
-    match happening {
-        Happening::Restart(life)
-        | Happening::Calm(life)
-        | Happening::Wake(life, _)
-        | Happening::Flush(life)
-        | Happening::DiskStep(life, _)
-        | Happening::DiskDone(life, ..)
-        | Happening::Up(life, ..)
-        | Happening::Down(life, ..)
-        | Happening::Deliver(life, ..)
-        | Happening::Late(life, _)
-        | Happening::Leave(life)
-        | Happening::Gone(life) => Some(*life),
-        Happening::Boot(_)
-        | Happening::Dial
-        | Happening::Silence(..)
-        | Happening::Ask
-        | Happening::Records
-        | Happening::Consume
-        | Happening::Plot
-        | Happening::Operate
-        | Happening::Detect
-        | Happening::Probe
-        | Happening::Weather
-        | Happening::Flap(_) => None,
+fn target_process(event: &SimEvent) -> Option<ProcessId> {
+    match event {
+        SimEvent::Restart(process_id)
+        | SimEvent::ClearDiskFaults(process_id)
+        | SimEvent::Wake(process_id, _)
+        | SimEvent::Flush(process_id)
+        | SimEvent::DiskStep(process_id, _)
+        | SimEvent::DiskDone(process_id, ..)
+        | SimEvent::Connected(process_id, ..)
+        | SimEvent::Disconnected(process_id, ..)
+        | SimEvent::Deliver(process_id, ..)
+        | SimEvent::RpcTimeout(process_id, _)
+        | SimEvent::StartShutdown(process_id)
+        | SimEvent::FinishShutdown(process_id) => Some(*process_id),
+        SimEvent::Boot(_)
+        | SimEvent::Dial
+        | SimEvent::IdleTimeout(..)
+        | SimEvent::ClientTick
+        | SimEvent::RecordsTick
+        | SimEvent::ConsumerTick
+        | SimEvent::TargetedFault
+        | SimEvent::OperatorTick
+        | SimEvent::FailureDetectorTick
+        | SimEvent::Probe
+        | SimEvent::ChangeFaults
+        | SimEvent::Flap(_) => None,
     }
 }

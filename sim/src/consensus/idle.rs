@@ -1,4 +1,4 @@
-//! Three nodes with many groups in which nothing happens, on perfect disks and links: what doing nothing costs.
+//! Measures the traffic of idle Raft groups on three nodes with fault-free disks and links.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,22 @@ use raft::Role;
 use storage::disk::Disk;
 use types::{NodeId, VnodeId};
 
-use super::mail::Pile;
+use super::network::EnvelopeBatch;
 use crate::disk::{Faults, SimDisk};
 
 /// Ticks after which every group must have a leader.
 const TICKS_MAX: u64 = 400;
 
-/// See the module.
-pub struct Idle {
+pub struct IdleCluster {
     nodes: BTreeMap<NodeId, (Host, SimDisk)>,
-    /// Letters sent so far.
-    pub letters: u64,
-    /// Their bytes, with the number of the group each is about.
+    /// Raft envelopes sent so far.
+    pub envelopes: u64,
+    /// Bytes sent so far, including each envelope's group id.
     pub bytes: u64,
 }
 
-impl Idle {
-    /// So many groups, each with a leader.
+impl IdleCluster {
+    /// Creates `groups` Raft groups and waits until each has a leader.
     #[must_use]
     pub fn new(groups: u64) -> Self {
         let ids = [NodeId(1), NodeId(2), NodeId(3)];
@@ -31,65 +30,65 @@ impl Idle {
             let host = Host::new(Config::new(id, id.0 as u64));
             (id, (host, SimDisk::new(id.0 as u64, Faults::none())))
         };
-        let mut idle = Self { nodes: ids.into_iter().map(node).collect(), letters: 0, bytes: 0 };
+        let mut idle = Self { nodes: ids.into_iter().map(node).collect(), envelopes: 0, bytes: 0 };
         idle.nodes.values_mut().for_each(|(host, _)| host.start());
-        idle.settle();
+        idle.run_to_idle();
         for (host, _) in idle.nodes.values_mut() {
-            (1..=groups).for_each(|group| host.found_group(VnodeId(group), &ids));
+            (1..=groups).for_each(|group| host.create_group(VnodeId(group), &ids));
         }
-        idle.settle();
+        idle.run_to_idle();
         let mut ticks = 0;
         while idle.leaders() < groups {
-            assert!(ticks < TICKS_MAX, "some group never has a leader");
+            assert!(ticks < TICKS_MAX, "a group never elected a leader");
             ticks += 1;
-            idle.ticks(1);
+            idle.run_ticks(1);
         }
         idle
     }
 
     fn leaders(&self) -> u64 {
-        let leads = |group: &raft::Group| u64::from(group.role() == Role::Leader);
-        self.nodes.values().flat_map(|(host, _)| host.groups()).map(|(_, group)| leads(group)).sum()
+        let is_leader = |group: &raft::Group| u64::from(group.role() == Role::Leader);
+        self.nodes.values().flat_map(|(host, _)| host.groups()).map(|(_, group)| is_leader(group)).sum()
     }
 
-    /// Lets time pass, and everything arrive that is sent.
-    pub fn ticks(&mut self, count: u64) {
+    /// Runs `count` ticks, delivering all messages after each.
+    pub fn run_ticks(&mut self, count: u64) {
         for _ in 0..count {
             self.nodes.values_mut().for_each(|(host, _)| host.tick());
-            self.settle();
+            self.run_to_idle();
         }
     }
 
-    fn settle(&mut self) {
+    fn run_to_idle(&mut self) {
         loop {
-            let mut mail: Vec<(NodeId, NodeId, Pile)> = Vec::new();
+            let mut outbox: Vec<(NodeId, NodeId, EnvelopeBatch)> = Vec::new();
             for (id, (host, disk)) in &mut self.nodes {
-                work(host, disk);
-                mail.extend(host.take_mail().map(|(to, letters)| (*id, to, letters)));
+                drain_actions(host, disk);
+                outbox.extend(host.take_outbox().map(|(to, envelopes)| (*id, to, envelopes)));
             }
-            if mail.is_empty() {
+            if outbox.is_empty() {
                 return;
             }
-            for (from, to, letters) in mail {
+            for (from, to, envelopes) in outbox {
                 let Some((host, _)) = self.nodes.get_mut(&to) else { continue };
-                for (group, letter) in letters {
-                    self.letters += 1;
-                    self.bytes += 8 + letter.len() as u64;
-                    host.receive(from, group, letter);
+                for (group, envelope) in envelopes {
+                    self.envelopes += 1;
+                    self.bytes += 8 + envelope.len() as u64;
+                    host.receive(from, group, envelope);
                 }
             }
         }
     }
 }
 
-/// Does everything a host asks for.
-fn work(host: &mut Host, disk: &mut SimDisk) {
+/// Performs a host's actions and disk jobs until it is idle.
+fn drain_actions(host: &mut Host, disk: &mut SimDisk) {
     loop {
         while let Some(action) = host.next_action() {
             match action {
                 Action::Disk(job) => disk.submit(job),
-                Action::Found { group, .. } => host.begin(group),
-                Action::TakeSnapshot { group, order } => host.save(group, &order, &[]),
+                Action::ReplicaLoaded { group, .. } => host.start_group(group),
+                Action::TakeSnapshot { group, order } => host.save_snapshot(group, &order, &[]),
                 _ => {}
             }
         }

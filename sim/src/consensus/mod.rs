@@ -1,77 +1,76 @@
-//! Every Raft group of several nodes, each node with one log on a bad disk.
+//! Simulates many Raft groups on several nodes, each node with one shared log on a faulty disk.
 //!
-//! One run is one seed: 3 to 5 nodes, 1 to 40 groups, each founded by some of them, with proposals, reads, hand-overs
-//! and members that come, go and come back, under partitions, loss, power cuts, full and failing disks, rot, and nodes
-//! that come back with nothing as somebody else. Then everything heals: every group of which a quorum of voters kept
-//! its files must finish what it was asked, and nobody may keep what nobody needs.
+//! Each seed runs 3 to 5 nodes and 1 to 40 groups. Proposals, reads, leadership transfers and membership
+//! changes run under partitions, message loss, power losses, full or failing disks, bit flips and node
+//! replacement. Then all faults heal. Every group with an intact quorum must finish its requests, and no node
+//! may keep obsolete state.
 //!
-//! - What is agreed in a group is judged as in the `raft` world, by the same judge.
-//! - [`replicas`] judges who may be which replica: a number never lives twice, is found with all that it ever told of,
-//!   and is forgotten only when its group has gone on without it.
-//! - [`driver`] is what a cluster does for its groups: it replaces members that are lost, fills groups up, and lets
-//!   replicas that hear nobody ask. It learns at once who is lost; how nodes tell each other is not here.
-//! - In most runs nodes notice, sooner or later and sometimes wrongly, that a connection ended ([`away`]).
-//! - Rot strikes what a later flush testifies to: the log promises no more (`raft-log` world), so each node that is to
-//!   rot starts and ends once in peace before.
+//! - Each group is checked by the same checker as in the `raft` world.
+//! - [`replicas`] checks that a replica id is never reused, that a replica recovers everything it promised in
+//!   messages, and that it is deleted only after removal from its group.
+//! - [`controller`] replaces lost members, restores the replication factor and makes isolated replicas query
+//!   their peers. It learns of lost replicas directly, not through the node protocol.
+//! - In most runs nodes detect disconnects, with a delay and occasional false positives ([`connectivity`]).
+//! - Bit flips hit only data that a later flush proves durable, which is all that the log guarantees to
+//!   detect (see the `raft-log` world). The victim therefore restarts cleanly first.
 
-mod away;
-mod driver;
+mod connectivity;
+mod controller;
+mod fault_schedule;
 mod heal;
 pub mod idle;
-mod mail;
+mod network;
 mod node;
 mod replicas;
-mod weather;
 mod workload;
 mod world;
 
-use consensus::planted::Bug;
+use consensus::mutants::Mutant;
 
 use self::world::World;
 use crate::outcome;
 
 pub use crate::outcome::Failure;
 
-/// How to run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put in.
-    pub bug: Option<Bug>,
+    /// The mutant to enable.
+    pub mutant: Option<Mutant>,
     /// Print everything that happens to standard error.
     pub verbose: bool,
 }
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Process lifetimes.
-    pub lives: u64,
-    /// Groups founded.
+    /// Process starts.
+    pub boots: u64,
+    /// Raft groups created.
     pub groups: u64,
-    /// Those that were not expected to go on in the end: too many voters may have lost their files.
-    pub doubtful: u64,
+    /// Groups exempt from liveness checks, because too many voters may have lost their files.
+    pub quorum_at_risk: u64,
     /// Leaders elected.
     pub elections: u64,
     /// Proposals acknowledged.
     pub acknowledged: u64,
-    /// Proposals nobody knows the outcome of.
+    /// Proposals with an unknown outcome.
     pub unknown: u64,
-    /// Reads answered.
+    /// Reads completed.
     pub reads: u64,
-    /// Changes of members.
+    /// Membership changes.
     pub changes: u64,
     /// Snapshots installed from a leader.
     pub installed: u64,
-    /// Replicas that left and were forgotten.
+    /// Replicas that left their group and were deleted.
     pub left: u64,
     /// Replicas found damaged.
     pub lost: u64,
-    /// Nodes that came back with nothing.
+    /// Nodes replaced by a new node with an empty disk.
     pub wiped: u64,
     /// Bits flipped.
     pub flips: u64,
-    /// Letters delivered.
-    pub letters: u64,
+    /// Raft envelopes delivered.
+    pub envelopes: u64,
     /// Virtual time, microseconds.
     pub micros: u64,
     /// Running digest of everything that happened.
@@ -79,11 +78,11 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Both together.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: Self) {
-        self.lives += other.lives;
+        self.boots += other.boots;
         self.groups += other.groups;
-        self.doubtful += other.doubtful;
+        self.quorum_at_risk += other.quorum_at_risk;
         self.elections += other.elections;
         self.acknowledged += other.acknowledged;
         self.unknown += other.unknown;
@@ -94,7 +93,7 @@ impl Summary {
         self.lost += other.lost;
         self.wiped += other.wiped;
         self.flips += other.flips;
-        self.letters += other.letters;
+        self.envelopes += other.envelopes;
         self.micros += other.micros;
         self.trace = self.trace.rotate_left(1) ^ other.trace;
     }
@@ -103,8 +102,10 @@ impl Summary {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
-    match outcome::attempt(&mut world, |world| world.live().and_then(|()| world.heal())) {
+    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
         Ok(()) => Ok(world.summary()),
-        Err(violation) => Err(Failure { world: "consensus", seed, micros: world.now, violation }),
+        Err(violation) => {
+            Err(Failure { world: "consensus", scenario: None, seed, micros: world.now, violation })
+        }
     }
 }

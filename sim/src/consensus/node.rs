@@ -1,4 +1,4 @@
-//! One node: its disk, and the process that hosts its replicas while it runs.
+//! A simulated node: its disk, and the process that hosts its Raft replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,58 +10,56 @@ use storage::disk::Disk;
 use storage::raft_log;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-use super::away::Apart;
-use super::world::{Happening, World};
+use super::connectivity::Disconnects;
+use super::world::{SimEvent, World};
 use crate::disk::{Faults, SimDisk};
 use crate::invariants::{Violation, ensure};
-use crate::raft::judge::CommandId;
-use crate::raft::machine::Machine;
+use crate::raft::checker::CommandId;
+use crate::raft::state_machine::StateMachine;
 
-/// What a proposal was for.
+/// The content of a pending proposal.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Proposed {
     Command(CommandId),
     Change(Change),
 }
 
-/// What a process has of one group.
+/// A process's state machine and pending requests for one Raft group.
 #[derive(Debug, Default)]
-pub(super) struct Part {
-    pub(super) machine: Machine,
+pub(super) struct ReplicaState {
+    pub(super) machine: StateMachine,
     pub(super) proposals: BTreeMap<ProposalId, Proposed>,
-    /// What each read must see at least.
+    /// The minimum number of commands that each pending read must observe.
     pub(super) reads: BTreeMap<ReadId, u64>,
 }
 
-/// A process.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) host: Host,
-    pub(super) is_listed: bool,
-    /// It takes no more writes.
+    pub(super) is_recovered: bool,
+    /// Its log has failed and accepts no more writes.
     pub(super) has_failed: bool,
-    pub(super) parts: BTreeMap<VnodeId, Part>,
-    /// Groups whose machines may have changed since they were compared.
+    pub(super) replica_states: BTreeMap<VnodeId, ReplicaState>,
+    /// Groups whose state machine may have changed since the last check.
     touched: BTreeSet<VnodeId>,
-    disk_runs: bool,
+    disk_scheduled: bool,
     pub(super) ticks: u64,
-    pub(super) apart: Apart,
+    pub(super) disconnects: Disconnects,
 }
 
 /// A node. Its disk outlives its processes.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) id: NodeId,
-    /// Counts processes, so that what was meant for an earlier one is known.
-    pub(super) life: u64,
+    /// Incremented on each boot, so that events for an earlier process can be dropped.
+    pub(super) boot_id: u64,
     pub(super) disk: SimDisk,
     pub(super) process: Option<Process>,
-    /// The process does nothing until then.
     pub(super) paused_until: u64,
     tick_micros: u64,
     /// Bits were flipped, and no process has started since.
-    pub(super) is_rotten: bool,
-    /// The disk was told to fail.
+    pub(super) is_corrupt: bool,
+    /// Faults were injected into the disk.
     pub(super) is_faulty: bool,
 }
 
@@ -69,17 +67,17 @@ impl Node {
     pub(super) fn new(id: NodeId, seed: u64, tick_micros: u64) -> Self {
         Self {
             id,
-            life: 0,
+            boot_id: 0,
             disk: SimDisk::new(seed, Faults::none()),
             process: None,
             paused_until: 0,
             tick_micros,
-            is_rotten: false,
+            is_corrupt: false,
             is_faulty: false,
         }
     }
 
-    pub(super) fn leads(&self, group: VnodeId) -> bool {
+    pub(super) fn is_leader(&self, group: VnodeId) -> bool {
         let host = self.process.as_ref().map(|process| &process.host);
         host.and_then(|host| host.group(group)).is_some_and(|group| group.role() == Role::Leader)
     }
@@ -97,12 +95,12 @@ impl Node {
 
 impl World {
     pub(super) fn host_config(&self, id: NodeId) -> Config {
-        let life = self.nodes[&id].life;
-        let seed = self.seed.rotate_left(17) ^ (id.0 as u64) ^ (life << 32);
+        let boot_id = self.nodes[&id].boot_id;
+        let seed = self.seed.rotate_left(17) ^ (id.0 as u64) ^ (boot_id << 32);
         let log = raft_log::Config {
             file_bytes: self.log_file_bytes,
             files_max: 3,
-            move_bytes_max: 4096,
+            compact_bytes_max: 4096,
             seed,
             ..raft_log::Config::default()
         };
@@ -110,7 +108,7 @@ impl World {
             snapshot_entries: self.snapshot_entries,
             snapshot_bytes: self.snapshot_bytes,
             log,
-            bug: self.options.bug,
+            mutant: self.options.mutant,
             ..Config::new(id, seed)
         }
     }
@@ -121,210 +119,218 @@ impl World {
         if node.process.is_some() {
             return Ok(());
         }
-        node.life += 1;
-        let (life, tick_micros) = (node.life, node.tick_micros);
+        node.boot_id += 1;
+        let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
         let mut host = Host::new(self.host_config(id));
         host.start();
         let process = Process {
             host,
-            is_listed: false,
+            is_recovered: false,
             has_failed: false,
-            parts: BTreeMap::new(),
+            replica_states: BTreeMap::new(),
             touched: BTreeSet::new(),
-            disk_runs: false,
+            disk_scheduled: false,
             ticks: 0,
-            // It has no connection yet.
-            apart: self.nodes.keys().filter(|other| **other != id).map(|other| (*other, 0)).collect(),
+            // A new process has no connections.
+            disconnects: self.nodes.keys().filter(|other| **other != id).map(|other| (*other, 0)).collect(),
         };
         self.node(id).process = Some(process);
-        self.summary.lives += 1;
-        self.say(|| format!("node {id} starts"));
-        self.later(tick_micros, Happening::Tick(id, life));
-        self.settle(id)
+        self.summary.boots += 1;
+        self.log(|| format!("node {id} starts"));
+        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
+        self.drain_actions(id)
     }
 
     pub(super) fn node(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.get_mut(&id).expect("somebody has just looked at it")
+        self.nodes.get_mut(&id).expect("the node exists")
     }
 
-    /// Ends a node's process.
-    pub(super) fn end(&mut self, id: NodeId, with_power: bool) {
+    pub(super) fn stop_process(&mut self, id: NodeId, power_loss: bool) {
         let node = self.node(id);
         let ended = node.process.take();
-        // What failed before may have been told of only now.
+        // Cleared only here, because a running process may report a fault after the disk has healed.
         node.is_faulty = false;
-        if with_power {
+        if power_loss {
             node.disk.crash()
         } else {
             node.disk.kill()
         }
         let Some(process) = ended else { return };
-        self.say(|| format!("node {id} ends, power {with_power}"));
-        // Nobody will hear of what it was asked.
-        self.summary.unknown += process.parts.values().map(|part| part.proposals.len() as u64).sum::<u64>();
+        self.log(|| format!("node {id} stops, power loss: {power_loss}"));
+        // Its pending proposals never get an outcome.
+        self.summary.unknown += process
+            .replica_states
+            .values()
+            .map(|replica_state| replica_state.proposals.len() as u64)
+            .sum::<u64>();
     }
 
     pub(super) fn process(&mut self, id: NodeId) -> &mut Process {
-        self.node(id).process.as_mut().expect("it has just acted")
+        self.node(id).process.as_mut().expect("the node is running")
     }
 
-    fn part(&mut self, id: NodeId, group: VnodeId) -> Result<&mut Part, Violation> {
-        let part = self.process(id).parts.get_mut(&group);
-        part.ok_or_else(|| {
-            Violation::new("HOST", format!("node {id} acts for {group}, which it never found"))
+    fn replica_state(&mut self, id: NodeId, group: VnodeId) -> Result<&mut ReplicaState, Violation> {
+        let replica_state = self.process(id).replica_states.get_mut(&group);
+        replica_state.ok_or_else(|| {
+            Violation::new("HOST", format!("node {id} emitted an action for {group}, which it never loaded"))
         })
     }
 
-    pub(super) fn ticked(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
+    pub(super) fn on_tick(&mut self, id: NodeId, boot_id: u64) -> Result<(), Violation> {
         let tick_micros = self.nodes[&id].tick_micros;
-        self.later(tick_micros, Happening::Tick(id, life));
+        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.process(id).ticks += 1;
-        let away = if self.misses { self.away(id) } else { BTreeSet::new() };
+        let unreachable = if self.detects_disconnects { self.unreachable_peers(id) } else { BTreeSet::new() };
         let process = self.process(id);
-        if process.is_listed {
-            process.host.miss(|node| away.contains(&node));
+        if process.is_recovered {
+            process.host.mark_unreachable_leaders(|node| unreachable.contains(&node));
             process.host.tick();
             if process.ticks.is_multiple_of(3) {
-                process.host.mark();
+                process.host.mark_durable();
             }
         }
-        self.settle(id)
+        self.drain_actions(id)
     }
 
-    /// One more step of the disk, and whatever it completes.
-    pub(super) fn step_disk(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
+    /// Runs one disk step and delivers any completion.
+    pub(super) fn step_disk(&mut self, id: NodeId, boot_id: u64) -> Result<(), Violation> {
         let node = self.node(id);
-        let took = node.disk.step();
-        let completion = node.disk.ready();
+        let elapsed = node.disk.step();
+        let completion = node.disk.pop_completion();
         let process = self.process(id);
-        match (took, completion) {
-            (None, None) => process.disk_runs = false,
-            (took, completion) => {
+        match (elapsed, completion) {
+            (None, None) => process.disk_scheduled = false,
+            (elapsed, completion) => {
                 if let Some(completion) = completion {
                     process.host.complete(completion);
                 }
-                let micros = took.map_or(1, |took| took.as_micros() as u64).max(1);
-                self.later(micros, Happening::Disk(id, life));
+                let micros = elapsed.map_or(1, |elapsed| elapsed.as_micros() as u64).max(1);
+                self.schedule_in(micros, SimEvent::Disk(id, boot_id));
             }
         }
-        self.settle(id)
+        self.drain_actions(id)
     }
 
-    /// Does what the host of a node asks for.
-    pub(super) fn settle(&mut self, id: NodeId) -> Result<(), Violation> {
+    /// Performs the host's pending actions, sends its messages and checks its state machines.
+    pub(super) fn drain_actions(&mut self, id: NodeId) -> Result<(), Violation> {
         while let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) {
             let Some(action) = process.host.next_action() else { break };
-            self.act(id, action)?;
+            self.perform_action(id, action)?;
         }
-        self.send_mail(id)?;
+        self.flush_outbox(id)?;
         let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
             return Ok(());
         };
         for group in std::mem::take(&mut process.touched) {
-            let (Some(state), Some(part)) = (process.host.group(group), process.parts.get(&group)) else {
+            let (Some(state), Some(replica_state)) =
+                (process.host.group(group), process.replica_states.get(&group))
+            else {
                 continue;
             };
             if state.role() != Role::Stopped
-                && let Some(known) = self.groups.get(&group)
+                && let Some(model) = self.groups.get(&group)
             {
-                known.judge.check_state(id, state.applied(), part.machine)?;
+                model.checker.check_state(id, state.applied(), replica_state.machine)?;
             }
         }
         Ok(())
     }
 
-    fn act(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
+    fn perform_action(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
         if !matches!(action, Action::Disk(_)) {
-            self.say(|| format!("node {id} {action:?}"));
+            self.log(|| format!("node {id} {action:?}"));
         }
         match action {
             Action::Disk(job) => {
                 let node = self.node(id);
                 node.disk.submit(job);
-                let life = node.life;
-                if !std::mem::replace(&mut self.process(id).disk_runs, true) {
-                    self.later(1, Happening::Disk(id, life));
+                let boot_id = node.boot_id;
+                if !std::mem::replace(&mut self.process(id).disk_scheduled, true) {
+                    self.schedule_in(1, SimEvent::Disk(id, boot_id));
                 }
                 Ok(())
             }
-            Action::Listed => {
-                self.process(id).is_listed = true;
-                self.node(id).is_rotten = false;
-                self.found_late(id);
+            Action::Loaded => {
+                self.process(id).is_recovered = true;
+                self.node(id).is_corrupt = false;
+                self.reschedule_bootstraps(id);
                 Ok(())
             }
-            Action::Found { group, state, is_blank } => self.is_found(id, group, state, is_blank),
-            Action::Lost { group, .. } => self.is_lost(id, group),
-            // The driver of this world learns of it from the disk.
+            Action::ReplicaLoaded { group, state, is_blank } => {
+                self.on_replica_loaded(id, group, state, is_blank)
+            }
+            Action::ReplicaLost { group, .. } => self.on_replica_lost(id, group),
+            // This world's controller learns of lost members directly.
             Action::MemberLost { .. } => Ok(()),
             Action::Left { group } => {
                 self.summary.left += 1;
                 self.lost.remove(&(id, group));
-                self.answered_all(id, group)?;
-                let members = self.groups.get(&group).and_then(|known| known.judge.members());
-                self.replicas.left(id, group, members)
+                self.drop_replica_state(id, group)?;
+                let members = self.groups.get(&group).and_then(|model| model.checker.members());
+                self.replicas.on_deleted(id, group, members)
             }
             Action::Apply { group, entry, proposal } => self.apply(id, group, entry, proposal),
             Action::Restore { group, index, state } => {
                 self.summary.installed += 1;
-                let machine = Machine::decode(&state);
-                self.part(id, group)?.machine = machine;
-                self.known(group).judge.check_state(id, index, machine)
+                let machine = StateMachine::decode(&state);
+                self.replica_state(id, group)?.machine = machine;
+                self.model(group).checker.check_state(id, index, machine)
             }
             Action::TakeSnapshot { group, order } => {
-                let state = self.part(id, group)?.machine.encode();
-                let fails = !self.healing && self.chaos.random_bool(0.05);
+                let state = self.replica_state(id, group)?.machine.encode();
+                let fails = !self.healing && self.fault_rng.random_bool(0.05);
                 let host = &mut self.process(id).host;
                 if fails {
-                    host.not_saved(group, &order)
+                    host.skip_snapshot(group, &order)
                 } else {
-                    host.save(group, &order, &state)
+                    host.save_snapshot(group, &order, &state)
                 }
                 Ok(())
             }
             Action::MembersChanged { group, index, members, proposal } => {
                 let host = &self.process(id).host;
                 let term = host.stored_term(group, index);
-                let now = host.group(group).map(raft::Group::term).unwrap_or_default();
-                let term = term.ok_or_else(|| Violation::new("AGREEMENT", "an entry that is not stored"))?;
-                let at = EntryId { index, term };
-                if self.known(group).judge.members_changed(id, now, at, &members)? {
+                let current_term = host.group(group).map(raft::Group::term).unwrap_or_default();
+                let term =
+                    term.ok_or_else(|| Violation::new("AGREEMENT", "applied an entry that is not stored"))?;
+                let entry_id = EntryId { index, term };
+                if self.model(group).checker.on_members_changed(id, current_term, entry_id, &members)? {
                     self.summary.changes += 1;
                 }
-                self.note(index.0);
-                proposal.map_or(Ok(()), |proposal| self.answered(id, group, proposal).map(|_| ()))
+                self.mix_trace(index.0);
+                proposal.map_or(Ok(()), |proposal| self.take_proposal(id, group, proposal).map(|_| ()))
             }
-            Action::RoleChanged { group, role, term } => self.role_changed(id, group, role, term),
+            Action::RoleChanged { group, role, term } => self.on_role_changed(id, group, role, term),
             Action::Refused { group, id: proposal, reason } => {
-                self.note(proposal.0);
-                match self.answered(id, group, proposal)? {
-                    Proposed::Command(command) => self.known(group).judge.refused(command),
+                self.mix_trace(proposal.0);
+                match self.take_proposal(id, group, proposal)? {
+                    Proposed::Command(command) => self.model(group).checker.on_refused(command),
                     Proposed::Change(change) => {
-                        self.say(|| format!("{change:?} is refused: {reason}"));
+                        self.log(|| format!("{change:?} is refused: {reason}"));
                         Ok(())
                     }
                 }
             }
-            Action::Unknown { group, id: proposal } => {
+            Action::OutcomeUnknown { group, id: proposal } => {
                 self.summary.unknown += 1;
-                let known = self.part(id, group)?.proposals.remove(&proposal);
-                ensure(known.is_some(), "OUTCOME", || format!("{proposal:?} has two outcomes"))
+                let pending = self.replica_state(id, group)?.proposals.remove(&proposal);
+                ensure(pending.is_some(), "OUTCOME", || format!("{proposal:?} has two outcomes"))
             }
             Action::ReadReady { group, id: read } => {
-                let part = self.part(id, group)?;
-                let (floor, seen) = (part.reads.remove(&read), part.machine.count);
-                let floor = floor.ok_or_else(|| twice(&read))?;
+                let replica_state = self.replica_state(id, group)?;
+                let (floor, seen) = (replica_state.reads.remove(&read), replica_state.machine.count);
+                let floor = floor.ok_or_else(|| duplicate_outcome(&read))?;
                 self.summary.reads += 1;
-                self.note(seen);
-                self.known(group).judge.read_ends(id, floor, seen)
+                self.mix_trace(seen);
+                self.model(group).checker.finish_read(id, floor, seen)
             }
             Action::ReadRefused { group, id: read, .. } => {
-                let known = self.part(id, group)?.reads.remove(&read);
-                known.map(|_| ()).ok_or_else(|| twice(&read))
+                let pending = self.replica_state(id, group)?.reads.remove(&read);
+                pending.map(|_| ()).ok_or_else(|| duplicate_outcome(&read))
             }
-            Action::Contradiction { group, what } => Err(Violation::new(
+            Action::Contradiction { group, contradiction } => Err(Violation::new(
                 "CONTRADICTION",
-                format!("node {id}, which lost nothing of {group}: {what}"),
+                format!("node {id} reported data loss in {group} with an intact disk: {contradiction}"),
             )),
             Action::Failed { detail } => {
                 ensure(self.nodes[&id].is_faulty, "STORAGE", || {
@@ -334,24 +340,24 @@ impl World {
                 self.restart_later(id);
                 Ok(())
             }
-            Action::Stop(stop) => self.stopped(id, &stop),
-            Action::Notice(_) => Ok(()),
+            Action::Stop(stop) => self.on_startup_failed(id, &stop),
+            Action::LogEvent(_) => Ok(()),
         }
     }
 
     fn restart_later(&mut self, id: NodeId) {
-        let life = self.nodes[&id].life;
-        let delay = self.chaos.random_range(100_000..3_000_000);
-        self.later(delay, Happening::Restart(id, life));
+        let boot_id = self.nodes[&id].boot_id;
+        let delay = self.fault_rng.random_range(100_000..3_000_000);
+        self.schedule_in(delay, SimEvent::Restart(id, boot_id));
     }
 
-    fn stopped(&mut self, id: NodeId, stop: &Stop) -> Result<(), Violation> {
+    fn on_startup_failed(&mut self, id: NodeId, stop: &Stop) -> Result<(), Violation> {
         let node = &self.nodes[&id];
         let is_expected = match stop {
             Stop::Unreadable(_) => node.is_faulty,
-            Stop::LaterFormat(_) | Stop::Damaged(_) => node.is_rotten,
+            Stop::LaterFormat(_) | Stop::Damaged(_) => node.is_corrupt,
         };
-        ensure(is_expected, "RECOVERY", || format!("node {id} does not start: {stop}"))?;
+        ensure(is_expected, "RECOVERY", || format!("node {id} failed to start: {stop}"))?;
         match stop {
             Stop::Unreadable(_) => self.restart_later(id),
             Stop::LaterFormat(_) | Stop::Damaged(_) => self.replace_node(id),
@@ -359,57 +365,61 @@ impl World {
         Ok(())
     }
 
-    fn is_found(
+    fn on_replica_loaded(
         &mut self,
         id: NodeId,
         group: VnodeId,
         state: Option<Bytes>,
         is_blank: bool,
     ) -> Result<(), Violation> {
-        self.answered_all(id, group)?;
+        self.drop_replica_state(id, group)?;
         self.lost.remove(&(id, group));
         let host = &self.process(id).host;
         let replica = host.replica(group);
-        let replica =
-            replica.ok_or_else(|| Violation::new("HOST", format!("{group} is found and not there")))?;
+        let replica = replica.ok_or_else(|| {
+            Violation::new("HOST", format!("{group} was reported as loaded but has no replica"))
+        })?;
         let view = host.stored(group);
-        ensure(!is_blank || state.is_none(), "HOST", || format!("{group} is blank and has a state"))?;
-        self.replicas.found(id, group, replica, view)?;
-        let machine = state.as_ref().map(Machine::decode).unwrap_or_default();
-        self.process(id).parts.insert(group, Part { machine, ..Part::default() });
-        let delay = if self.chaos.random_bool(0.3) { self.chaos.random_range(1..60_000) } else { 0 };
-        let life = self.nodes[&id].life;
-        self.later(delay, Happening::Begin(id, life, group));
+        ensure(!is_blank || state.is_none(), "HOST", || format!("{group} is blank but has a snapshot"))?;
+        self.replicas.on_loaded(id, group, replica, view)?;
+        let machine = state.as_ref().map(StateMachine::decode).unwrap_or_default();
+        self.process(id).replica_states.insert(group, ReplicaState { machine, ..ReplicaState::default() });
+        let delay = if self.fault_rng.random_bool(0.3) { self.fault_rng.random_range(1..60_000) } else { 0 };
+        let boot_id = self.nodes[&id].boot_id;
+        self.schedule_in(delay, SimEvent::StartReplica(id, boot_id, group));
         Ok(())
     }
 
-    pub(super) fn begin(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
-        self.process(id).host.begin(group);
+    pub(super) fn start_replica(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+        self.process(id).host.start_group(group);
         let founded = self.process(id).host.group(group).filter(|group| group.applied() == RaftIndex(1));
         if let Some(members) = founded.map(|group| group.members().clone()) {
-            self.known(group).judge.founded(&members)?;
+            self.model(group).checker.on_bootstrap(&members)?;
         }
-        self.settle(id)
+        self.drain_actions(id)
     }
 
-    fn is_lost(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
-        self.answered_all(id, group)?;
+    fn on_replica_lost(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+        self.drop_replica_state(id, group)?;
         let node = &self.nodes[&id];
-        // What cannot be read is not there, until somebody restarts the node.
-        let is_expected = node.is_rotten || node.is_faulty || self.lost.contains(&(id, group));
-        ensure(is_expected, "RECOVERY", || format!("node {id} lost {group}, and nothing was damaged"))?;
+        // An unreadable replica counts as lost until the node restarts.
+        let is_expected = node.is_corrupt || node.is_faulty || self.lost.contains(&(id, group));
+        ensure(is_expected, "RECOVERY", || format!("node {id} lost {group} without any damage"))?;
         if self.lost.insert((id, group)) {
             self.summary.lost += 1;
         }
-        self.note(group.0);
+        self.mix_trace(group.0);
         Ok(())
     }
 
-    /// Nobody waits any more for a replica that is none.
-    fn answered_all(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
-        let part = self.process(id).parts.remove(&group).unwrap_or_default();
-        ensure(part.proposals.is_empty() && part.reads.is_empty(), "OUTCOME", || {
-            format!("node {id} drops {group} and leaves {:?} {:?}", part.proposals, part.reads)
+    /// Drops a replica's state, checking that all its requests have completed.
+    fn drop_replica_state(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+        let replica_state = self.process(id).replica_states.remove(&group).unwrap_or_default();
+        ensure(replica_state.proposals.is_empty() && replica_state.reads.is_empty(), "OUTCOME", || {
+            format!(
+                "node {id} dropped {group} with pending requests {:?} {:?}",
+                replica_state.proposals, replica_state.reads
+            )
         })
     }
 
@@ -422,53 +432,65 @@ impl World {
     ) -> Result<(), Violation> {
         let bytes = entry.data.get(..8).and_then(|bytes| bytes.try_into().ok());
         let command = bytes.map(u64::from_be_bytes).map(CommandId);
-        let command = command.ok_or_else(|| Violation::new("AGREEMENT", format!("an unknown {entry:?}")))?;
-        let now = self.process(id).host.group(group).map(raft::Group::term).unwrap_or_default();
-        let at = EntryId { index: entry.index, term: entry.term };
-        self.known(group).judge.applied(id, now, at, command)?;
-        self.part(id, group)?.machine.apply(command);
+        let command = command
+            .ok_or_else(|| Violation::new("AGREEMENT", format!("applied an unknown entry: {entry:?}")))?;
+        let current_term = self.process(id).host.group(group).map(raft::Group::term).unwrap_or_default();
+        let entry_id = EntryId { index: entry.index, term: entry.term };
+        self.model(group).checker.on_applied(id, current_term, entry_id, command)?;
+        self.replica_state(id, group)?.machine.apply(command);
         self.process(id).touched.insert(group);
-        self.note(entry.index.0 ^ command.0.rotate_left(32));
+        self.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
         let Some(proposal) = proposal else { return Ok(()) };
-        match self.answered(id, group, proposal)? {
+        match self.take_proposal(id, group, proposal)? {
             Proposed::Command(proposed) => {
                 ensure(proposed == command, "OUTCOME", || {
-                    format!("{proposed:?} is told of as {command:?} at {}", entry.index)
+                    format!("{proposed:?} was reported as {command:?} at {}", entry.index)
                 })?;
                 self.summary.acknowledged += 1;
-                let known = self.known(group);
-                // A leader of a later term that commits knows what earlier ones left; the rest will never be.
-                known.changing.retain(|_, asked| *asked >= entry.term);
-                known.judge.acknowledged(command)
+                let model = self.model(group);
+                // Once a later term commits, changes from earlier terms are either applied or lost for good.
+                model.changes_in_flight.retain(|_, proposed_in| *proposed_in >= entry.term);
+                model.checker.on_acknowledged(command)
             }
             Proposed::Change(change) => {
-                Err(Violation::new("OUTCOME", format!("{change:?} is told of as {command:?}")))
+                Err(Violation::new("OUTCOME", format!("{change:?} was reported as {command:?}")))
             }
         }
     }
 
-    /// A proposal has its one outcome.
-    fn answered(&mut self, id: NodeId, group: VnodeId, proposal: ProposalId) -> Result<Proposed, Violation> {
-        let known = self.part(id, group)?.proposals.remove(&proposal);
-        self.known(group).changing.remove(&proposal.0);
-        known.ok_or_else(|| twice(&proposal))
+    /// Removes a completed proposal, checking that this is its only outcome.
+    fn take_proposal(
+        &mut self,
+        id: NodeId,
+        group: VnodeId,
+        proposal: ProposalId,
+    ) -> Result<Proposed, Violation> {
+        let pending = self.replica_state(id, group)?.proposals.remove(&proposal);
+        self.model(group).changes_in_flight.remove(&proposal.0);
+        pending.ok_or_else(|| duplicate_outcome(&proposal))
     }
 
-    fn role_changed(&mut self, id: NodeId, group: VnodeId, role: Role, term: Term) -> Result<(), Violation> {
-        self.note(term.0 << 8 | role as u64);
+    fn on_role_changed(
+        &mut self,
+        id: NodeId,
+        group: VnodeId,
+        role: Role,
+        term: Term,
+    ) -> Result<(), Violation> {
+        self.mix_trace(term.0 << 8 | role as u64);
         if role != Role::Leader {
             return Ok(());
         }
         self.summary.elections += 1;
-        let node = self.nodes.get(&id).expect("it has just acted");
-        let (life, host) = (node.life, node.process.as_ref().map(|process| &process.host));
-        let host = host.expect("it has just acted");
+        let node = self.nodes.get(&id).expect("the node exists");
+        let (boot_id, host) = (node.boot_id, node.process.as_ref().map(|process| &process.host));
+        let host = host.expect("the node is running");
         let snapshot = host.stored(group).map_or(RaftIndex::ZERO, |view| view.snapshot.index);
-        let known = self.groups.entry(group).or_default();
-        known.judge.leads(id, life, term, snapshot, |index| host.stored_term(group, index))
+        let model = self.groups.entry(group).or_default();
+        model.checker.on_elected(id, boot_id, term, snapshot, |index| host.stored_term(group, index))
     }
 }
 
-fn twice(what: &impl std::fmt::Debug) -> Violation {
-    Violation::new("OUTCOME", format!("{what:?} has two outcomes, or was never asked for"))
+fn duplicate_outcome(request: &impl std::fmt::Debug) -> Violation {
+    Violation::new("OUTCOME", format!("{request:?} has two outcomes, or was never requested"))
 }

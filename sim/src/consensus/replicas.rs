@@ -1,7 +1,7 @@
-//! Who may be which replica.
+//! Checks the life cycle of Raft replica ids.
 //!
-//! A replica's number is one node's for ever, and lives once: as long as it lives it is found again with everything it
-//! ever told anybody, and once another followed it, or it was forgotten, it never comes back.
+//! An id belongs to one node and is never reused. While it is live, the replica must recover every term, vote
+//! and entry that it reported in a message. Once it is superseded or deleted, it must never return.
 
 use std::collections::BTreeMap;
 
@@ -11,37 +11,39 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use crate::invariants::{Violation, ensure};
 
-/// What a replica has told others.
+/// The state that a replica has reported in its messages.
 #[derive(Clone, Debug)]
-struct Told {
+struct Claims {
     node: NodeId,
     term: Term,
     vote: Option<(Term, ReplicaId)>,
-    /// How far it holds the log of a term's leader.
+    /// The highest index it acknowledged, and the term of that leader.
     appended: (Term, RaftIndex),
-    is_over: bool,
+    is_retired: bool,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Replicas {
-    told: BTreeMap<(VnodeId, ReplicaId), Told>,
+pub(super) struct ReplicaChecker {
+    claims: BTreeMap<(VnodeId, ReplicaId), Claims>,
 }
 
-impl Replicas {
-    /// A message leaves. Pre-votes bind nobody, and the answer to a part of a snapshot carries the leader's term.
-    pub(super) fn told(&mut self, group: VnodeId, message: &Message) {
+impl ReplicaChecker {
+    /// Records an outgoing message. Skips pre-votes, which are not binding, and snapshot chunk replies, which
+    /// echo the leader's term.
+    pub(super) fn on_message_sent(&mut self, group: VnodeId, message: &Message) {
         let Message { from, to, term, body } = message;
-        let Some(told) = self.told.get_mut(&(group, from.replica)) else { return };
+        let Some(claims) = self.claims.get_mut(&(group, from.replica)) else { return };
         match body {
-            Body::Vote { pre: true, .. } | Body::VoteReply { pre: true, .. } | Body::PartReply { .. } => {
+            Body::Vote { pre: true, .. }
+            | Body::VoteReply { pre: true, .. }
+            | Body::SnapshotChunkReply { .. } => {
                 return;
             }
-            Body::Vote { pre: false, .. } => told.vote = Some((*term, from.replica)),
-            Body::VoteReply { pre: false, granted: true, .. } => told.vote = Some((*term, *to)),
-            Body::Appended { index, .. } if *term > told.appended.0 => told.appended = (*term, *index),
-            Body::Appended { index, .. } if *term == told.appended.0 => {
-                told.appended.1 = told.appended.1.max(*index);
+            Body::Vote { pre: false, .. } => claims.vote = Some((*term, from.replica)),
+            Body::VoteReply { pre: false, granted: true, .. } => claims.vote = Some((*term, *to)),
+            Body::Appended { index, .. } if *term > claims.appended.0 => claims.appended = (*term, *index),
+            Body::Appended { index, .. } if *term == claims.appended.0 => {
+                claims.appended.1 = claims.appended.1.max(*index);
             }
             Body::VoteReply { .. }
             | Body::Appended { .. }
@@ -49,69 +51,72 @@ impl Replicas {
             | Body::Rejected { .. }
             | Body::Heartbeat { .. }
             | Body::HeartbeatReply { .. }
-            | Body::Part { .. }
-            | Body::TakeOver => {}
+            | Body::SnapshotChunk { .. }
+            | Body::TimeoutNow => {}
         }
-        told.term = told.term.max(*term);
+        claims.term = claims.term.max(*term);
     }
 
-    /// A node says that it is a replica, with this in its log.
-    pub(super) fn found(
+    /// Checks a replica that `node` has loaded with log state `view`.
+    pub(super) fn on_loaded(
         &mut self,
         node: NodeId,
         group: VnodeId,
         replica: ReplicaId,
         view: Option<GroupView>,
     ) -> Result<(), Violation> {
-        for ((_, number), told) in self.of_group(group).filter(|(_, told)| told.node == node) {
-            ensure(*number <= replica, "REPLICA", || {
-                format!("node {node} is replica {} of {group} again, and was {}", replica.0, number.0)
+        for ((_, earlier), claims) in self.of_group(group).filter(|(_, claims)| claims.node == node) {
+            ensure(*earlier <= replica, "REPLICA", || {
+                format!("node {node} reverted to replica {} of {group} after being {}", replica.0, earlier.0)
             })?;
-            told.is_over |= *number < replica;
+            claims.is_retired |= *earlier < replica;
         }
-        let begins = Told {
+        let initial = Claims {
             node,
             term: Term::ZERO,
             vote: None,
             appended: (Term::ZERO, RaftIndex::ZERO),
-            is_over: false,
+            is_retired: false,
         };
-        let told = self.told.entry((group, replica)).or_insert(begins);
-        ensure(told.node == node && !told.is_over, "REPLICA", || {
-            format!("replica {} of {group} lives on node {node}, and was {told:?}", replica.0)
+        let claims = self.claims.entry((group, replica)).or_insert(initial);
+        ensure(claims.node == node && !claims.is_retired, "REPLICA", || {
+            format!("replica {} of {group} appeared on node {node}, but was {claims:?}", replica.0)
         })?;
         let hard = view.map(|view| view.hard_state).unwrap_or_default();
         let last = view.map_or(RaftIndex::ZERO, |view| view.last.index);
-        let keeps_vote = |(term, whom): (Term, ReplicaId)| {
-            hard.term > term || hard.voted_for == Some(NodeId(u128::from(whom.0)))
+        let keeps_vote = |(term, candidate): (Term, ReplicaId)| {
+            hard.term > term || hard.voted_for == Some(NodeId(u128::from(candidate.0)))
         };
-        let keeps = hard.term >= told.term
-            && told.vote.is_none_or(keeps_vote)
-            && (hard.term > told.appended.0 || last >= told.appended.1);
-        ensure(keeps, "DISCLOSURE", || {
-            format!("replica {} of {group} is found with {hard:?} up to {last}, and told {told:?}", replica.0)
+        let is_consistent = hard.term >= claims.term
+            && claims.vote.is_none_or(keeps_vote)
+            && (hard.term > claims.appended.0 || last >= claims.appended.1);
+        ensure(is_consistent, "DISCLOSURE", || {
+            format!(
+                "replica {} of {group} recovered {hard:?} up to {last}, but had reported {claims:?}",
+                replica.0
+            )
         })
     }
 
-    /// A node has forgotten the replica it was.
-    pub(super) fn left(
+    /// Checks that a deleted replica was no longer a member.
+    pub(super) fn on_deleted(
         &mut self,
         node: NodeId,
         group: VnodeId,
         members: Option<&Members>,
     ) -> Result<(), Violation> {
-        let of_node = self.of_group(group).filter(|(_, told)| told.node == node && !told.is_over);
-        for ((_, replica), told) in of_node {
-            told.is_over = true;
+        let of_node = self.of_group(group).filter(|(_, claims)| claims.node == node && !claims.is_retired);
+        for ((_, replica), claims) in of_node {
+            claims.is_retired = true;
             let is_member = members.is_none_or(|members| members.of_replica(*replica).is_some());
             ensure(!is_member, "REPLICA", || {
-                format!("node {node} forgets replica {} of {group}, which is a member", replica.0)
+                format!("node {node} deleted replica {} of {group}, which is still a member", replica.0)
             })?;
         }
         Ok(())
     }
 
-    fn of_group(&mut self, group: VnodeId) -> impl Iterator<Item = (&(VnodeId, ReplicaId), &mut Told)> {
-        self.told.range_mut((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)))
+    fn of_group(&mut self, group: VnodeId) -> impl Iterator<Item = (&(VnodeId, ReplicaId), &mut Claims)> {
+        self.claims.range_mut((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)))
     }
 }

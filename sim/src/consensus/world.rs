@@ -1,4 +1,4 @@
-//! Time, and what happens when.
+//! The virtual clock and event queue of the consensus world.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,84 +6,77 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{NodeId, Term, VnodeId};
 
-use super::mail::Pile;
+use super::network::EnvelopeBatch;
 use super::node::Node;
-use super::replicas::Replicas;
+use super::replicas::ReplicaChecker;
 use super::{Options, Summary};
 use crate::invariants::{Violation, ensure};
 use crate::outcome;
-use crate::raft::judge::Judge;
+use crate::raft::checker::Checker;
 use crate::raft::links::Links;
 
-/// Happenings in one run: far more than any seed has. Groups that keep themselves busy are found by it.
-const HAPPENINGS_MAX: u64 = 6_000_000;
+/// Livelock limit on events per run; far above what any seed needs.
+const EVENTS_MAX: u64 = 6_000_000;
 
-/// Something that will happen. What belongs to a process that is gone by then is dropped when its turn comes.
+/// A scheduled event. Events for a process that has since stopped are dropped.
 #[derive(Debug)]
-pub(super) enum Happening {
-    Deliver(NodeId, NodeId, Pile),
+pub(super) enum SimEvent {
+    Deliver(NodeId, NodeId, EnvelopeBatch),
     Tick(NodeId, u64),
-    /// The disk does one more step.
+    /// The disk runs one step.
     Disk(NodeId, u64),
-    /// Somebody has a group begun that was found.
-    Begin(NodeId, u64, VnodeId),
+    /// A loaded replica starts.
+    StartReplica(NodeId, u64, VnodeId),
     Boot(NodeId),
-    /// Somebody sees to a node that takes no more writes, or does not start.
+    /// An operator repairs a node whose log or startup failed.
     Restart(NodeId, u64),
-    /// A founder is told of its group.
-    Found(VnodeId, NodeId),
-    /// Clients ask for something.
-    Ask,
-    /// The weather changes.
-    Weather,
-    /// The cluster sees to its groups.
-    Drive,
+    /// A founder is told to bootstrap its group.
+    BootstrapGroup(VnodeId, NodeId),
+    ClientRequest,
+    ChangeFaults,
+    RunController,
 }
 
-/// One group, as far as it is known from outside.
+/// The simulator's view of one Raft group.
 #[derive(Debug, Default)]
-pub(super) struct Known {
-    pub(super) judge: Judge,
+pub(super) struct GroupModel {
+    pub(super) checker: Checker,
     pub(super) founders: Vec<NodeId>,
-    /// So many members are wanted.
-    pub(super) wanted: usize,
-    /// Changes of members that were asked for and may yet happen: by the term of the leader that was asked.
-    pub(super) changing: BTreeMap<u64, Term>,
-    /// Too many voters may have lost their files for it to go on.
-    pub(super) is_doubtful: bool,
+    pub(super) target_members: usize,
+    /// Membership changes that may still take effect, with the term in which each was proposed.
+    pub(super) changes_in_flight: BTreeMap<u64, Term>,
+    /// Too many voters may have lost their files for the group to make progress.
+    pub(super) quorum_at_risk: bool,
 }
 
-/// The simulated world.
 pub(super) struct World {
     pub(super) options: Options,
     pub(super) seed: u64,
-    /// Of clients.
+    /// Drives the workload.
     pub(super) rng: SmallRng,
-    /// Of faults.
-    pub(super) chaos: SmallRng,
-    /// Microseconds since the beginning.
+    pub(super) fault_rng: SmallRng,
+    /// Virtual time in microseconds.
     pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
-    happened: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    pub(super) groups: BTreeMap<VnodeId, Known>,
-    pub(super) replicas: Replicas,
-    /// Replicas whose files are damaged, as their nodes have told.
+    pub(super) groups: BTreeMap<VnodeId, GroupModel>,
+    pub(super) replicas: ReplicaChecker,
+    /// Replicas that their nodes have reported as damaged.
     pub(super) lost: BTreeSet<(NodeId, VnodeId)>,
     pub(super) snapshot_entries: u64,
     pub(super) snapshot_bytes: u64,
     pub(super) log_file_bytes: u64,
-    pub(super) links: Links<Pile>,
-    /// Of commands, proposals, reads, happenings and nodes.
-    pub(super) numbers: u64,
-    /// How often members change in this run: one in so many requests; 0 for never.
+    pub(super) links: Links<EnvelopeBatch>,
+    /// The last id given to a command, proposal, read, event or node.
+    pub(super) last_id: u64,
+    /// On average one request in this many is a membership change; 0 disables them.
     pub(super) change_every: u32,
-    /// Whether files may be lost in this run also where a group may not survive it.
-    pub(super) is_ruthless: bool,
+    /// Whether this run may destroy files that a group needs for its quorum.
+    pub(super) allows_quorum_loss: bool,
     /// Nodes that will not come back.
     pub(super) replaced: BTreeSet<NodeId>,
-    /// Whether nodes notice in this run that a connection ended.
-    pub(super) misses: bool,
+    pub(super) detects_disconnects: bool,
     pub(super) healing: bool,
     pub(super) summary: Summary,
 }
@@ -91,9 +84,9 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x636f_6e73_656e_7300);
-        let mut chaos = SmallRng::seed_from_u64(seed.rotate_left(31) ^ 0x7765_6174_6865_7200);
+        let mut fault_rng = SmallRng::seed_from_u64(seed.rotate_left(31) ^ 0x7765_6174_6865_7200);
         let count: u64 = rng.random_range(3..=5);
-        let links = Links::new(3000, chaos.random_bool(0.5));
+        let links = Links::new(3000, fault_rng.random_bool(0.5));
         let mut world = Self {
             options,
             seed,
@@ -101,84 +94,84 @@ impl World {
             snapshot_bytes: [200, 2000, 100_000][rng.random_range(0..3)],
             log_file_bytes: [4096, 16 * 1024, 256 * 1024][rng.random_range(0..3)],
             change_every: if rng.random_bool(0.7) { rng.random_range(4..60) } else { 0 },
-            is_ruthless: chaos.random_bool(0.1),
+            allows_quorum_loss: fault_rng.random_bool(0.1),
             replaced: BTreeSet::new(),
-            misses: chaos.random_bool(0.7),
+            detects_disconnects: fault_rng.random_bool(0.7),
             rng,
-            chaos,
+            fault_rng,
             now: 1,
             queue: BTreeMap::new(),
-            happened: 0,
+            event_count: 0,
             nodes: BTreeMap::new(),
             groups: BTreeMap::new(),
-            replicas: Replicas::default(),
+            replicas: ReplicaChecker::default(),
             lost: BTreeSet::new(),
             links,
-            numbers: 0,
+            last_id: 0,
             healing: false,
             summary: Summary::default(),
         };
         for _ in 0..count {
             world.add_node();
         }
-        world.found_groups();
+        world.plan_groups();
         world
     }
 
-    /// A new node with an empty disk.
+    /// Adds a node with an empty disk.
     pub(super) fn add_node(&mut self) -> NodeId {
-        self.numbers += 1;
-        let number = u128::from(self.numbers);
+        self.last_id += 1;
+        let number = u128::from(self.last_id);
         let id = NodeId(number << 64 | number);
-        let seed = self.seed.rotate_left(11) ^ self.numbers.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.nodes.insert(id, Node::new(id, seed, self.chaos.random_range(80_000..120_000)));
+        let seed = self.seed.rotate_left(11) ^ self.last_id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.nodes.insert(id, Node::new(id, seed, self.fault_rng.random_range(80_000..120_000)));
         id
     }
 
-    /// Decides which groups there will be, and when each of the founders hears of it.
-    fn found_groups(&mut self) {
+    /// Chooses the groups and schedules each founder's bootstrap.
+    fn plan_groups(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let count: u64 = [1, 1, 2, 3, 5, 8, 40][self.rng.random_range(0..7)];
         for number in 1..=count {
             let group = VnodeId(if number == 1 { 0 } else { number * 1000 });
-            let wanted = [1, 3, 3, 3, 5][self.rng.random_range(0..5)].min(ids.len());
+            let target_members = [1, 3, 3, 3, 5][self.rng.random_range(0..5)].min(ids.len());
             let first = self.rng.random_range(0..ids.len());
-            let founders: Vec<NodeId> = (0..wanted).map(|at| ids[(first + at) % ids.len()]).collect();
+            let founders: Vec<NodeId> = (0..target_members).map(|at| ids[(first + at) % ids.len()]).collect();
             for founder in &founders {
-                let late = if self.rng.random_bool(0.2) { 8_000_000 } else { 900_000 };
-                let at = self.rng.random_range(0..late);
-                self.later(at, Happening::Found(group, *founder));
+                let max_delay = if self.rng.random_bool(0.2) { 8_000_000 } else { 900_000 };
+                let at = self.rng.random_range(0..max_delay);
+                self.schedule_in(at, SimEvent::BootstrapGroup(group, *founder));
             }
-            self.groups.insert(group, Known { founders, wanted, ..Known::default() });
+            self.groups.insert(group, GroupModel { founders, target_members, ..GroupModel::default() });
         }
         self.summary.groups = count;
     }
 
     pub(super) fn summary(&self) -> Summary {
-        let doubtful = self.groups.values().filter(|known| known.is_doubtful).count() as u64;
+        let quorum_at_risk = self.groups.values().filter(|model| model.quorum_at_risk).count() as u64;
         let disks = self.nodes.values().fold(0, |sum: u64, node| sum.rotate_left(1) ^ node.disk.trace_hash());
-        Summary { micros: self.now, doubtful, trace: self.summary.trace ^ disks, ..self.summary }
+        Summary { micros: self.now, quorum_at_risk, trace: self.summary.trace ^ disks, ..self.summary }
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
-        outcome::say(self.options.verbose, self.now, line);
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
+        outcome::log(self.options.verbose, self.now, line);
     }
 
-    /// Mixes something that happened into the run's digest.
-    pub(super) fn note(&mut self, what: u64) {
-        self.summary.trace = outcome::mixed(self.summary.trace, what, self.now);
+    /// Mixes `value` into the run's trace hash.
+    pub(super) fn mix_trace(&mut self, value: u64) {
+        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
     }
 
-    pub(super) fn later(&mut self, delay: u64, happening: Happening) {
-        self.at(self.now + delay, happening);
+    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    pub(super) fn at(&mut self, at: u64, happening: Happening) {
-        self.numbers += 1;
-        self.queue.insert((at, self.numbers), happening);
+    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
+        self.last_id += 1;
+        self.queue.insert((at, self.last_id), event);
     }
 
-    pub(super) fn known(&mut self, group: VnodeId) -> &mut Known {
+    pub(super) fn model(&mut self, group: VnodeId) -> &mut GroupModel {
         self.groups.entry(group).or_default()
     }
 
@@ -186,15 +179,14 @@ impl World {
         self.nodes.keys().copied().collect()
     }
 
-    /// The part of the run in which things go wrong.
-    pub(super) fn live(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
-            let delay = self.chaos.random_range(0..500_000);
-            self.later(delay, Happening::Boot(id));
+            let delay = self.fault_rng.random_range(0..500_000);
+            self.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.later(1_000_000, Happening::Ask);
-        self.later(2_500_000, Happening::Weather);
-        self.later(1_500_000, Happening::Drive);
+        self.schedule_in(1_000_000, SimEvent::ClientRequest);
+        self.schedule_in(2_500_000, SimEvent::ChangeFaults);
+        self.schedule_in(1_500_000, SimEvent::RunController);
         let end = self.rng.random_range(10_000_000..40_000_000);
         self.run_until(end)
     }
@@ -204,72 +196,69 @@ impl World {
             if at > end {
                 break;
             }
-            let happening = self.queue.remove(&(at, number)).expect("it was just seen");
+            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
             self.now = at;
-            self.happened += 1;
-            ensure(self.happened < HAPPENINGS_MAX, "LIVENESS", || {
-                "the groups never come to rest".to_owned()
-            })?;
-            self.happen(happening)?;
+            self.event_count += 1;
+            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || "the groups never become idle".to_owned())?;
+            self.dispatch(event)?;
         }
         self.now = end;
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), Violation> {
-        match happening {
-            Happening::Deliver(from, to, pile) => self.deliver(from, to, pile),
-            Happening::Boot(id) => self.boot(id),
-            Happening::Restart(id, life) => self.restart(id, life),
-            Happening::Found(group, id) => self.found(group, id),
-            Happening::Ask => self.ask(),
-            Happening::Weather => self.change_weather(),
-            Happening::Drive => self.drive(),
-            Happening::Tick(id, life) => match self.awake(id, life) {
-                Awake::Gone => Ok(()),
-                // A process that was stopped ticks once when it goes on: what is missed is missed.
-                Awake::At(at) => {
-                    self.at(at, Happening::Tick(id, life));
+    fn dispatch(&mut self, event: SimEvent) -> Result<(), Violation> {
+        match event {
+            SimEvent::Deliver(from, to, batch) => self.deliver(from, to, batch),
+            SimEvent::Boot(id) => self.boot(id),
+            SimEvent::Restart(id, boot_id) => self.restart(id, boot_id),
+            SimEvent::BootstrapGroup(group, id) => self.bootstrap_group(group, id),
+            SimEvent::ClientRequest => self.random_request(),
+            SimEvent::ChangeFaults => self.change_faults(),
+            SimEvent::RunController => self.run_controller(),
+            SimEvent::Tick(id, boot_id) => match self.process_state(id, boot_id) {
+                ProcessState::Dead => Ok(()),
+                // A paused process ticks once when it resumes. Missed ticks are not replayed.
+                ProcessState::PausedUntil(at) => {
+                    self.schedule_at(at, SimEvent::Tick(id, boot_id));
                     Ok(())
                 }
-                Awake::Now => self.ticked(id, life),
+                ProcessState::Running => self.on_tick(id, boot_id),
             },
-            Happening::Disk(id, life) => match self.awake(id, life) {
-                Awake::Gone => Ok(()),
-                Awake::At(at) => {
-                    self.at(at, Happening::Disk(id, life));
+            SimEvent::Disk(id, boot_id) => match self.process_state(id, boot_id) {
+                ProcessState::Dead => Ok(()),
+                ProcessState::PausedUntil(at) => {
+                    self.schedule_at(at, SimEvent::Disk(id, boot_id));
                     Ok(())
                 }
-                Awake::Now => self.step_disk(id, life),
+                ProcessState::Running => self.step_disk(id, boot_id),
             },
-            Happening::Begin(id, life, group) => match self.awake(id, life) {
-                Awake::Gone => Ok(()),
-                Awake::At(at) => {
-                    self.at(at, Happening::Begin(id, life, group));
+            SimEvent::StartReplica(id, boot_id, group) => match self.process_state(id, boot_id) {
+                ProcessState::Dead => Ok(()),
+                ProcessState::PausedUntil(at) => {
+                    self.schedule_at(at, SimEvent::StartReplica(id, boot_id, group));
                     Ok(())
                 }
-                Awake::Now => self.begin(id, group),
+                ProcessState::Running => self.start_replica(id, group),
             },
         }
     }
 
-    /// Whether a process of that life can act.
-    fn awake(&self, id: NodeId, life: u64) -> Awake {
+    fn process_state(&self, id: NodeId, boot_id: u64) -> ProcessState {
         match self.nodes.get(&id) {
-            Some(node) if node.life == life && node.process.is_some() => {
+            Some(node) if node.boot_id == boot_id && node.process.is_some() => {
                 if self.now < node.paused_until {
-                    Awake::At(node.paused_until)
+                    ProcessState::PausedUntil(node.paused_until)
                 } else {
-                    Awake::Now
+                    ProcessState::Running
                 }
             }
-            Some(_) | None => Awake::Gone,
+            Some(_) | None => ProcessState::Dead,
         }
     }
 }
 
-enum Awake {
-    Gone,
-    At(u64),
-    Now,
+enum ProcessState {
+    Dead,
+    PausedUntil(u64),
+    Running,
 }

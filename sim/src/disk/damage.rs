@@ -1,96 +1,98 @@
-//! What happens to bytes and names at rest, behind the back of whoever owns them: rot, cut files, lost
-//! directories, foreign names, a new empty disk.
+//! Out-of-band damage to data at rest: bit flips, truncated files, lost directories, foreign files and disk
+//! replacement.
 //!
-//! Takes effect on the platter and in the cache at once, and is durable.
+//! Each change applies to the durable image and the page cache at once.
 
 use rand::Rng;
 use storage::disk::Path;
 
 use super::SimDisk;
-use super::names::Side;
+use super::namespace::Layer;
 
-/// One flipped bit.
+/// The location of a flipped bit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flip {
+pub struct BitFlip {
     /// `name` or `dir/name`.
     pub path: String,
-    /// Which byte of the file.
+    /// Byte offset in the file.
     pub at: u64,
-    /// Which bit of the byte, 0 is the lowest.
+    /// Bit index in the byte; 0 is the least significant.
     pub bit: u8,
 }
 
 impl SimDisk {
-    /// Flips one bit on the platter; false when the file has no such byte there.
+    /// Flips one bit in the durable image. Returns false if the byte does not exist there.
     ///
-    /// Bytes in the cache that no sync has covered yet are newer than the platter and keep their value.
+    /// Unsynced bytes in the page cache are newer and keep their value.
     pub fn flip_bit(&mut self, path: &Path, at: u64, bit: u8) -> bool {
         self.corrupt(&path.to_string(), at, &[1 << (bit % 8)])
     }
 
-    /// Flips one random bit in the durable part of a random file among those wanted.
-    pub fn flip_random_durable(&mut self, wanted: impl Fn(&str) -> bool) -> Option<Flip> {
-        let machine = &self.machine;
+    /// Flips a random durable bit in a random file whose path passes `filter`.
+    pub fn flip_random_durable(&mut self, filter: impl Fn(&str) -> bool) -> Option<BitFlip> {
+        let volume = &self.volume;
         let files: Vec<_> = self
-            .list(Side::Platter)
+            .list(Layer::Durable)
             .into_keys()
-            .filter(|path| wanted(path))
-            .filter_map(|path| Some((machine.names.find(&path, Side::Platter)?, path)))
-            .map(|(no, path)| (path, machine.files.get(&no).map_or(0, |file| file.platter().len())))
+            .filter(|path| filter(path))
+            .filter_map(|path| Some((volume.namespace.find(&path, Layer::Durable)?, path)))
+            .map(|(inode, path)| (path, volume.files.get(&inode).map_or(0, |file| file.durable().len())))
             .filter(|(_, len)| *len > 0)
             .collect();
         if files.is_empty() {
             return None;
         }
-        let rng = &mut self.machine.rng;
+        let rng = &mut self.volume.rng;
         let (path, len) = files[rng.random_range(0..files.len())].clone();
         let at = u64::try_from(rng.random_range(0..len)).expect("a length fits");
-        let flip = Flip { path, at, bit: rng.random_range(0..8) };
+        let flip = BitFlip { path, at, bit: rng.random_range(0..8) };
         self.corrupt(&flip.path, at, &[1 << flip.bit]).then_some(flip)
     }
 
-    /// Flips bits by mask from `at` on; false when nothing was there.
+    /// XORs `mask` into the file at offset `at`. Returns false if there is no durable byte there.
     pub fn corrupt(&mut self, path: &str, at: u64, mask: &[u8]) -> bool {
-        let no = self.machine.names.find(path, Side::Platter);
-        no.and_then(|no| self.machine.files.get_mut(&no)).is_some_and(|file| file.corrupt(at, mask))
+        let inode = self.volume.namespace.find(path, Layer::Durable);
+        inode.and_then(|inode| self.volume.files.get_mut(&inode)).is_some_and(|file| file.corrupt(at, mask))
     }
 
-    /// Replaces the content of a file, or makes the file; false when its directory is missing.
+    /// Creates or overwrites a file. Returns false if its directory is missing.
     ///
-    /// Any spelling is allowed, so that names no layout uses can be planted too.
-    pub fn plant_file(&mut self, path: &str, content: Vec<u8>) -> bool {
-        let no = self.machine.names.find(path, Side::View);
-        let Some(no) = no.or_else(|| self.machine.names.plant(path, false)) else { return false };
-        let file = self.machine.files.entry(no).or_default();
+    /// The name is not validated, so tests can create files that no layout uses.
+    pub fn put_file(&mut self, path: &str, content: Vec<u8>) -> bool {
+        let inode = self.volume.namespace.find(path, Layer::Cached);
+        let Some(inode) = inode.or_else(|| self.volume.namespace.force_create(path, false)) else {
+            return false;
+        };
+        let file = self.volume.files.entry(inode).or_default();
         file.replace(content);
         true
     }
 
-    /// Makes an empty directory of any spelling.
-    pub fn plant_dir(&mut self, name: &str) {
-        self.machine.names.plant(name, true);
+    /// Creates an empty directory without validating its name.
+    pub fn put_dir(&mut self, name: &str) {
+        self.volume.namespace.force_create(name, true);
     }
 
-    /// Cuts a file; false when there is none.
-    pub fn cut_file(&mut self, path: &str, len: usize) -> bool {
-        let Some(bytes) = self.bytes(path, Side::View) else { return false };
+    /// Truncates a file to at most `len` bytes. Returns false if it does not exist.
+    pub fn truncate_file(&mut self, path: &str, len: usize) -> bool {
+        let Some(bytes) = self.bytes(path, Layer::Cached) else { return false };
         let content = bytes[..len.min(bytes.len())].to_vec();
-        self.plant_file(path, content)
+        self.put_file(path, content)
     }
 
-    /// Removes a name and everything below it.
-    pub fn uproot(&mut self, path: &str) {
-        self.machine.names.uproot(path);
-        self.machine.sweep();
+    /// Removes a file, or a directory with its contents.
+    pub fn remove_all(&mut self, path: &str) {
+        self.volume.namespace.force_remove(path);
+        self.volume.collect_garbage();
     }
 
-    /// An empty disk takes the place of this one; nothing is open on it.
+    /// Kills the process and replaces the disk with an empty one.
     pub fn wipe(&mut self) {
         self.kill();
-        for path in self.list(Side::View).into_keys().chain(self.list(Side::Platter).into_keys()) {
-            self.machine.names.uproot(&path);
+        for path in self.list(Layer::Cached).into_keys().chain(self.list(Layer::Durable).into_keys()) {
+            self.volume.namespace.force_remove(&path);
         }
-        self.machine.sweep();
+        self.volume.collect_garbage();
         self.note("wiped");
     }
 }

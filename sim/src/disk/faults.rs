@@ -1,66 +1,65 @@
-//! What may go wrong with a simulated disk, and how likely it is.
+//! Fault types and probabilities for the simulated disk.
 //!
-//! Power loss needs no chance here: it happens when the owner of the disk calls `crash`. Everything in this
-//! file stays within the contract of the trait except [`Lies`], which exist to check the checker.
+//! Power loss has no probability here: it happens when the driver calls `crash`. Every fault stays within the
+//! `Disk` contract except [`ContractViolations`], which exist to test the checkers.
 
 use std::time::Duration;
 
 use rand::Rng;
 use storage::disk::{ErrorKind, Path};
 
-/// How often something happens, in millionths.
+/// A probability, in parts per million.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chance(pub u32);
 
 impl Chance {
-    /// Not once.
     pub const NEVER: Self = Self(0);
 
-    /// Once in `n` times on average; `n` of 0 is never.
+    /// A probability of 1/`n`, or zero if `n` is 0.
     #[must_use]
     pub fn one_in(n: u32) -> Self {
         Self(1_000_000u32.checked_div(n).unwrap_or(0))
     }
 
-    /// Draws. A chance of zero draws nothing, so that adding a fault leaves runs without it as they were.
-    pub(crate) fn strikes(self, rng: &mut impl Rng) -> bool {
+    /// Samples the probability. Zero consumes no randomness, so adding a fault type does not change runs that
+    /// disable it.
+    pub(crate) fn fires(self, rng: &mut impl Rng) -> bool {
         self.0 > 0 && rng.random_range(0..1_000_000) < self.0
     }
 }
 
-/// How unsynced names come out of a power loss.
+/// Which unsynced directory changes survive a power loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NameLoss {
-    /// Each change of a directory is kept or lost independently: what the contract says.
+pub enum DirEntryLoss {
+    /// Each change is kept or lost independently, as the contract allows.
     #[default]
     Independent,
-    /// The changes of each directory survive as a prefix: what journaling file systems do.
+    /// A prefix of each directory's changes survives, as on journaling file systems.
     Prefix,
 }
 
-/// Faults that strike at random.
+/// Faults that occur at random.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults {
-    /// Bytes the volume holds; `None` is boundless. Files and directories cost [`super::NODE_BYTES`] each.
+    /// Volume capacity; `None` is unlimited. Each file and directory also uses [`super::INODE_BYTES`].
     pub capacity_bytes: Option<u64>,
     /// A read fails with `EIO`.
     pub read_error: Chance,
-    /// A write, zeroing or truncation fails with `EIO`, having done a part of its work.
+    /// A write, zeroing or truncation partly applies and fails with `EIO`.
     pub write_error: Chance,
-    /// A sync of a file fails with `EIO`, having done a part of its work.
+    /// A file fsync partly applies and fails with `EIO`.
     pub sync_error: Chance,
-    /// Any step on names (create, open, rename, remove, list, sync of a directory) fails with `EIO`.
-    pub name_error: Chance,
+    /// A create, open, rename, remove, list or directory fsync fails with `EIO`.
+    pub namespace_error: Chance,
     /// A step takes up to `slow_max` instead of its usual time.
     pub slow: Chance,
-    /// Bound of slowness.
+    /// The longest duration of a slow step.
     pub slow_max: Duration,
-    /// How unsynced names come out of a power loss.
-    pub names: NameLoss,
+    pub dir_entry_loss: DirEntryLoss,
 }
 
 impl Faults {
-    /// A healthy disk, which still loses power as badly as the contract allows.
+    /// No random faults. A power loss is still as destructive as the contract allows.
     #[must_use]
     pub fn none() -> Self {
         Self {
@@ -68,10 +67,10 @@ impl Faults {
             read_error: Chance::NEVER,
             write_error: Chance::NEVER,
             sync_error: Chance::NEVER,
-            name_error: Chance::NEVER,
+            namespace_error: Chance::NEVER,
             slow: Chance::NEVER,
             slow_max: Duration::from_secs(1),
-            names: NameLoss::Independent,
+            dir_entry_loss: DirEntryLoss::Independent,
         }
     }
 }
@@ -82,9 +81,9 @@ impl Default for Faults {
     }
 }
 
-/// Kinds of steps, as far as faults tell them apart.
+/// The kinds of step that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum StepClass {
     /// `Read`.
     Read,
     /// `Write`, `Zero` and `Truncate`.
@@ -96,37 +95,36 @@ pub enum Class {
     /// `Open`.
     Open,
     /// `CreateDir`, `RemoveDir`, `Create`, `Rename` and `Remove`.
-    Name,
+    Namespace,
     /// `List`.
     List,
 }
 
-/// A fault ordered for a certain step.
+/// A fault scheduled for a specific step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Injection {
-    /// Which kind of step.
-    pub class: Class,
-    /// Only steps on this file; for a rename either of its paths. `None` is every file and directory.
+    pub class: StepClass,
+    /// Matches only steps on this file (either path of a rename). `None` matches every file and directory.
     pub path: Option<Path>,
-    /// Matching steps that still succeed first.
+    /// The number of matching steps that succeed first.
     pub skip: u32,
-    /// Matching steps that then fail; `u32::MAX` is for ever.
+    /// The number of matching steps that then fail; `u32::MAX` means all of them.
     pub times: u32,
-    /// How they fail.
+    /// The error that the failing steps return.
     pub kind: ErrorKind,
 }
 
 impl Injection {
-    /// The next step of a class fails, once.
+    /// Fails the next step of `class`, once.
     #[must_use]
-    pub fn next(class: Class, kind: ErrorKind) -> Self {
+    pub fn next(class: StepClass, kind: ErrorKind) -> Self {
         Self { class, path: None, skip: 0, times: 1, kind }
     }
 
-    /// Counts one matching step, and says whether it fails.
-    pub(crate) fn strikes(&mut self, class: Class, paths: &[&str]) -> bool {
-        let named = self.path.as_ref().is_none_or(|path| paths.contains(&path.to_string().as_str()));
-        if self.class != class || !named || self.times == 0 {
+    /// Counts the step if it matches, and returns whether it fails.
+    pub(crate) fn fires(&mut self, class: StepClass, paths: &[&str]) -> bool {
+        let path_matches = self.path.as_ref().is_none_or(|path| paths.contains(&path.to_string().as_str()));
+        if self.class != class || !path_matches || self.times == 0 {
             return false;
         }
         if self.skip > 0 {
@@ -140,14 +138,14 @@ impl Injection {
     }
 }
 
-/// Ways to break the contract, to see whether the checks of a simulation notice.
+/// Deliberate violations of the `Disk` contract, used to verify that the checkers detect them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lies {
-    /// A sync of a file says it is done and does nothing.
+pub struct ContractViolations {
+    /// A file fsync reports success and does nothing.
     pub ignore_sync: bool,
-    /// A sync of a directory says it is done and does nothing.
+    /// A directory fsync reports success and does nothing.
     pub ignore_sync_dir: bool,
-    /// A file whose sync failed shows, even when opened again, what the cache holds instead of what the
-    /// platter does (as Linux may while the pages stay in memory).
+    /// After a failed fsync, reopening the file still returns cached data that is not durable. Linux can do
+    /// this while the pages stay in memory.
     pub stale_reopen: bool,
 }

@@ -1,198 +1,194 @@
-//! One file: what the page cache shows against what the platter holds.
+//! The contents of one simulated file: page cache, durable image and the changes since the last fsync.
 //!
-//! Owns the bytes and the changes since the last sync. Knows neither names nor open ids.
-//!
-//! Invariants
-//! - `platter` with `pending` applied in order is `view`, unless a sync failed (`suspect`).
-//! - Below `agree_end`, `view` and `platter` are equal, unless `suspect`.
+//! Invariants, unless an fsync failed (`diverged`):
+//! - Applying `pending` in order to `durable` yields `cached`.
+//! - `cached` and `durable` are equal below `clean_prefix_len`.
 
 use bytes::Bytes;
 use rand::Rng;
 
-/// What a device writes as one.
+/// The device's write unit.
 pub(crate) const SECTOR_BYTES: u64 = 512;
 
-/// Largest simulated file; more is what a real disk calls `EFBIG`.
+/// The largest simulated file. A real disk would return `EFBIG` beyond it.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// A change that no sync has covered yet.
 #[derive(Clone, Debug)]
-enum Pending {
+enum UnsyncedChange {
     Write { at: u64, data: Bytes },
     Zero { at: u64, len: u64 },
     Truncate { len: u64 },
 }
 
-/// What becomes of one file's unsynced changes when the power goes.
+/// What a power loss does to one file's unsynced changes.
 ///
-/// Drawn per file: with many changes an independent draw for each would almost never lose all of one
-/// file and nothing of another, and that is where recovery goes wrong.
+/// The mode is drawn per file. Independent draws per change would almost never lose all of one file and none
+/// of another, which is the case that breaks recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mood {
+enum LossMode {
     LoseAll,
     KeepAll,
     Mixed,
 }
 
-impl Mood {
+impl LossMode {
     fn draw(rng: &mut impl Rng) -> Self {
         match rng.random_range(0..8) {
             0 => Self::LoseAll,
             1 => Self::KeepAll,
             2..8 => Self::Mixed,
-            other => unreachable!("{other} is outside the range drawn from"),
+            other => unreachable!("{other} is outside the sampled range"),
         }
     }
 }
 
-/// One file's bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct File {
-    view: Vec<u8>,
-    platter: Vec<u8>,
-    pending: Vec<Pending>,
-    agree_end: u64,
-    suspect: bool,
-    /// Syncs that failed; an id opened before the latest of them cannot sync.
+    cached: Vec<u8>,
+    durable: Vec<u8>,
+    pending: Vec<UnsyncedChange>,
+    clean_prefix_len: u64,
+    diverged: bool,
+    /// The number of failed fsyncs. A handle opened before the latest failure cannot fsync.
     pub(crate) failed_syncs: u64,
 }
 
 impl File {
-    /// What a reader sees.
-    pub(crate) fn view(&self) -> &[u8] {
-        &self.view
+    /// The contents that a read returns.
+    pub(crate) fn cached(&self) -> &[u8] {
+        &self.cached
     }
 
-    /// What a power loss now would leave if it lost every unsynced change.
-    pub(crate) fn platter(&self) -> &[u8] {
-        &self.platter
+    /// The contents after a power loss that discards every unsynced change.
+    pub(crate) fn durable(&self) -> &[u8] {
+        &self.durable
     }
 
     pub(crate) fn is_dirty(&self) -> bool {
-        !self.pending.is_empty() || self.suspect
+        !self.pending.is_empty() || self.diverged
     }
 
     pub(crate) fn write(&mut self, at: u64, data: Bytes) {
         if data.is_empty() {
             return;
         }
-        self.touch(at);
-        put(&mut self.view, at, Source::Bytes(&data));
-        self.pending.push(Pending::Write { at, data });
+        self.mark_dirty_from(at);
+        put(&mut self.cached, at, Source::Bytes(&data));
+        self.pending.push(UnsyncedChange::Write { at, data });
     }
 
     pub(crate) fn zero(&mut self, at: u64, len: u64) {
         if len == 0 {
             return;
         }
-        self.touch(at);
-        put(&mut self.view, at, Source::Zeros(len));
-        self.pending.push(Pending::Zero { at, len });
+        self.mark_dirty_from(at);
+        put(&mut self.cached, at, Source::Zeros(len));
+        self.pending.push(UnsyncedChange::Zero { at, len });
     }
 
     pub(crate) fn truncate(&mut self, len: u64) {
-        self.touch(len);
-        self.view.resize(index(len), 0);
-        self.pending.push(Pending::Truncate { len });
+        self.mark_dirty_from(len);
+        self.cached.resize(index(len), 0);
+        self.pending.push(UnsyncedChange::Truncate { len });
     }
 
     /// Makes every change so far durable.
     pub(crate) fn sync(&mut self) {
         for change in self.pending.drain(..) {
-            apply(&mut self.platter, &change);
+            apply(&mut self.durable, &change);
         }
-        debug_assert!(self.suspect || self.view.len() > 4096 || self.view == self.platter);
+        debug_assert!(self.diverged || self.cached.len() > 4096 || self.cached == self.durable);
     }
 
-    /// A sync that reports failure: some changes reach the platter, the dirty pages are forgotten, and the
-    /// cache shows the old or the new bytes.
-    pub(crate) fn sync_failing(&mut self, rng: &mut impl Rng) {
+    /// Simulates a failed fsync: some changes become durable, the pages are marked clean, and the cache holds
+    /// either the old or the new bytes.
+    pub(crate) fn fail_sync(&mut self, rng: &mut impl Rng) {
         let changes = std::mem::take(&mut self.pending);
-        let mood = Mood::draw(rng);
+        let mode = LossMode::draw(rng);
         for change in &changes {
-            settle(&mut self.platter, change, mood, rng);
+            apply_unsynced(&mut self.durable, change, mode, rng);
         }
         for change in &changes {
             if rng.random_bool(0.5) {
                 let (at, len) = extent(change);
-                let from = index(at).min(self.view.len()).min(self.platter.len());
-                let to = index(at + len).min(self.view.len()).min(self.platter.len());
-                self.view[from..to].copy_from_slice(&self.platter[from..to]);
+                let from = index(at).min(self.cached.len()).min(self.durable.len());
+                let to = index(at + len).min(self.cached.len()).min(self.durable.len());
+                self.cached[from..to].copy_from_slice(&self.durable[from..to]);
             }
         }
-        self.suspect = true;
+        self.diverged = true;
         self.failed_syncs += 1;
     }
 
-    /// Drops what the cache only pretends to hold after a failed sync.
+    /// Discards cached data that a failed fsync did not persist.
     pub(crate) fn reopen(&mut self) {
-        if !self.suspect {
+        if !self.diverged {
             return;
         }
-        self.view.clone_from(&self.platter);
-        self.agree_end = u64::try_from(self.view.len()).expect("a length fits");
-        self.suspect = false;
+        self.cached.clone_from(&self.durable);
+        self.clean_prefix_len = u64::try_from(self.cached.len()).expect("a length fits");
+        self.diverged = false;
         for change in std::mem::take(&mut self.pending) {
             match change {
-                Pending::Write { at, data } => self.write(at, data),
-                Pending::Zero { at, len } => self.zero(at, len),
-                Pending::Truncate { len } => self.truncate(len),
+                UnsyncedChange::Write { at, data } => self.write(at, data),
+                UnsyncedChange::Zero { at, len } => self.zero(at, len),
+                UnsyncedChange::Truncate { len } => self.truncate(len),
             }
         }
     }
 
-    /// The power goes: each unsynced change is kept, torn or lost, and the cache is empty.
+    /// Keeps, tears or drops each unsynced change, then resets the cache to the durable image.
     pub(crate) fn lose_power(&mut self, rng: &mut impl Rng) {
         if !self.is_dirty() {
             return;
         }
-        let mood = Mood::draw(rng);
+        let mode = LossMode::draw(rng);
         for change in std::mem::take(&mut self.pending) {
-            settle(&mut self.platter, &change, mood, rng);
+            apply_unsynced(&mut self.durable, &change, mode, rng);
         }
-        let agree = if self.suspect { 0 } else { index(self.agree_end) };
-        let agree = agree.min(self.platter.len()).min(self.view.len());
-        self.view.truncate(agree);
-        self.view.extend_from_slice(&self.platter[agree..]);
-        self.suspect = false;
-        debug_assert!(self.view.len() > 4096 || self.view == self.platter);
+        let clean_len = if self.diverged { 0 } else { index(self.clean_prefix_len) };
+        let clean_len = clean_len.min(self.durable.len()).min(self.cached.len());
+        self.cached.truncate(clean_len);
+        self.cached.extend_from_slice(&self.durable[clean_len..]);
+        self.diverged = false;
+        debug_assert!(self.cached.len() > 4096 || self.cached == self.durable);
     }
 
-    /// Changes bytes at rest; false when the platter holds none there.
+    /// XORs `mask` into the durable image at `at`. Returns false if `at` is past its end.
     ///
-    /// The cache shows the change too unless it holds something newer for that place.
+    /// The cache is corrupted too, except where it holds newer unsynced data.
     pub(crate) fn corrupt(&mut self, at: u64, mask: &[u8]) -> bool {
-        let mut done = false;
-        for (place, bits) in (at..).zip(mask) {
-            let Some(byte) = self.platter.get_mut(index(place)) else { break };
+        let mut changed = false;
+        for (offset, bits) in (at..).zip(mask) {
+            let Some(byte) = self.durable.get_mut(index(offset)) else { break };
             *byte ^= bits;
-            done = true;
+            changed = true;
             let newer = self.pending.iter().any(|change| {
                 let (from, len) = extent(change);
-                (from..from.saturating_add(len)).contains(&place)
+                (from..from.saturating_add(len)).contains(&offset)
             });
-            if !newer && let Some(byte) = self.view.get_mut(index(place)) {
+            if !newer && let Some(byte) = self.cached.get_mut(index(offset)) {
                 *byte ^= bits;
             }
         }
-        done
+        changed
     }
 
-    /// Replaces the file at rest, cache included.
+    /// Replaces both the durable and the cached contents.
     pub(crate) fn replace(&mut self, content: Vec<u8>) {
         self.pending.clear();
-        self.suspect = false;
-        self.view.clone_from(&content);
-        self.platter = content;
+        self.diverged = false;
+        self.cached.clone_from(&content);
+        self.durable = content;
     }
 
-    /// Notes that bytes from `at` on may differ from the platter's.
-    fn touch(&mut self, at: u64) {
-        let end = u64::try_from(self.view.len()).expect("a length fits");
+    /// Records that cached bytes from `at` onwards may differ from the durable image.
+    fn mark_dirty_from(&mut self, at: u64) {
+        let end = u64::try_from(self.cached.len()).expect("a length fits");
         if self.pending.is_empty() {
-            self.agree_end = end;
+            self.clean_prefix_len = end;
         }
-        self.agree_end = self.agree_end.min(at).min(end);
+        self.clean_prefix_len = self.clean_prefix_len.min(at).min(end);
     }
 }
 
@@ -210,8 +206,8 @@ impl Source<'_> {
         }
     }
 
-    /// The part `[from, to)`.
-    fn part(self, from: u64, to: u64) -> Self {
+    /// Returns the bytes in `[from, to)`.
+    fn slice(self, from: u64, to: u64) -> Self {
         match self {
             Self::Bytes(bytes) => Self::Bytes(&bytes[index(from)..index(to)]),
             Self::Zeros(_) => Self::Zeros(to - from),
@@ -220,10 +216,10 @@ impl Source<'_> {
 }
 
 fn index(at: u64) -> usize {
-    usize::try_from(at).expect("places in a file are checked against its largest length")
+    usize::try_from(at).expect("file offsets are bounded by FILE_BYTES_MAX")
 }
 
-/// Puts bytes into a file, growing it with zeros as far as needed.
+/// Writes `source` at `at`, extending the file with zeros if needed.
 fn put(content: &mut Vec<u8>, at: u64, source: Source<'_>) {
     let (from, to) = (index(at), index(at + source.len()));
     if content.len() < to {
@@ -235,63 +231,63 @@ fn put(content: &mut Vec<u8>, at: u64, source: Source<'_>) {
     }
 }
 
-fn source(change: &Pending) -> Option<(u64, Source<'_>)> {
+fn source(change: &UnsyncedChange) -> Option<(u64, Source<'_>)> {
     match change {
-        Pending::Write { at, data } => Some((*at, Source::Bytes(data))),
-        Pending::Zero { at, len } => Some((*at, Source::Zeros(*len))),
-        Pending::Truncate { .. } => None,
+        UnsyncedChange::Write { at, data } => Some((*at, Source::Bytes(data))),
+        UnsyncedChange::Zero { at, len } => Some((*at, Source::Zeros(*len))),
+        UnsyncedChange::Truncate { .. } => None,
     }
 }
 
-/// The place a change touches: first byte and length.
-fn extent(change: &Pending) -> (u64, u64) {
+/// The offset and length of the bytes that a change affects.
+fn extent(change: &UnsyncedChange) -> (u64, u64) {
     match change {
-        Pending::Write { at, data } => (*at, Source::Bytes(data).len()),
-        Pending::Zero { at, len } => (*at, *len),
-        Pending::Truncate { len } => (*len, FILE_BYTES_MAX - len),
+        UnsyncedChange::Write { at, data } => (*at, Source::Bytes(data).len()),
+        UnsyncedChange::Zero { at, len } => (*at, *len),
+        UnsyncedChange::Truncate { len } => (*len, FILE_BYTES_MAX - len),
     }
 }
 
-fn apply(platter: &mut Vec<u8>, change: &Pending) {
+fn apply(durable: &mut Vec<u8>, change: &UnsyncedChange) {
     match change {
-        Pending::Write { at, data } => put(platter, *at, Source::Bytes(data)),
-        Pending::Zero { at, len } => put(platter, *at, Source::Zeros(*len)),
-        Pending::Truncate { len } => platter.resize(index(*len), 0),
+        UnsyncedChange::Write { at, data } => put(durable, *at, Source::Bytes(data)),
+        UnsyncedChange::Zero { at, len } => put(durable, *at, Source::Zeros(*len)),
+        UnsyncedChange::Truncate { len } => durable.resize(index(*len), 0),
     }
 }
 
-/// Decides what reaches the platter of a change that no sync completed for.
-fn settle(platter: &mut Vec<u8>, change: &Pending, mood: Mood, rng: &mut impl Rng) {
-    match mood {
-        Mood::LoseAll => {}
-        Mood::KeepAll => apply(platter, change),
-        Mood::Mixed => match (rng.random_range(0..3), source(change)) {
+/// Applies all, part or none of an unsynced change to the durable image.
+fn apply_unsynced(durable: &mut Vec<u8>, change: &UnsyncedChange, mode: LossMode, rng: &mut impl Rng) {
+    match mode {
+        LossMode::LoseAll => {}
+        LossMode::KeepAll => apply(durable, change),
+        LossMode::Mixed => match (rng.random_range(0..3), source(change)) {
             (0, _) => {}
-            (1, Some((at, source))) if source.len() > 1 => tear(platter, at, source, rng),
-            _ => apply(platter, change),
+            (1, Some((at, source))) if source.len() > 1 => tear(durable, at, source, rng),
+            _ => apply(durable, change),
         },
     }
 }
 
-/// Keeps a part of a write: up to some byte, from some byte, or some of its sectors, perhaps one in part.
-fn tear(platter: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut impl Rng) {
+/// Simulates a torn write: keeps a prefix, a suffix, or a subset of sectors of which one may be partial.
+fn tear(durable: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut impl Rng) {
     let len = source.len();
-    let cut = rng.random_range(1..len);
+    let split_at = rng.random_range(1..len);
     match rng.random_range(0..4) {
-        0 => put(platter, at, source.part(0, cut)),
-        1 => put(platter, at + cut, source.part(cut, len)),
-        _ => tear_sectors(platter, at, source, rng),
+        0 => put(durable, at, source.slice(0, split_at)),
+        1 => put(durable, at + split_at, source.slice(split_at, len)),
+        _ => tear_sectors(durable, at, source, rng),
     }
-    // The length may reach the platter without the bytes, which then read as zeros.
-    if rng.random_bool(0.5) && platter.len() < index(at + len) {
-        platter.resize(index(at + len), 0);
+    // The new length may persist without the data, which then reads as zeros.
+    if rng.random_bool(0.5) && durable.len() < index(at + len) {
+        durable.resize(index(at + len), 0);
     }
 }
 
-fn tear_sectors(platter: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut impl Rng) {
+fn tear_sectors(durable: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut impl Rng) {
     let len = source.len();
-    // No byte is there to be torn at in half the cases: then every sector is whole or missing.
-    let ragged = if rng.random_bool(0.5) { len } else { rng.random_range(0..len) };
+    // Half the time the tear offset is out of range, so every sector is either complete or missing.
+    let tear_at = if rng.random_bool(0.5) { len } else { rng.random_range(0..len) };
     let (mut from, mut bits, mut bits_left) = (0, 0u64, 0);
     while from < len {
         let sector_end = ((at + from) / SECTOR_BYTES + 1) * SECTOR_BYTES;
@@ -301,13 +297,13 @@ fn tear_sectors(platter: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut im
         }
         let keep = bits & 1 == 1;
         (bits, bits_left) = (bits >> 1, bits_left - 1);
-        if (from..to).contains(&ragged) {
-            let part = if keep { (from, ragged) } else { (ragged, to) };
+        if (from..to).contains(&tear_at) {
+            let part = if keep { (from, tear_at) } else { (tear_at, to) };
             if part.0 < part.1 {
-                put(platter, at + part.0, source.part(part.0, part.1));
+                put(durable, at + part.0, source.slice(part.0, part.1));
             }
         } else if keep {
-            put(platter, at + from, source.part(from, to));
+            put(durable, at + from, source.slice(from, to));
         }
         from = to;
     }
@@ -320,9 +316,9 @@ mod tests {
 
     use super::*;
 
-    /// Random changes, syncs and power losses against the plain rule: what is synced stays.
+    /// Checks that synced data survives a random sequence of changes, fsyncs and power losses.
     #[test]
-    fn the_cache_is_the_platter_after_a_power_loss() {
+    fn cache_matches_durable_image_after_power_loss() {
         for seed in 0..2000 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut file = File::default();
@@ -331,12 +327,12 @@ mod tests {
                 match rng.random_range(0..8) {
                     0 => {
                         file.sync();
-                        assert_eq!(file.platter(), model, "seed {seed}");
+                        assert_eq!(file.durable(), model, "seed {seed}");
                     }
                     1 => {
                         file.lose_power(&mut rng);
-                        assert_eq!(file.view(), file.platter(), "seed {seed}");
-                        model = file.view().to_vec();
+                        assert_eq!(file.cached(), file.durable(), "seed {seed}");
+                        model = file.cached().to_vec();
                     }
                     2 => {
                         let len = rng.random_range(0..3000);
@@ -355,15 +351,15 @@ mod tests {
                         file.write(at, data.into());
                     }
                 }
-                if !file.suspect {
-                    assert_eq!(file.view(), model, "seed {seed}");
+                if !file.diverged {
+                    assert_eq!(file.cached(), model, "seed {seed}");
                 }
             }
         }
     }
 
     #[test]
-    fn reopening_after_a_failed_sync_shows_the_platter() {
+    fn reopen_after_failed_sync_reads_durable_image() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let mut rng = SmallRng::seed_from_u64(seed);
@@ -371,10 +367,10 @@ mod tests {
             file.write(0, Bytes::from_static(b"aaaa"));
             file.sync();
             file.write(0, Bytes::from_static(b"bbbb"));
-            file.sync_failing(&mut rng);
-            seen.insert((file.view().to_vec(), file.platter().to_vec()));
+            file.fail_sync(&mut rng);
+            seen.insert((file.cached().to_vec(), file.durable().to_vec()));
             file.reopen();
-            assert_eq!(file.view(), file.platter(), "seed {seed}");
+            assert_eq!(file.cached(), file.durable(), "seed {seed}");
         }
         for pair in [(b"aaaa", b"aaaa"), (b"bbbb", b"aaaa"), (b"bbbb", b"bbbb")] {
             assert!(seen.contains(&(pair.0.to_vec(), pair.1.to_vec())), "{pair:?} in {seen:?}");

@@ -1,98 +1,97 @@
-//! What oracles and tests may look at; nothing here changes the disk.
+//! Read-only access to the simulated disk for checkers and tests.
 
 use std::collections::BTreeMap;
 
-use super::names::{Node, Side};
+use super::namespace::{Inode, Layer};
 use super::trace::Trace;
 use super::{Counts, Faults, SimDisk};
 
-/// What a name stands for.
+/// The type of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
-    /// A directory.
+pub enum EntryKind {
     Dir,
-    /// A file of so many bytes.
+    /// A file, with its length in bytes.
     File(u64),
 }
 
 impl SimDisk {
-    /// Every name, `dir/name` for those one level down.
+    /// Lists every entry, as `name` or `dir/name`.
     #[must_use]
-    pub fn list(&self, side: Side) -> BTreeMap<String, Found> {
-        let found = |node| match node {
-            Node::Dir(_) => Found::Dir,
-            Node::File(no) => {
-                let file = self.machine.files.get(&no).expect("a named file is never swept");
-                let bytes = if side == Side::View { file.view() } else { file.platter() };
-                Found::File(u64::try_from(bytes.len()).expect("a length fits"))
+    pub fn list(&self, layer: Layer) -> BTreeMap<String, EntryKind> {
+        let kind_of = |node| match node {
+            Inode::Dir(_) => EntryKind::Dir,
+            Inode::File(inode) => {
+                let file = self.volume.files.get(&inode).expect("a linked file is never freed");
+                let bytes = if layer == Layer::Cached { file.cached() } else { file.durable() };
+                EntryKind::File(u64::try_from(bytes.len()).expect("a length fits"))
             }
         };
-        self.machine.names.walk(side).into_iter().map(|(name, node)| (name, found(node))).collect()
+        self.volume.namespace.list_all(layer).into_iter().map(|(name, node)| (name, kind_of(node))).collect()
     }
 
-    /// The bytes of a file, by `name` or `dir/name`; `None` when that side has no such file.
+    /// The contents of the file at `name` or `dir/name`, or `None` if it does not exist in `layer`.
     #[must_use]
-    pub fn bytes(&self, path: &str, side: Side) -> Option<&[u8]> {
-        let file = self.machine.files.get(&self.machine.names.find(path, side)?)?;
-        Some(if side == Side::View { file.view() } else { file.platter() })
+    pub fn bytes(&self, path: &str, layer: Layer) -> Option<&[u8]> {
+        let file = self.volume.files.get(&self.volume.namespace.find(path, layer)?)?;
+        Some(if layer == Layer::Cached { file.cached() } else { file.durable() })
     }
 
-    /// A disk that no process has opened yet, with what a power loss now would leave of this one if it lost every
-    /// unsynced change; of the names of the root only those that are wanted.
+    /// Returns a new, unopened disk that holds only this disk's durable state, limited to the root entries
+    /// that pass `filter`.
     #[must_use]
-    pub fn remains(&self, wanted: impl Fn(&str) -> bool) -> Self {
-        let mut left = Self::new(0, Faults::none());
-        let names = self.machine.names.remains(wanted);
-        for no in names.named() {
-            let file = self.machine.files.get(&no).expect("a named file is never swept");
-            left.machine.files.entry(no).or_default().replace(file.platter().to_vec());
+    pub fn durable_snapshot(&self, filter: impl Fn(&str) -> bool) -> Self {
+        let mut snapshot = Self::new(0, Faults::none());
+        let namespace = self.volume.namespace.durable_snapshot(filter);
+        for inode in namespace.durable_files() {
+            let file = self.volume.files.get(&inode).expect("a linked file is never freed");
+            snapshot.volume.files.entry(inode).or_default().replace(file.durable().to_vec());
         }
-        left.machine.names = names;
-        left
+        snapshot.volume.namespace = namespace;
+        snapshot
     }
 
-    /// A digest of what the platter holds in a directory, of the files that are wanted: names and bytes.
+    /// Hashes the names and durable contents of the files in `dir` that pass `filter`.
     #[must_use]
-    pub fn digest_of(&self, dir: &str, wanted: impl Fn(&str) -> bool) -> u64 {
+    pub fn digest_of(&self, dir: &str, filter: impl Fn(&str) -> bool) -> u64 {
         let mut trace = Trace::default();
-        for (name, no) in self.machine.names.durable_in(dir).filter(|(name, _)| wanted(name)) {
+        for (name, inode) in self.volume.namespace.durable_in(dir).filter(|(name, _)| filter(name)) {
             trace.add_bytes(name.as_bytes());
-            trace.add_bytes(self.machine.files[&no].platter());
+            trace.add_bytes(self.volume.files[&inode].durable());
         }
         trace.digest()
     }
 
-    /// Whether the process sees a directory of that name.
+    /// Whether the process can see a directory called `name`.
     #[must_use]
     pub fn has_dir(&self, name: &str) -> bool {
-        self.machine.names.has_dir(name)
+        self.volume.namespace.has_dir(name)
     }
 
-    /// Files the process has open.
+    /// The number of open files.
     #[must_use]
     pub fn open_files(&self) -> usize {
-        self.machine.open_files()
+        self.volume.open_files()
     }
 
-    /// How often the disk did what, since it was made.
+    /// Operation counts since the disk was created.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.machine.counts
+        self.volume.counts
     }
 
-    /// A digest of every step and its result so far: two runs that differ anywhere differ here.
+    /// A hash of every step and result so far, used to detect runs that diverge.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
-        self.machine.trace.digest()
+        self.volume.trace.digest()
     }
 
-    /// Starts to keep one line of text for each step.
+    /// Starts recording one line of text per step.
     pub fn record_trace(&mut self) {
-        self.machine.trace.record_lines();
+        self.volume.trace.record_lines();
     }
 
-    /// The lines kept since the last call.
+    /// Takes the lines recorded since the last call.
     pub fn take_trace(&mut self) -> Vec<String> {
-        self.machine.trace.take_lines()
+        self.volume.trace.take_lines()
     }
 }

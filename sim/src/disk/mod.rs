@@ -1,33 +1,32 @@
-//! The simulated disk: as fast as memory, as bad as the contract of [`storage::disk::Disk`] allows.
+//! An in-memory disk that behaves as badly as the [`storage::disk::Disk`] contract allows.
 //!
-//! Everything is drawn from one seed, in two streams: the schedule (which job runs next, which share a sync,
-//! how long a step takes) and the faults (what fails, what a power loss leaves), so that another workload
-//! meets the same faults. Every random choice that a real disk could make is made here on purpose, and one
-//! run says nothing: a check over many seeds does.
+//! One seed feeds two random streams. The schedule stream decides which job runs next, which jobs share an
+//! fsync and how long a step takes. The fault stream decides what fails and what survives a power loss. They
+//! are separate so that a different workload meets the same faults. Every choice a real disk could make is
+//! randomized, so checks must run over many seeds.
 //!
 //! ```text
-//! submit ─▶ queue ─ one step at a time ─▶ cache (view) ─ sync ─▶ platter
-//!                                            │ crash: each unsynced change kept, torn or lost
+//! submit ─▶ queue ─ one step at a time ─▶ page cache ─ fsync ─▶ durable image
+//!                                            │ crash: each unsynced change is kept, torn or lost
 //!                                            ▼
-//!                                        cache := platter
+//!                                 page cache := durable image
 //! ```
 //!
-//! Owns: the model of cache and platter, the schedule, the faults, and what oracles may look at. It does not
-//! know time: a step says how long it took, and whoever drives the disk decides when the next one runs.
-//! A driver without time uses the trait alone: `wait` runs steps until a job completes.
+//! The disk has no clock: each step reports its duration, and the driver decides when the next one runs. A
+//! driver that does not model time can use the trait alone, since `wait` runs steps until a job completes.
 //!
-//! - `crash` is a power loss, `kill` the end of the process only: the cache survives, so a restarted process
-//!   sees bytes and names that a later power loss still takes away.
-//! - Nothing outstanding outlives either; a random part of it took effect first.
+//! - `crash` is a power loss. `kill` only ends the process: the page cache survives, so the restarted process
+//!   sees data and directory entries that a later power loss can still discard.
+//! - Both drop all outstanding jobs, after running a random number of their steps.
 
 mod damage;
 mod faults;
 mod file;
 mod inspect;
-mod machine;
-mod names;
+mod namespace;
 mod queue;
 mod trace;
+mod volume;
 
 use std::time::Duration;
 
@@ -36,28 +35,31 @@ use rand::{Rng, SeedableRng};
 use storage::disk::{Completion, Disk, Job};
 use storage::store::Interval;
 
-pub use damage::Flip;
-pub use faults::{Chance, Class, Faults, Injection, Lies, NameLoss};
-pub use inspect::Found;
-pub use machine::{Counts, NODE_BYTES};
-pub use names::Side;
+pub use damage::BitFlip;
+pub use faults::{Chance, ContractViolations, DirEntryLoss, Faults, Injection, StepClass};
+pub use inspect::EntryKind;
+pub use namespace::Layer;
+pub use volume::{Counts, INODE_BYTES};
 
-use machine::Machine;
 use queue::Queue;
+use volume::Volume;
 
-/// What a store fills its flushes up to in the run of a seed: nothing, or blocks of less and of more than a sector.
+/// The block size that the store pads flushes to for `seed`: no padding, less than a sector, or more than a
+/// sector.
 pub(crate) fn block_bytes(seed: u64) -> u64 {
     [1, 1, 64, 1, 640][(seed % 5) as usize]
 }
 
-/// How much may join a flight that waits, in the run of a seed: anything, a frame or two, or nothing, which leaves more to
-/// the journal. By runs of seeds: policies and plots have every third, and are to meet all of these.
+/// The bytes that may be coalesced into a queued flush for `seed`: unlimited, a frame or two, or none (which
+/// sends more to the journal).
+///
+/// The value changes every 14 seeds, because policies and targeted faults use every third seed and must meet
+/// all three values.
 pub(crate) fn join_bytes(seed: u64) -> u64 {
     [u64::MAX, 500, 0][(seed / 14 % 3) as usize]
 }
 
-/// The interval that a node keeps between its flushes, and the records that may wait at it, in the run of a seed: as a rule
-/// neither is set.
+/// The flush interval and the limit on records waiting for it, for `seed`. Most seeds set neither.
 pub(crate) fn group_commit(seed: u64) -> (Option<Interval>, Option<u64>) {
     let every = |millis, records_max| Some(Interval { period: Duration::from_millis(millis), records_max });
     match seed % 37 {
@@ -68,69 +70,70 @@ pub(crate) fn group_commit(seed: u64) -> (Option<Interval>, Option<u64>) {
     }
 }
 
-/// How much removed logs give back in one go, in the run of a seed: a few frames, or all.
-pub(crate) fn removal_piece_bytes(seed: u64) -> u64 {
+/// The bytes of a deleted log that are freed per step for `seed`: a few frames, or everything.
+pub(crate) fn removal_chunk_bytes(seed: u64) -> u64 {
     [u64::MAX, 400][(seed / 43 % 2) as usize]
 }
 
-/// How many segments or copies a node looks at in one step, in the run of a seed: all that a simulated one has, or `few`.
-pub(crate) fn walk_max(seed: u64, few: usize) -> usize {
-    [few, 1000][(seed / 5 % 2) as usize]
+/// The segments or replicas a node scans per step for `seed`: `small`, or more than a simulated node ever
+/// has.
+pub(crate) fn scan_batch_max(seed: u64, small: usize) -> usize {
+    [small, 1000][(seed / 5 % 2) as usize]
 }
 
-/// How many of a hundred steps a disk gives to chores while others wait too: they fall far behind, or hardly.
-fn chore_pace(seed: u64) -> u32 {
+/// The percentage of contended steps given to file-system metadata jobs for `seed`.
+fn metadata_job_percent(seed: u64) -> u32 {
     [2, 20, 50, 90][(seed / 11 % 4) as usize]
 }
 
-/// A volume with one data directory, and the process that has it open.
+/// A volume with one data directory, and the open files of the process that uses it.
 ///
-/// A clone is an independent copy that goes on exactly as the original would: with it a test can cut one
-/// run at each of its steps.
+/// A clone is independent and continues exactly as the original would, so a test can interrupt one run at
+/// each of its steps.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    machine: Machine,
+    volume: Volume,
     queue: Queue,
     schedule: SmallRng,
 }
 
 impl SimDisk {
-    /// An empty volume. The same seed, faults and calls give the same run.
+    /// Creates an empty volume. The same seed, faults and calls produce the same run.
     #[must_use]
     pub fn new(seed: u64, faults: Faults) -> Self {
-        // Any constant does, as long as the two streams differ.
+        // The constant is arbitrary; it only makes the two streams differ.
         let fault_rng = SmallRng::seed_from_u64(seed ^ 0x6661_756c_7473_0000);
         Self {
-            machine: Machine::new(fault_rng, faults),
-            queue: Queue::new(Some(chore_pace(seed))),
+            volume: Volume::new(fault_rng, faults),
+            queue: Queue::new(Some(metadata_job_percent(seed))),
             schedule: SmallRng::seed_from_u64(seed),
         }
     }
 
-    /// The same, but no chore is overtaken: an append waits for all that was submitted before it. Only of a new disk.
+    /// Stops appends from bypassing file-system metadata jobs. Call this only on a new disk.
     #[must_use]
     pub fn in_order(self) -> Self {
         Self { queue: Queue::new(None), ..self }
     }
 
-    /// As it is in the run of a seed: in a quarter of them [`in_order`](Self::in_order).
-    pub(crate) fn in_run(self, seed: u64) -> Self {
+    /// Applies [`in_order`](Self::in_order) for a quarter of all seeds.
+    pub(crate) fn with_ordering_for_seed(self, seed: u64) -> Self {
         if seed / 54 % 4 == 2 { self.in_order() } else { self }
     }
 
-    /// Runs one step of one outstanding job and says how long it took; `None` when there is none to run.
+    /// Runs one step of an outstanding job and returns its duration, or `None` if the disk is idle.
     ///
-    /// Completions it causes wait in [`Self::ready`].
+    /// Collect completions with [`Self::pop_completion`].
     pub fn step(&mut self) -> Option<Duration> {
-        let before = self.machine.counts;
-        if !self.queue.step(&mut self.schedule, &mut self.machine) {
+        let before = self.volume.counts;
+        if !self.queue.step(&mut self.schedule, &mut self.volume) {
             return None;
         }
-        let now = self.machine.counts;
+        let now = self.volume.counts;
         let synced = now.syncs + now.dir_syncs > before.syncs + before.dir_syncs;
         let micros = if synced { 60..400 } else { 2..20 };
-        let slow_max = u64::try_from(self.machine.faults.slow_max.as_micros()).unwrap_or(u64::MAX);
-        let slow = self.machine.faults.slow.strikes(&mut self.schedule);
+        let slow_max = u64::try_from(self.volume.faults.slow_max.as_micros()).unwrap_or(u64::MAX);
+        let slow = self.volume.faults.slow.fires(&mut self.schedule);
         Some(Duration::from_micros(if slow {
             self.schedule.random_range(0..=slow_max)
         } else {
@@ -138,72 +141,69 @@ impl SimDisk {
         }))
     }
 
-    /// A completion that waits to be taken. Runs nothing.
-    pub fn ready(&mut self) -> Option<Completion> {
-        self.queue.ready()
+    /// Takes the next completion without running any step.
+    pub fn pop_completion(&mut self) -> Option<Completion> {
+        self.queue.pop_completion()
     }
 
-    /// Jobs submitted whose completion nobody has taken yet.
+    /// The number of submitted jobs whose completion has not been taken.
     #[must_use]
     pub fn outstanding(&self) -> usize {
         self.queue.outstanding()
     }
 
-    /// The power goes, at any moment of what is outstanding; then it is back, and nothing is open.
+    /// Simulates a power loss at a random point in the outstanding jobs, and closes all files.
     ///
-    /// Injections, a full or a read-only volume, and lies stay: they are the device's.
+    /// Injected faults, a full or read-only volume and contract violations belong to the device and persist.
     pub fn crash(&mut self) {
-        self.cut();
-        self.machine.lose_power();
-        self.machine.counts.crashes += 1;
+        self.interrupt_jobs();
+        self.volume.lose_power();
+        self.volume.counts.crashes += 1;
         self.note("power loss");
     }
 
-    /// The process ends at any moment of what is outstanding; the cache stays as it is.
+    /// Kills the process at a random point in the outstanding jobs. The page cache survives.
     pub fn kill(&mut self) {
-        self.cut();
-        self.machine.kill();
-        self.machine.counts.kills += 1;
+        self.interrupt_jobs();
+        self.volume.kill();
+        self.volume.counts.kills += 1;
         self.note("process end");
     }
 
-    /// Runs a random part of what is outstanding and drops the rest.
-    fn cut(&mut self) {
-        // A submitted job may run to its end though nobody will ever hear of it.
-        while self.machine.rng.random_bool(0.75) && self.step().is_some() {}
+    /// Runs a random number of outstanding steps and drops the rest.
+    fn interrupt_jobs(&mut self) {
+        // A submitted job may finish even though its completion is never delivered.
+        while self.volume.rng.random_bool(0.75) && self.step().is_some() {}
         self.queue.clear();
     }
 
-    fn note(&mut self, what: &str) {
-        self.machine.trace.add_bytes(what.as_bytes());
-        self.machine.trace.line(|| what.to_owned());
+    fn note(&mut self, event: &str) {
+        self.volume.trace.add_bytes(event.as_bytes());
+        self.volume.trace.line(|| event.to_owned());
     }
 
-    /// The faults, to be changed while the disk runs.
     pub fn faults_mut(&mut self) -> &mut Faults {
-        &mut self.machine.faults
+        &mut self.volume.faults
     }
 
-    /// The lies, to be changed while the disk runs.
-    pub fn lies_mut(&mut self) -> &mut Lies {
-        &mut self.machine.lies
+    pub fn contract_violations_mut(&mut self) -> &mut ContractViolations {
+        &mut self.volume.contract_violations
     }
 
-    /// Orders a fault for a certain step.
+    /// Schedules a fault for a specific step.
     pub fn inject(&mut self, injection: Injection) {
-        self.machine.injections.push(injection);
+        self.volume.injections.push(injection);
     }
 
-    /// Takes back every ordered fault.
     pub fn clear_injections(&mut self) {
-        self.machine.injections.clear();
+        self.volume.injections.clear();
     }
 
     /// Makes the volume read-only (`EROFS`), or writable again.
     ///
-    /// Files still open for reading; whatever changes something fails.
+    /// Opens and reads still succeed on a read-only volume; every modification fails.
     pub fn set_read_only(&mut self, read_only: bool) {
-        self.machine.read_only = read_only;
+        self.volume.read_only = read_only;
     }
 }
 
@@ -214,7 +214,7 @@ impl Disk for SimDisk {
 
     fn wait(&mut self) -> Option<Completion> {
         loop {
-            if let Some(completion) = self.queue.ready() {
+            if let Some(completion) = self.queue.pop_completion() {
                 return Some(completion);
             }
             self.step()?;

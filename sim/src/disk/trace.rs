@@ -1,12 +1,11 @@
-//! What a disk did, as a running digest and, on demand, as text.
+//! Records disk activity as a running hash and, optionally, as text.
 //!
-//! Two runs that did the same have the same digest; it is no checksum of anything stored.
+//! Identical runs have the same hash. It is not a checksum of the stored data.
 
 use storage::disk::{JobId, Output, Path, Step};
 
-use super::machine::Failure;
+use super::volume::Failure;
 
-/// The digest and the lines.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trace {
     digest: u64,
@@ -28,19 +27,19 @@ impl Trace {
 
     /// Mixes in a number.
     pub(crate) fn add(&mut self, word: u64) {
-        // The finalizer of splitmix64 over a rotated state: cheap, and every bit of both counts.
+        // The splitmix64 finalizer over the rotated state: cheap, and sensitive to every input bit.
         let mut mixed = (self.digest.rotate_left(23) ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         self.digest = mixed ^ (mixed >> 31);
     }
 
-    /// Mixes in bytes and their number.
+    /// Mixes in a byte slice and its length.
     pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         self.add(u64::try_from(bytes.len()).expect("a length fits"));
         let (mut chunks, mut sum) = (bytes.chunks_exact(8), 0u64);
         for chunk in &mut chunks {
-            let word = u64::from_le_bytes(chunk.try_into().expect("a chunk of eight is eight long"));
+            let word = u64::from_le_bytes(chunk.try_into().expect("chunks are 8 bytes long"));
             sum = (sum.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);
         }
         for byte in chunks.remainder() {
@@ -49,17 +48,17 @@ impl Trace {
         self.add(sum);
     }
 
-    /// Adds a line, if lines are wanted.
+    /// Appends a line if text recording is on.
     pub(crate) fn line(&mut self, line: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             lines.push(line());
         }
     }
 
-    /// Mixes in one step and what it gave.
+    /// Mixes in one step and its result.
     pub(crate) fn add_step(&mut self, job: JobId, step: &Step, result: &Result<Output, Failure>) {
         self.add(job.0);
-        self.add_what(step);
+        self.add_operation(step);
         match result {
             Ok(Output::Done) => self.add(0),
             Ok(Output::Length(len)) => self.add(*len ^ 1 << 60),
@@ -78,7 +77,7 @@ impl Trace {
         self.line(|| format!("{job:?} {} -> {}", describe(step), describe_result(result)));
     }
 
-    fn add_what(&mut self, step: &Step) {
+    fn add_operation(&mut self, step: &Step) {
         match step {
             Step::CreateDir(name) => self.add_named(1, &[name.as_str()]),
             Step::RemoveDir(name) => self.add_named(2, &[name.as_str()]),
@@ -126,7 +125,7 @@ impl Trace {
     }
 }
 
-/// A step without its bytes.
+/// Formats a step without its payload.
 fn describe(step: &Step) -> String {
     if let Step::Write { file, at, data } = step {
         let len: usize = data.iter().map(|slice| slice.len()).sum();
@@ -135,7 +134,7 @@ fn describe(step: &Step) -> String {
     format!("{step:?}")
 }
 
-/// A result without its bytes.
+/// Formats a result without its payload.
 fn describe_result(result: &Result<Output, Failure>) -> String {
     match result {
         Ok(Output::Data(data)) => format!("{} bytes", data.len()),

@@ -1,8 +1,8 @@
-//! C-7: while a group's members change, it never has fewer voters that can be reached than before the change began.
+//! C-7: a membership change never leaves a Raft group with fewer reachable voters than it started with.
 //!
-//! The rule is the control plane's. Fewer are right only where fewer are wanted. Faults may take voters away as well;
-//! so it is judged at the moment a voter leaves that could be reached itself, and reached counts whoever was within the
-//! last moments: that is as much as a leader can know.
+//! This control plane rule allows a decrease only if the target size is lower. Faults also remove voters, so
+//! the check runs only when a reachable voter is removed. A recently reachable voter counts as reachable,
+//! because the leader cannot know better.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,17 @@ use types::{NodeId, VnodeId};
 
 use super::{Violation, ensure};
 
-/// A voter left: the voters that could be reached when the change began, and those that can be now.
-pub fn enough(
-    (group, left): (VnodeId, NodeId),
+/// Compares the reachable voters at the start of a change with those after a voter's removal.
+pub fn enough_reachable_voters(
+    (group, removed): (VnodeId, NodeId),
     before: &BTreeSet<NodeId>,
     after: &BTreeSet<NodeId>,
-    wanted: usize,
+    target: usize,
 ) -> Result<(), Violation> {
-    ensure(after.len() >= before.len().min(wanted), "C-7", || {
+    ensure(after.len() >= before.len().min(target), "C-7", || {
         format!(
-            "{left} left {group}: of {wanted} voters {after:?} can be reached, and {before:?} could be before"
+            "{removed} was removed from {group} (target {target} voters): reachable voters went from \
+             {before:?} to {after:?}"
         )
     })
 }

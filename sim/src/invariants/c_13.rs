@@ -1,31 +1,34 @@
-//! C-13: what only the leader of a vnode decides is done only while whoever decided it leads.
+//! C-13: a leader-only command takes effect only while its proposer leads the vnode.
 //!
-//! The rule is the control plane's. Led is whoever was seen to lead in the term of the entry, by what its replica says
-//! of itself; what was decided is known by what was done, not by what the entry claims. That a claim to lead in a term
-//! that is over is refused is judged by commands that make such a claim and that nobody else would propose.
+//! For this control plane rule, the simulator takes each term's leader from the replicas' own roles, and
+//! identifies commands by their effects rather than by what the entry claims. It also proposes recognisable
+//! commands with a stale term and checks that they are rejected.
 
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::{Violation, ensure};
 
-/// How the names of topics begin that are created under a term that is over.
-pub const NAME: &str = "c13-";
+/// Name prefix of the topics proposed with a stale term.
+pub const NAME_PREFIX: &str = "c13-";
 
-/// Judges what was done by whom, and who was seen to lead in the term of its entry.
-pub fn by_leader(
+/// Checks that `node`, which proposed an applied entry, was the leader of that entry's term.
+pub fn proposed_by_leader(
     (group, index, term): (VnodeId, RaftIndex, Term),
     node: NodeId,
-    led: Option<NodeId>,
+    leader: Option<NodeId>,
 ) -> Result<(), Violation> {
-    ensure(led == Some(node), "C-13", || {
-        format!("what {node} decided for {group} is done with entry {index} of {term:?}, which {led:?} led")
+    ensure(leader == Some(node), "C-13", || {
+        format!(
+            "a command from {node} took effect in {group} at entry {index} of {term:?}, whose leader was \
+             {leader:?}"
+        )
     })
 }
 
-/// Judges the names of topics there are.
-pub fn refused<'a>(mut names: impl Iterator<Item = &'a str>) -> Result<(), Violation> {
-    match names.find(|name| name.starts_with(NAME)) {
+/// Checks that no topic proposed with a stale term exists.
+pub fn stale_term_rejected<'a>(mut names: impl Iterator<Item = &'a str>) -> Result<(), Violation> {
+    match names.find(|name| name.starts_with(NAME_PREFIX)) {
         None => Ok(()),
-        Some(name) => Err(Violation::new("C-13", format!("{name} was created under a term that was over"))),
+        Some(name) => Err(Violation::new("C-13", format!("{name} was created with a stale term"))),
     }
 }

@@ -1,30 +1,37 @@
-//! INV-1: a batch is acknowledged only when every record of it is synced on a quorum of its segment's copies.
+//! INV-1: a batch is acknowledged only after all its records are fsynced on a quorum of its segment's
+//! replicas.
 //!
-//! Judged by reading back: what was acknowledged before a power loss is there after it.
+//! Checked by reading back: data acknowledged before a power loss must exist after it.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges a batch that a reader did not get where it is due.
+/// Checks that a batch a reader missed was not acknowledged before a power loss.
 pub fn check(batch: impl Display, acknowledged: bool, power_lost_since: bool) -> Result<(), Violation> {
     ensure(!(acknowledged && power_lost_since), "INV-1", || {
-        format!("{batch} was acknowledged, and is gone after a power loss")
+        format!("{batch} was acknowledged but is missing after a power loss")
     })
 }
 
-/// Judges a record that was acknowledged just now, by who holds it on a disk.
+/// Checks that a newly acknowledged record is durable on a quorum.
 pub fn on_a_quorum(
     record: impl Display,
-    enough: bool,
-    found: impl FnOnce() -> String,
+    has_quorum: bool,
+    locations: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    ensure(enough, "INV-1", || format!("{record} is acknowledged, and only {} hold it", found()))
+    ensure(has_quorum, "INV-1", || {
+        format!("{record} was acknowledged but is durable only on {}", locations())
+    })
 }
 
-/// Judges a segment that begins to take records, by how many copies its primary counts and how many were registered.
-pub fn counts_all(segment: impl Display, counted: usize, registered: usize) -> Result<(), Violation> {
+/// Checks that the primary of a new segment uses the registered replica count.
+pub fn replica_count_matches(
+    segment: impl Display,
+    counted: usize,
+    registered: usize,
+) -> Result<(), Violation> {
     ensure(counted == registered, "INV-1", || {
-        format!("{segment} was registered with {registered} copies, and its primary counts {counted}")
+        format!("{segment} was registered with {registered} replicas, but its primary counts {counted}")
     })
 }

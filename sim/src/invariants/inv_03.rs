@@ -1,28 +1,30 @@
-//! INV-3: every acknowledged record is readable, at one offset, with identical bytes, from its acknowledgement on.
+//! INV-3: every acknowledged record stays readable, at one offset and with identical bytes.
 //!
-//! One copy and a disk that loses nothing but unsynced changes: there is no excuse. That a batch is stored whole
-//! or not at all is judged here too (`core/storage`, format of a batch).
+//! With one replica on a disk that loses only unsynced changes, there are no exceptions. This file also
+//! checks that batches are stored atomically (see the batch format in `core/storage`).
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges a batch that a reader did not get where it is due.
+/// Checks that a batch a reader missed was not acknowledged.
 pub fn not_skipped(batch: impl Display, acknowledged: bool) -> Result<(), Violation> {
-    ensure(!acknowledged, "INV-3", || format!("{batch} was acknowledged, and is not where it is due"))
+    ensure(!acknowledged, "INV-3", || format!("{batch} was acknowledged but is missing"))
 }
 
-/// Judges what is stored together with a record that was read.
-pub fn whole(record: impl Display, absent: bool) -> Result<(), Violation> {
-    ensure(!absent, "INV-3", || format!("{record} was absent, and what it was to be stored with was read"))
+/// Checks that a record is not absent when another from the same atomic write has been read.
+pub fn atomic(record: impl Display, absent: bool) -> Result<(), Violation> {
+    ensure(!absent, "INV-3", || {
+        format!("{record} is absent, but another record of the same atomic write was read")
+    })
 }
 
-/// Judges a record by where it lies: a key's home.
-pub fn at_home(record: impl Display, home: bool) -> Result<(), Violation> {
-    ensure(home, "INV-3", || format!("{record} lies in a range that its key does not belong to"))
+/// Checks that a record is stored in a range that covers its key.
+pub fn in_owning_range(record: impl Display, in_range: bool) -> Result<(), Violation> {
+    ensure(in_range, "INV-3", || format!("{record} is stored in a range that does not cover its key"))
 }
 
-/// Judges how often a record lies in all ranges together.
-pub fn once(record: impl Display, times: usize) -> Result<(), Violation> {
-    ensure(times == 1, "INV-3", || format!("{record} is due, and lies in the ranges {times} times"))
+/// Checks that a required record occurs exactly once across all ranges.
+pub fn stored_once(record: impl Display, times: usize) -> Result<(), Violation> {
+    ensure(times == 1, "INV-3", || format!("{record} is stored {times} times, expected once"))
 }

@@ -1,7 +1,6 @@
-//! INV-4: a reply other than ok never hides an acknowledgement.
+//! INV-4: an error reply never hides an acknowledgement.
 //!
-//! And the other way round: a refusal that says "certainly nothing happened" is believed, so nothing of that
-//! request may ever be read.
+//! Clients rely on errors that guarantee no effect, so no record of such a request may ever be read.
 
 use std::fmt::Display;
 
@@ -9,8 +8,10 @@ use wire::{Effect, Reason};
 
 use super::{Violation, ensure};
 
-/// Judges a batch that was read although its request had been refused.
+/// Checks that a batch that was read had not been refused with a no-effect error.
 pub fn check(batch: impl Display, refused: Option<Reason>) -> Result<(), Violation> {
-    let nothing = refused.filter(|reason| reason.effect() == Effect::None);
-    ensure(nothing.is_none(), "INV-4", || format!("{batch} was refused as {nothing:?}, and was read"))
+    let definite_error = refused.filter(|reason| reason.effect() == Effect::None);
+    ensure(definite_error.is_none(), "INV-4", || {
+        format!("{batch} was refused with {definite_error:?} but was read")
+    })
 }

@@ -1,27 +1,27 @@
 //! INV-5: every request gets exactly one reply.
 //!
-//! Judged where the node answers, and again where the client gets the answer as bytes: the same one, once.
+//! Checked when the node replies, and again when the client decodes the response.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges an answer: the request was waiting for one.
-pub fn once(what: impl Display, waited: bool) -> Result<(), Violation> {
-    ensure(waited, "INV-5", || format!("{what} was answered, and was not waiting for an answer"))
+/// Checks that a reply belongs to a pending request.
+pub fn replied_once(request: impl Display, was_pending: bool) -> Result<(), Violation> {
+    ensure(was_pending, "INV-5", || format!("{request} got a reply but was not pending"))
 }
 
-/// Judges a node that has nothing on its way: no request that does not wait for a time may be unanswered.
+/// Checks that an idle node has answered every request other than long polls.
 pub fn all_answered(unanswered: Option<impl Display>) -> Result<(), Violation> {
     match unanswered {
         None => Ok(()),
-        Some(what) => {
-            Err(Violation::new("INV-5", format!("{what} is not answered, and nothing is on its way")))
+        Some(request) => {
+            Err(Violation::new("INV-5", format!("{request} has no reply although the node is idle")))
         }
     }
 }
 
-/// Judges what a client was told against what the node said.
-pub fn same(what: impl Display, same: bool) -> Result<(), Violation> {
-    ensure(same, "INV-5", || format!("{what} was answered otherwise than the node did"))
+/// Checks that the client received what the node sent.
+pub fn reply_matches(request: impl Display, reply_matches: bool) -> Result<(), Violation> {
+    ensure(reply_matches, "INV-5", || format!("{request}: the client's result differs from the node's"))
 }

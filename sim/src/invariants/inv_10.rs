@@ -1,25 +1,25 @@
-//! INV-10: records of one key are delivered in the order their acknowledgements imply.
+//! INV-10: records of one key are delivered in the order that their acknowledgements imply.
 //!
-//! One node promises more: records of one key lie in the order in which their requests reached it, through any
-//! splits and merges, and so do all records of a topic that never had more than one range.
+//! A single node guarantees more: a key's records are stored in request arrival order across splits and
+//! merges. So are all records of a topic that has only ever had one range.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges an acknowledgement: nothing that was asked for later may have been read without this.
-pub fn check(record: impl Display, passed: bool) -> Result<(), Violation> {
-    ensure(!passed, "INV-10", || {
-        format!("{record} is acknowledged, and a later one of its key was read without it")
+/// Checks that no reader skipped an acknowledged record for a later one of the same key.
+pub fn check(record: impl Display, skipped: bool) -> Result<(), Violation> {
+    ensure(!skipped, "INV-10", || {
+        format!("{record} was acknowledged, but a reader skipped it for a later record of its key")
     })
 }
 
-/// Judges a record by the one read before it.
-pub fn in_order(record: impl Display, earlier: bool) -> Result<(), Violation> {
-    ensure(!earlier, "INV-10", || format!("{record} was read behind one that was asked for later"))
+/// Checks that a record was sent after the one read before it.
+pub fn in_order(record: impl Display, out_of_order: bool) -> Result<(), Violation> {
+    ensure(!out_of_order, "INV-10", || format!("{record} was read after a record that was sent later"))
 }
 
-/// Judges a record that a reader is given; `before` says that it was given it already.
-pub fn not_twice(record: impl Display, before: bool) -> Result<(), Violation> {
-    ensure(!before, "INV-10", || format!("{record} is given to one reader twice"))
+/// Checks that a reader has not received the record before.
+pub fn not_twice(record: impl Display, is_duplicate: bool) -> Result<(), Violation> {
+    ensure(!is_duplicate, "INV-10", || format!("{record} was delivered twice to one reader"))
 }

@@ -1,20 +1,22 @@
-//! INV-11: after a split or merge nothing is appended to a parent once any child has accepted a record.
+//! INV-11: after a split or merge, nothing is appended to a parent once any child has accepted a record.
 //!
-//! Judged by the segments the node tells of, as they happen. That a key's records lie in a parent and its children in
-//! the order they were asked for is INV-10's to say, at the end, when every range is read by itself.
+//! Checked from the node's segment log events. INV-10 checks key order across parents and children at the end
+//! of the run, when each range is read separately.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a segment that is opened in a range; `closed` says that a descendant of it has had one.
-pub fn closed(segment: SegmentId, closed: bool) -> Result<(), Violation> {
-    ensure(!closed, "INV-11", || format!("{segment} is opened, and a descendant of its range takes records"))
+/// Checks a newly opened segment. `closed` is whether a descendant of its range has opened one.
+pub fn range_not_closed(segment: SegmentId, closed: bool) -> Result<(), Violation> {
+    ensure(!closed, "INV-11", || {
+        format!("{segment} was opened after a descendant of its range became writable")
+    })
 }
 
-/// Judges a segment that is opened against that of an ancestor of its range.
-pub fn parent_ended(segment: SegmentId, open: Option<SegmentId>) -> Result<(), Violation> {
+/// Checks that an ancestor range has no active segment when `segment` opens.
+pub fn parent_sealed(segment: SegmentId, open: Option<SegmentId>) -> Result<(), Violation> {
     ensure(open.is_none(), "INV-11", || {
-        format!("{segment} is opened, and its ancestor's {open:?} takes records")
+        format!("{segment} was opened while its ancestor's {open:?} is active")
     })
 }

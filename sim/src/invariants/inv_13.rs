@@ -1,4 +1,4 @@
-//! INV-13: at most one active segment per range, and one process lifetime assigns all its offsets.
+//! INV-13: a range has at most one active segment, and a single boot of one node assigns all its offsets.
 
 use std::fmt::Display;
 
@@ -6,14 +6,14 @@ use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a segment that is opened while another of its range takes records.
+/// Checks that the range has no other active segment when `segment` opens.
 pub fn one_active(segment: SegmentId, active: Option<SegmentId>) -> Result<(), Violation> {
-    ensure(active.is_none(), "INV-13", || format!("{segment} is opened, and {active:?} takes records"))
+    ensure(active.is_none(), "INV-13", || format!("{segment} was opened while {active:?} is active"))
 }
 
-/// Judges an acknowledgement: a segment opened in this process lifetime took the records.
-pub fn opened_here(batch: impl Display, open: bool) -> Result<(), Violation> {
+/// Checks that an acknowledged batch went to a segment opened during this boot.
+pub fn opened_this_boot(batch: impl Display, open: bool) -> Result<(), Violation> {
     ensure(open, "INV-13", || {
-        format!("{batch} is acknowledged, and no segment was opened for it in this lifetime")
+        format!("{batch} was acknowledged, but no segment was opened for it during this boot")
     })
 }

@@ -1,33 +1,36 @@
-//! INV-15: where a segment ends is chosen only from at least `R` fenced, intact answers that are not being made anew.
+//! INV-15: a segment's end is chosen only from at least `R` fenced, intact replicas that are not rebuilding.
 //!
-//! Judged by the disks when some node first applies the seal. Two other ways are right: the primary ended the segment
-//! itself, with nothing on its way, so that its copy is sealed there, or a quorum holds exactly that and nobody holds
-//! more; or every copy there is was fenced, those that were
-//! made anew included, so that nobody is left who could know more.
+//! Checked against the disks when a node first applies the seal. Two other cases are valid:
+//! - The primary sealed the segment with no appends in flight. Either its replica is sealed at the end, or a
+//!   quorum holds exactly that much and no replica holds more.
+//! - Every replica was fenced, including rebuilt ones, so none can know of more records.
 
 use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// What the copies say of how an end was found.
+/// The on-disk state of a segment's replicas when its seal is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fenced {
-    /// Copies that are fenced or sealed, and answer for what they held.
-    pub sound: usize,
-    /// Copies that are fenced or sealed.
+pub struct SealEvidence {
+    /// Intact replicas that are fenced or sealed.
+    pub intact_fenced: usize,
+    /// All replicas that are fenced or sealed.
     pub fenced: usize,
-    /// Copies there are.
-    pub all: usize,
-    /// As many as have to answer.
+    /// Size of the replica set.
+    pub total: usize,
+    /// The seal quorum, `R`.
     pub needed: usize,
-    /// The first of them is sealed at the end, or a quorum ends there and no copy later.
+    /// The primary's replica is sealed at the end, or a quorum ends there and no replica is longer.
     pub by_primary: bool,
 }
 
-/// Judges a seal.
-pub fn chosen(segment: SegmentId, end: Offset, of: Fenced) -> Result<(), Violation> {
-    let Fenced { sound, fenced, all, needed, by_primary } = of;
-    ensure(sound >= needed || fenced >= all || by_primary, "INV-15", || {
-        format!("{segment} is sealed at {end}: {sound} of {all} copies can answer, {needed} have to")
+/// Checks that the replicas justify sealing at `end`.
+pub fn check(segment: SegmentId, end: Offset, evidence: SealEvidence) -> Result<(), Violation> {
+    let SealEvidence { intact_fenced, fenced, total, needed, by_primary } = evidence;
+    ensure(intact_fenced >= needed || fenced >= total || by_primary, "INV-15", || {
+        format!(
+            "{segment} was sealed at {end} with {intact_fenced} of {total} replicas intact and fenced; \
+             {needed} are required"
+        )
     })
 }

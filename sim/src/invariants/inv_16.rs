@@ -1,12 +1,12 @@
-//! INV-16: a sealed segment's end lies above every acknowledged offset of it.
+//! INV-16: a sealed segment's end is greater than every acknowledged offset in it.
 
 use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges the end of a range's last segment; so many records of the range were acknowledged or read.
-pub fn check(segment: SegmentId, end: Offset, kept: u64) -> Result<(), Violation> {
-    ensure(end.0 >= kept, "INV-16", || {
-        format!("{segment} ends at {end}, and {kept} records were acknowledged")
+/// Checks the end of a range's last segment. All offsets below `committed_end` were acknowledged or read.
+pub fn check(segment: SegmentId, end: Offset, committed_end: u64) -> Result<(), Violation> {
+    ensure(end.0 >= committed_end, "INV-16", || {
+        format!("{segment} ends at {end}, but {committed_end} records were acknowledged")
     })
 }

@@ -6,9 +6,9 @@ use types::Offset;
 
 use super::{Violation, ensure};
 
-/// Judges a cursor that stands at `next` in a range whose segments all ended, the last one at `end`.
+/// Checks a cursor at offset `next` in a range whose segments are all sealed, the last at `end`.
 pub fn check(range: impl Display, next: Offset, end: Option<Offset>) -> Result<(), Violation> {
     ensure(end.is_none_or(|end| next <= end), "INV-17", || {
-        format!("{range}: a reader stands at {next}, and its last segment ended at {end:?}")
+        format!("{range}: a reader is at offset {next}, but the last segment ends at {end:?}")
     })
 }

@@ -1,14 +1,14 @@
-//! INV-19: when a seal commits, at least `R` intact copies hold every record below the end.
+//! INV-19: when a seal commits, at least `R` intact replicas hold every record below the end.
 //!
-//! Judged by the disks when some node first applies the seal.
+//! Checked against the disks when a node first applies the seal.
 
 use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges how many copies were found whole.
-pub fn held(segment: SegmentId, end: Offset, whole: usize, wanted: usize) -> Result<(), Violation> {
-    ensure(whole >= wanted, "INV-19", || {
-        format!("{segment} is sealed at {end}, {whole} disks hold all of it, {wanted} have to")
+/// Checks the number of complete replicas.
+pub fn check(segment: SegmentId, end: Offset, complete: usize, required: usize) -> Result<(), Violation> {
+    ensure(complete >= required, "INV-19", || {
+        format!("{segment} was sealed at {end} with {complete} complete replicas; {required} are required")
     })
 }

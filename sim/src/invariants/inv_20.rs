@@ -1,30 +1,27 @@
-//! INV-20: a copy is never trimmed below its recorded sealed length, nor below its durable end while active.
+//! INV-20: a replica is never truncated below its sealed length, or below its durable end while active.
 //!
-//! Judged on the platter itself, not through the code that reads it: every acknowledged frame's bytes stand at
-//! their place from its acknowledgement on.
+//! Checked on the raw durable bytes, bypassing the store's read path: every acknowledged frame must stay at
+//! its file position.
 
 use storage::format::batch::{Batch, HEADER_BYTES, SHARED_BYTES};
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges the platter's bytes of a log: `batch` was acknowledged at `position`.
+/// Checks that the durable bytes of `log` contain `batch` at byte `position`.
 ///
-/// The local bytes of the header are left out: only they may differ between copies.
+/// The replica-local bytes of the header are ignored, because they may differ between replicas.
 pub fn check(segment: SegmentId, log: &[u8], position: u64, batch: &Batch) -> Result<(), Violation> {
-    let held = usize::try_from(position).ok().and_then(|at| log.get(at..)).unwrap_or_default();
-    let payload = held.get(HEADER_BYTES..HEADER_BYTES + batch.payload.len());
-    let header = held.get(..SHARED_BYTES).map(|header| u64::from_be_bytes(field(header)));
+    let frame = usize::try_from(position).ok().and_then(|at| log.get(at..)).unwrap_or_default();
+    let payload = frame.get(HEADER_BYTES..HEADER_BYTES + batch.payload.len());
+    let header = frame.get(..SHARED_BYTES).map(|header| u64::from_be_bytes(base_offset_bytes(header)));
     let same = payload == Some(&batch.payload[..]) && header == Some(batch.header.base_offset.0);
     ensure(same, "INV-20", || {
-        format!(
-            "{segment}: the acknowledged frame of offset {} is not on the platter",
-            batch.header.base_offset
-        )
+        format!("{segment}: the acknowledged frame at offset {} is not durable", batch.header.base_offset)
     })
 }
 
-fn field(header: &[u8]) -> [u8; 8] {
-    // The base offset's place in the frame, written down a second time on purpose.
+fn base_offset_bytes(header: &[u8]) -> [u8; 8] {
+    // The position of the base offset is deliberately duplicated here, independent of the store.
     *header[12..].first_chunk().expect("the slice holds the shared header")
 }

@@ -1,19 +1,18 @@
-//! INV-21: recovery never removes a frame that continues the log, unless it lies past a recorded seal.
+//! INV-21: recovery never removes a frame that continues the log, unless it is past a recorded seal.
 //!
-//! The rule in the specification speaks of any frame that decodes. Frames of a flush that did not complete may
-//! decode behind a torn one; nothing in that flush was acknowledged, and keeping them would need a hole in the
-//! log. What must not happen is that a frame goes away whose predecessors are all there.
+//! The specification says this of any frame that decodes. However, an incomplete flush can leave valid frames
+//! after a torn one. None of them was acknowledged, and keeping them would leave a gap. The check therefore
+//! covers only frames whose predecessors are all intact.
 
 use storage::format::batch::Batch;
 use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges where a recovered log ends. `held` are the frames found intact on the platter, in order from the
-/// base, when the process started.
-pub fn check(segment: SegmentId, end: Offset, held: &[Batch]) -> Result<(), Violation> {
-    let whole = held.last().map(|batch| batch.header.end_offset());
-    ensure(whole.is_none_or(|whole| end >= whole), "INV-21", || {
-        format!("{segment}: ends at {end}, and intact frames reached {:?}", whole)
+/// Checks the end of a recovered log. `intact` holds the contiguous frames that were durable at startup.
+pub fn check(segment: SegmentId, end: Offset, intact: &[Batch]) -> Result<(), Violation> {
+    let intact_end = intact.last().map(|batch| batch.header.end_offset());
+    ensure(intact_end.is_none_or(|intact_end| end >= intact_end), "INV-21", || {
+        format!("{segment}: ends at {end}, but intact frames reached {:?}", intact_end)
     })
 }

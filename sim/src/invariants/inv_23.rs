@@ -4,7 +4,7 @@ use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges where a recovered log ends against what was acknowledged of it (and not damaged since).
+/// Checks that a recovered log reaches the end of its acknowledged, undamaged data.
 pub fn check(segment: SegmentId, end: Offset, acknowledged: Offset) -> Result<(), Violation> {
     ensure(end >= acknowledged, "INV-23", || {
         format!("{segment}: acknowledged up to {acknowledged}, ends at {end}")

@@ -5,20 +5,23 @@ use types::{Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges the reply to a read at `from` of a copy whose data was acknowledged up to `acknowledged`.
+/// Checks that a read below the `acknowledged` offset does not report the end of data.
 pub fn check(segment: SegmentId, from: Offset, acknowledged: Offset, reply: &Reply) -> Result<(), Violation> {
     let ended = matches!(reply, Reply::Failed(Error::EndOfData { .. } | Error::OutOfRange { .. }));
     ensure(!ended || from >= acknowledged, "INV-25", || {
-        format!("{segment}: a read at {from} got the end of data, {acknowledged} was acknowledged")
+        format!(
+            "{segment}: a read at {from} hit the end of data, but offsets up to {acknowledged} were \
+             acknowledged"
+        )
     })
 }
 
-/// A reader was told that nothing is left, and a record is due.
-pub fn left(reader: impl std::fmt::Display, record: impl std::fmt::Display) -> Violation {
-    Violation::new("INV-25", format!("{reader} is told that nothing is left, and {record} is due"))
+/// Builds the violation for a reader that got an empty page while a required record was unread.
+pub fn premature_end(reader: impl std::fmt::Display, record: impl std::fmt::Display) -> Violation {
+    Violation::new("INV-25", format!("{reader} got an empty page, but {record} is unread"))
 }
 
-/// A reader was given nothing; `before_it` is what lies before it for sure.
-pub fn no_end(reader: impl std::fmt::Display, before_it: Option<String>) -> Result<(), Violation> {
-    before_it.map_or(Ok(()), |what| Err(left(reader, what)))
+/// Checks an empty page. `backlog` describes records known to be unread, if any.
+pub fn check_empty_page(reader: impl std::fmt::Display, backlog: Option<String>) -> Result<(), Violation> {
+    backlog.map_or(Ok(()), |record| Err(premature_end(reader, record)))
 }

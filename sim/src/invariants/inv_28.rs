@@ -1,12 +1,13 @@
-//! INV-28: where a range's committed records end never goes back.
+//! INV-28: the committed end offset of a range never decreases.
 //!
-//! Judged within one process lifetime, in ranges it has appended to: of others it may not know the end yet.
+//! Checked within one boot, and only for ranges written during it. The node may not know the end of other
+//! ranges yet.
 
 use types::RangeId;
 
 use super::{Violation, ensure};
 
-/// Judges a description that says where a range ends; so much of it was acknowledged, read or described before.
+/// Checks a reported end offset against the highest one previously acknowledged, read or reported.
 pub fn check(range: RangeId, before: u64, end: u64) -> Result<(), Violation> {
-    ensure(end >= before, "INV-28", || format!("{range} ends at {end}, and ended at {before} before"))
+    ensure(end >= before, "INV-28", || format!("the end of {range} went back from {before} to {end}"))
 }

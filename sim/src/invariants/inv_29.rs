@@ -1,12 +1,13 @@
-//! INV-29: a committed replica set names only copies that were complete when it committed, or were in the set before.
+//! INV-29: a committed replica set contains only replicas that were complete at commit time or were already
+//! in the set.
 //!
-//! Judged by the disks when some node first applies the set.
+//! Checked against the disks when a node first applies the set.
 
 use types::{NodeId, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges a copy that was taken into the set.
-pub fn complete(segment: SegmentId, node: NodeId, whole: bool) -> Result<(), Violation> {
-    ensure(whole, "INV-29", || format!("node {node} is listed for {segment}, and its copy is not whole"))
+/// Checks that a newly added replica is complete.
+pub fn complete(segment: SegmentId, node: NodeId, is_complete: bool) -> Result<(), Violation> {
+    ensure(is_complete, "INV-29", || format!("node {node} was added to {segment} with an incomplete replica"))
 }

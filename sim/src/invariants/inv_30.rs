@@ -1,22 +1,24 @@
-//! INV-30: a copy that is out of service, or is being made anew, is no answer and no source.
+//! INV-30: a quarantined or rebuilding replica never counts towards a quorum and is never a repair source.
 //!
-//! Whoever counts copies on disks counts by this: for an acknowledgement, a seal, a set of copies, a loss. That readers
-//! are given from such a copy only what its checksums vouch for is INV-24's and INV-25's to say.
+//! All disk audits count replicas by this rule: for acknowledgements, seals, replica sets and losses. INV-24
+//! and INV-25 ensure that readers get only checksummed data from such a replica.
 
 use storage::store::{Extent, State};
 use types::{NodeId, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Whether a copy counts.
+/// Whether a replica counts towards quorums.
 #[must_use]
-pub fn answers(extent: &Extent) -> bool {
-    !extent.rebuilding && !matches!(extent.state, State::Latched(_))
+pub fn is_eligible(extent: &Extent) -> bool {
+    !extent.rebuilding && !matches!(extent.state, State::Quarantined(_))
 }
 
-/// Judges a copy that was taken into the set of a sealed segment, as its disk has it.
-pub fn counted(segment: SegmentId, node: NodeId, extent: Option<&Extent>) -> Result<(), Violation> {
-    ensure(extent.is_none_or(answers), "INV-30", || {
-        format!("the copy of {segment} on node {node} counts, and cannot answer: {extent:?}")
+/// Checks the on-disk state of a replica added to a sealed segment.
+pub fn check(segment: SegmentId, node: NodeId, extent: Option<&Extent>) -> Result<(), Violation> {
+    ensure(extent.is_none_or(is_eligible), "INV-30", || {
+        format!(
+            "the replica of {segment} on node {node} was added while quarantined or rebuilding: {extent:?}"
+        )
     })
 }

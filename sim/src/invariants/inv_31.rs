@@ -1,16 +1,16 @@
-//! INV-31: healing never lowers the number of intact complete copies of a sealed segment below what it was, except by
-//! copies that were replaced before.
+//! INV-31: repair never reduces the number of intact, complete replicas of a sealed segment, except by
+//! dropping replicas that it has already replaced.
 //!
-//! Judged by the disks when some node first applies a set that somebody has left: as many as are listed, of those that
-//! there were, are among them.
+//! Checked against the disks when a node first applies a replica set that drops a member.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges how many whole copies a new set has against the old one, so far as the new one has room for them.
-pub fn not_fewer(segment: SegmentId, before: usize, now: usize) -> Result<(), Violation> {
-    ensure(now >= before, "INV-31", || {
-        format!("{segment} had {before} whole copies to keep, and those listed for it now are {now}")
+/// Compares the complete replicas of the old and new sets. The caller caps `before` at the size of the new
+/// set.
+pub fn not_fewer(segment: SegmentId, before: usize, after: usize) -> Result<(), Violation> {
+    ensure(after >= before, "INV-31", || {
+        format!("{segment} had to keep {before} complete replicas, but its new set has {after}")
     })
 }

@@ -1,13 +1,13 @@
-//! INV-33: a copy that was made anew counts only once it was verified and sealed at the recorded length.
+//! INV-33: a rebuilt replica counts only after it has been verified and sealed at the recorded length.
 //!
-//! Judged by the disk when some node first applies a set that the copy is in.
+//! Checked against the disk when a node first applies a set that contains the replica.
 
 use storage::store::{Extent, State};
 use types::{NodeId, Offset, SegmentId};
 
 use super::{Violation, ensure};
 
-/// Judges a copy that was taken into the set of a sealed segment, as its disk has it.
+/// Checks the on-disk state of a replica added to a sealed segment.
 pub fn sealed(
     segment: SegmentId,
     node: NodeId,
@@ -17,6 +17,6 @@ pub fn sealed(
     let is_sealed =
         |extent: &Extent| extent.state == State::Sealed && extent.end == end && !extent.rebuilding;
     ensure(extent.is_some_and(is_sealed), "INV-33", || {
-        format!("the copy of {segment} on node {node} counts, and is not sealed at {end}: {extent:?}")
+        format!("the replica of {segment} on node {node} was added without being sealed at {end}: {extent:?}")
     })
 }

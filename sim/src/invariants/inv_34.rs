@@ -1,12 +1,12 @@
-//! INV-34: with enough nodes and no further faults every sealed segment comes to as many copies as it shall have.
+//! INV-34: with enough nodes and no further faults, every sealed segment reaches its replication factor.
 //!
-//! That each of them is intact, complete and sealed is INV-35's to say.
+//! INV-35 checks that each replica is intact, complete and sealed.
 
 use types::{NodeId, SegmentId};
 
-/// What a segment lacks of it; `None` when nothing.
+/// Describes the shortfall if the segment has fewer than `target` replicas.
 #[must_use]
-pub fn short(segment: SegmentId, replicas: &[NodeId], wanted: usize) -> Option<String> {
-    (replicas.len() < wanted)
-        .then(|| format!("{}: {segment} is on {replicas:?}, {wanted} are wanted", "INV-34"))
+pub fn under_replicated(segment: SegmentId, replicas: &[NodeId], target: usize) -> Option<String> {
+    (replicas.len() < target)
+        .then(|| format!("{}: {segment} is on {replicas:?}, expected {target} replicas", "INV-34"))
 }

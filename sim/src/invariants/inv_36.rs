@@ -1,13 +1,13 @@
-//! INV-36: stored bytes of a listed segment are deleted only by a repair, or because another copy took the place; bytes
-//! of one that is not listed only after its removal committed.
+//! INV-36: a listed segment's data is deleted only by a repair or after its replica was replaced. Any other
+//! segment's data is deleted only after its removal has committed.
 //!
-//! One node repairs nothing and has no other copy: there nothing that is listed is ever deleted.
+//! A single node has no repairs and no other replicas, so it never deletes a listed segment.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a log that is about to be removed, or put aside for other records.
-pub fn kept(segment: SegmentId, listed: bool) -> Result<(), Violation> {
-    ensure(!listed, "INV-36", || format!("the log of {segment} is removed, and the segment is listed"))
+/// Checks a log file that is about to be deleted or recycled.
+pub fn check(segment: SegmentId, listed: bool) -> Result<(), Violation> {
+    ensure(!listed, "INV-36", || format!("the log of {segment} is being removed while the metadata lists it"))
 }

@@ -1,12 +1,13 @@
-//! INV-37: the removal of a segment that was refused, or not answered yet, deletes nothing.
+//! INV-37: a segment removal that was refused or is still pending deletes no data.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a log that is about to be removed; `undecided`: the metadata was asked to forget its segment and has not.
-pub fn undecided(segment: SegmentId, undecided: bool) -> Result<(), Violation> {
-    ensure(!undecided, "INV-37", || {
-        format!("the log of {segment} is removed, and the metadata has not forgotten it")
+/// Checks a log file that is about to be deleted. `is_uncommitted` means that its removal was proposed but
+/// not applied.
+pub fn check(segment: SegmentId, is_uncommitted: bool) -> Result<(), Violation> {
+    ensure(!is_uncommitted, "INV-37", || {
+        format!("the log of {segment} is being removed before its removal has committed")
     })
 }

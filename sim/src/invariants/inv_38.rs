@@ -1,19 +1,20 @@
-//! INV-38: retention removes only sealed segments, only a prefix of a range, and only by the bounds that apply.
+//! INV-38: retention removes only sealed segments, only from the start of a range, and only under the
+//! applicable limits.
 //!
-//! The bounds are worked out anew from the tables of the moments that may have counted, and the clock is taken for as
-//! far ahead as it ever was: a step of it may delete early by no more than the step.
+//! The checker recomputes the limits from each metadata state that the decision may have used. It takes the
+//! highest wall-clock time seen, so a clock step may advance a deletion by at most the size of the step.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges which of a range's segments went.
+/// Checks that an expired segment was sealed and was the oldest of its range.
 pub fn oldest(segment: SegmentId, active: bool, oldest: bool) -> Result<(), Violation> {
-    ensure(!active, "INV-38", || format!("{segment} expired while it took records"))?;
+    ensure(!active, "INV-38", || format!("{segment} expired while active"))?;
     ensure(oldest, "INV-38", || format!("{segment} expired before an older one of its range"))
 }
 
-/// Judges why it went.
-pub fn bounded(segment: SegmentId, allowed: bool) -> Result<(), Violation> {
-    ensure(allowed, "INV-38", || format!("{segment} expired, and no bound that held says so"))
+/// Checks that a retention limit justified the expiry.
+pub fn exceeds_limits(segment: SegmentId, allowed: bool) -> Result<(), Violation> {
+    ensure(allowed, "INV-38", || format!("{segment} expired without exceeding a retention limit"))
 }

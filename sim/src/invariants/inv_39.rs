@@ -1,21 +1,26 @@
-//! INV-39: the search for orphans removes a copy only if nobody lists it, after so many passes in a row, and once it is
-//! old enough.
+//! INV-39: orphan collection removes a replica only if it is unlisted for enough consecutive passes and has
+//! reached the minimum age.
 //!
-//! How long the running process can have known of the copy stands for both its age and the passes.
+//! Both conditions are checked through how long the current process can have known of the orphan.
 
 use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a copy that a sweep removed; times in microseconds.
-pub fn patient(segment: SegmentId, listed: bool, known_for: u64, due: u64) -> Result<(), Violation> {
+/// Checks that a removed orphan was unlisted for the whole grace period. Times are in microseconds.
+pub fn grace_period_elapsed(
+    segment: SegmentId,
+    listed: bool,
+    known_for: u64,
+    grace_period: u64,
+) -> Result<(), Violation> {
     unlisted(segment, listed)?;
-    ensure(known_for >= due, "INV-39", || {
-        format!("{segment} was swept after {known_for} us of the {due} us that have to pass")
+    ensure(known_for >= grace_period, "INV-39", || {
+        format!("orphan {segment} was removed after {known_for} us of its {grace_period} us grace period")
     })
 }
 
-/// Judges a copy that a node removed because nobody lists it: whether somebody does, with that node.
+/// Checks that the metadata does not assign a removed orphan to the node.
 pub fn unlisted(segment: SegmentId, listed: bool) -> Result<(), Violation> {
-    ensure(!listed, "INV-39", || format!("{segment} was swept, and is listed"))
+    ensure(!listed, "INV-39", || format!("{segment} was removed as an orphan while the metadata lists it"))
 }

@@ -4,7 +4,7 @@ use types::SegmentId;
 
 use super::{Violation, ensure};
 
-/// Judges a directory that is about to be made.
+/// Checks a segment directory that is about to be created.
 pub fn registered(segment: SegmentId, listed: bool) -> Result<(), Violation> {
-    ensure(listed, "INV-40", || format!("a directory of {segment} is made, and nobody has registered it"))
+    ensure(listed, "INV-40", || format!("a directory is being created for the unregistered {segment}"))
 }

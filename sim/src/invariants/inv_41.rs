@@ -1,24 +1,24 @@
-//! INV-41: no reader ever receives a record that is later absent: only committed records are delivered.
+//! INV-41: only committed records are delivered, so no reader receives a record that later disappears.
 //!
-//! A record is committed when its acknowledgement leaves the node, or when what is left after a failure or a
-//! restart was made durable. So a record whose request is still waiting must not be delivered, and one that
-//! readers have passed over must not turn up.
+//! A record is committed when the node sends its acknowledgement, or when recovery after a failure or restart
+//! makes it durable. A record whose request is in flight must not be delivered, and one that readers have
+//! skipped must never appear.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges a batch that was read while its request waited for its answer.
-pub fn committed(batch: impl Display, waiting: bool) -> Result<(), Violation> {
-    ensure(!waiting, "INV-41", || format!("{batch} was read before it was acknowledged"))
+/// Checks that a delivered batch's request is no longer in flight.
+pub fn committed(batch: impl Display, in_flight: bool) -> Result<(), Violation> {
+    ensure(!in_flight, "INV-41", || format!("{batch} was read before it was acknowledged"))
 }
 
-/// Judges a batch that was read although earlier readers had passed its place.
-pub fn not_back(batch: impl Display, absent: bool) -> Result<(), Violation> {
-    ensure(!absent, "INV-41", || format!("{batch} was read, and had been absent before"))
+/// Checks that a delivered batch was not previously found absent.
+pub fn not_resurrected(batch: impl Display, absent: bool) -> Result<(), Violation> {
+    ensure(!absent, "INV-41", || format!("{batch} was read after it had been found absent"))
 }
 
-/// Judges a record that a reader is given where another was given one.
+/// Checks that two readers received the same record at the same position.
 pub fn same_for_all(record: impl Display, other: impl Display, same: bool) -> Result<(), Violation> {
-    ensure(same, "INV-41", || format!("a reader is given {record} where another was given {other}"))
+    ensure(same, "INV-41", || format!("one reader received {record} where another received {other}"))
 }

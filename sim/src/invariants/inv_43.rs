@@ -1,32 +1,32 @@
-//! INV-43: a skip happens only over offsets that are no longer stored.
+//! INV-43: readers skip only offsets that are no longer stored.
 //!
-//! Nothing is deleted from a topic in this world, so a record that somebody has read is given to everybody else
-//! whose place lies before it.
+//! In worlds without retention, a record that one reader has received must reach every reader positioned
+//! before it.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges a record that a reader was not given where it is due; `read` says that somebody has read it.
-pub fn skipped(reader: impl Display, record: impl Display, read: bool) -> Result<(), Violation> {
-    ensure(!read, "INV-43", || format!("{reader} is not given {record}, which is stored: it was read before"))
+/// Reports a skipped required record if it has been read before.
+pub fn skipped(reader: impl Display, record: impl Display, was_read: bool) -> Result<(), Violation> {
+    ensure(!was_read, "INV-43", || format!("{reader} skipped {record}, which has been read before"))
 }
 
-/// Judges a reader that was moved over `skipped` offsets while `gone` in front of it were stored no more, or lie in what
-/// rotted, of which the
-/// node has counted `counted`; `first`: nobody was moved from there before in this lifetime of the node.
-pub fn moved(
+/// Checks a reader that skipped `skipped` offsets, of which the node reported `counted`. `unavailable` counts
+/// the expired or corrupt offsets ahead of it. `is_first_skip` means that no reader skipped from this
+/// position earlier in the boot.
+pub fn check_skip(
     reader: impl Display,
     skipped: u64,
-    gone: u64,
+    unavailable: u64,
     counted: u64,
-    first: bool,
+    is_first_skip: bool,
 ) -> Result<(), Violation> {
-    ensure(skipped <= gone, "INV-43", || {
-        format!("{reader} is moved over {skipped} offsets, and {gone} in front of it are gone")
+    ensure(skipped <= unavailable, "INV-43", || {
+        format!("{reader} skipped {skipped} offsets, but only {unavailable} are unavailable")
     })?;
-    // A reader that lost its cursor may come to the same place again: that is not counted twice.
-    ensure(counted <= skipped && (counted > 0 || skipped == 0 || !first), "INV-43", || {
-        format!("{reader} is moved over {skipped} offsets, and {counted} are counted")
+    // A reader that lost its cursor may repeat a skip, which the node does not count twice.
+    ensure(counted <= skipped && (counted > 0 || skipped == 0 || !is_first_skip), "INV-43", || {
+        format!("{reader} skipped {skipped} offsets, but the node counted {counted}")
     })
 }

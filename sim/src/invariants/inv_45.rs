@@ -6,14 +6,14 @@ use types::{NodeId, RaftIndex};
 
 use super::{Violation, ensure};
 
-/// Judges a member's machine against what the entries up to its applied index make it.
+/// Compares a member's state with the expected state at its applied index.
 pub fn equal<M: PartialEq + Debug>(
     node: NodeId,
     applied: RaftIndex,
-    machine: M,
+    state: M,
     expected: M,
 ) -> Result<(), Violation> {
-    ensure(machine == expected, "INV-45", || {
-        format!("node {node} has applied up to {applied} and is {machine:?}, others were {expected:?}")
+    ensure(state == expected, "INV-45", || {
+        format!("node {node} has state {state:?} at index {applied}, expected {expected:?}")
     })
 }

@@ -1,30 +1,33 @@
-//! INV-47: a topic is never created on a vnode that it does not belong to, and no two vnodes have one name at once.
+//! INV-47: a topic is created only on its owning vnode, and no two vnodes own the same name at once.
 //!
-//! A vnode refuses by the arc it was told. So what is judged is that a topic is created only inside an arc, that arcs
-//! are told before anything is created where the ring has several vnodes, and that no two vnodes are told the same
-//! place.
+//! A vnode rejects names outside its token range. The checks are therefore that topics are created within
+//! that range, that a multi-vnode ring assigns token ranges before any creation, and that token ranges never
+//! overlap.
 
-use metadata::vnode::Share;
-use types::{RingArc, VnodeId};
+use metadata::vnode::Ownership;
+use types::{TokenRange, VnodeId};
 
 use super::{Violation, ensure};
 
-/// Judges a topic that was created on a vnode while it had this share, of a ring of so many.
-pub fn created_inside(
+/// Checks a topic's token against the vnode's ownership at creation, in a ring of `vnodes` vnodes.
+pub fn created_on_owner(
     topic: &str,
-    place: u32,
-    on: VnodeId,
-    share: Share,
+    token: u32,
+    vnode: VnodeId,
+    ownership: Ownership,
     vnodes: usize,
 ) -> Result<(), Violation> {
-    let was_told = share != Share::Whole || vnodes <= 1;
-    ensure(was_told && share.covers(place), "INV-47", || {
-        format!("{topic}, at {place}, is created on vnode {on}, which has {share:?} of a ring of {vnodes}")
+    let is_assigned = ownership != Ownership::All || vnodes <= 1;
+    ensure(is_assigned && ownership.covers(token), "INV-47", || {
+        format!(
+            "{topic} (token {token}) was created on vnode {vnode}, which owns {ownership:?} in a ring of \
+             {vnodes}"
+        )
     })
 }
 
-/// Judges the arcs of two vnodes.
-pub fn apart(one: (VnodeId, RingArc), other: (VnodeId, RingArc)) -> Result<(), Violation> {
+/// Checks that the token ranges of two vnodes do not overlap.
+pub fn disjoint(one: (VnodeId, TokenRange), other: (VnodeId, TokenRange)) -> Result<(), Violation> {
     let overlap = one.1.covers(other.1.upto) || other.1.covers(one.1.upto);
-    ensure(!overlap, "INV-47", || format!("{one:?} and {other:?} cover the same places"))
+    ensure(!overlap, "INV-47", || format!("token ranges {one:?} and {other:?} overlap"))
 }

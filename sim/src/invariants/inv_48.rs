@@ -1,16 +1,16 @@
-//! INV-48: a command of a later version of the rules changes nothing below that version.
+//! INV-48: a command from a newer state machine version has no effect on an older version.
 //!
-//! The rule is the metadata's. A command is proposed again and again in a layout that no version has yet: whatever it
-//! asks for must not be there, on any node, and the tables of all nodes must stay equal over it, which INV-45 judges.
-//! That a format above the understood one is never opened is a promise about files and judged by the tests of the boot.
+//! For this metadata rule, the simulator repeatedly proposes a command in a format that no version supports.
+//! It must take effect on no node, and INV-45 checks that the states stay equal. The startup tests cover the
+//! related rule that files in a newer format are never opened.
 
 use super::{Violation, ensure};
 
-/// How what a later version would make is named.
-pub const NAME: &str = "later";
+/// Name prefix of the users that future-version commands would create.
+pub const NAME_PREFIX: &str = "later";
 
-/// Judges the names that are there.
+/// Checks that no name comes from a future-version command.
 pub fn unchanged<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), Violation> {
-    let made = names.into_iter().find(|name| name.starts_with(NAME));
-    ensure(made.is_none(), "INV-48", || format!("a command of a later version made {made:?}"))
+    let created = names.into_iter().find(|name| name.starts_with(NAME_PREFIX));
+    ensure(created.is_none(), "INV-48", || format!("a future-version command created {created:?}"))
 }

@@ -1,9 +1,9 @@
-//! INV-49: what a holder whose lease was taken over does is refused everywhere, and nobody believes to hold the lease
-//! while somebody else does (C-1, P-33).
+//! INV-49: a deposed lease holder's commands are rejected everywhere, and no two nodes consider themselves
+//! the holder at once (C-1, P-33).
 //!
-//! The rule is the control plane's. The first half is what fences promise, whatever clocks do; it is judged by changes
-//! that are proposed under a fence that is known to be old. The second half holds as long as the clocks that only
-//! measure how much time passes run equally fast, which they do in every world: wall clocks may show anything.
+//! Fence tokens guarantee the first half of this control plane rule regardless of clocks. It is checked by
+//! proposing changes with a stale token. The second half requires monotonic clocks to run at the same rate,
+//! as they do in every world. Wall clocks may be arbitrary.
 
 use std::fmt::Debug;
 
@@ -11,23 +11,26 @@ use types::{FenceToken, NodeId};
 
 use super::{Violation, ensure};
 
-/// Judges a belief to hold the lease against every other one at the same instant.
-pub fn alone(
+/// Checks that no other node claims the lease at the same instant.
+pub fn sole_holder(
     holder: (NodeId, FenceToken),
     others: impl IntoIterator<Item = (NodeId, FenceToken)>,
 ) -> Result<(), Violation> {
     match others.into_iter().find(|(other, _)| *other != holder.0) {
         None => Ok(()),
-        Some(other) => Err(Violation::new(
-            "INV-49",
-            format!("{holder:?} and {other:?} believe to hold the lease at once"),
-        )),
+        Some(other) => {
+            Err(Violation::new("INV-49", format!("{holder:?} and {other:?} both claim the lease")))
+        }
     }
 }
 
-/// Judges what is there against what was proposed under an old fence, and nobody else would propose.
-pub fn refused<T: PartialEq + Debug>(found: &T, old: &T, fence: FenceToken) -> Result<(), Violation> {
-    ensure(found != old, "INV-49", || {
-        format!("what was proposed under {fence:?}, which is over, is done: {old:?}")
+/// Checks that a recognisable value proposed with a stale fence token was not applied.
+pub fn stale_fence_rejected<T: PartialEq + Debug>(
+    actual: &T,
+    stale: &T,
+    fence: FenceToken,
+) -> Result<(), Violation> {
+    ensure(actual != stale, "INV-49", || {
+        format!("a change proposed with stale {fence:?} was applied: {stale:?}")
     })
 }

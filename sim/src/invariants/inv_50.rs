@@ -1,9 +1,9 @@
-//! INV-50: a node that was started again is never believed to have attributes of an earlier life, once it has announced
-//! the present one.
+//! INV-50: once a restarted node has announced its new incarnation, no node sees attributes from an earlier
+//! one.
 //!
-//! The rule is the control plane's; capabilities are announced in the same word. Each life of a node has attributes that
-//! tell which one it is, and every other life one more, so that what is left over is seen. What the tables have under an
-//! incarnation must be what that life says, whoever looks.
+//! This control plane rule also covers capabilities, which share the announcement. Each boot has attributes
+//! that identify it, and odd boots have an extra one, which exposes leftovers. On every node, the attributes
+//! stored for an incarnation must match that boot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,29 +12,29 @@ use types::NodeId;
 
 use super::{Violation, ensure};
 
-/// The attribute that is the same in all lives of a node.
+/// The attribute that stays the same across boots.
 pub const RACK: &str = "rack";
 
-/// Its value.
+/// Returns the node's value for [`RACK`].
 #[must_use]
 pub fn rack(node: NodeId) -> u128 {
     node.0 % 3
 }
 
-/// What a node says about itself in a life.
+/// Returns the attributes that a node announces in a given boot.
 #[must_use]
-pub fn attributes(node: NodeId, life: u64) -> BTreeMap<Arc<str>, Arc<str>> {
-    let said = [("life", life.to_string()), (RACK, rack(node).to_string())];
-    let mut attributes = BTreeMap::from(said.map(|(key, value)| (Arc::from(key), Arc::from(value))));
-    if life % 2 == 1 {
+pub fn attributes(node: NodeId, boot_id: u64) -> BTreeMap<Arc<str>, Arc<str>> {
+    let pairs = [("life", boot_id.to_string()), (RACK, rack(node).to_string())];
+    let mut attributes = BTreeMap::from(pairs.map(|(key, value)| (Arc::from(key), Arc::from(value))));
+    if boot_id % 2 == 1 {
         attributes.insert(Arc::from("odd"), Arc::from("yes"));
     }
     attributes
 }
 
-/// Judges what is listed of a node as of a life.
-pub fn of_this_life(node: NodeId, life: u64, listed: &BTreeMap<Arc<str>, Arc<str>>) -> Result<(), Violation> {
-    ensure(*listed == attributes(node, life), "INV-50", || {
-        format!("node {node} is listed in its life {life} with {listed:?}")
+/// Checks the attributes recorded in the metadata for a boot.
+pub fn check(node: NodeId, boot_id: u64, recorded: &BTreeMap<Arc<str>, Arc<str>>) -> Result<(), Violation> {
+    ensure(*recorded == attributes(node, boot_id), "INV-50", || {
+        format!("node {node} has attributes {recorded:?} recorded for boot {boot_id}")
     })
 }

@@ -1,30 +1,30 @@
-//! INV-51: memory is bounded by configuration: nothing grows with what clients ask for.
+//! INV-51: memory use is bounded by configuration, regardless of client load.
 
 use super::{Violation, ensure};
 
-/// Judges how many long polls a node at rest has parked.
-pub fn parked(count: usize, max: usize) -> Result<(), Violation> {
-    ensure(count <= max, "INV-51", || format!("{count} long polls are parked, at most {max} are allowed"))
+/// Checks the number of long polls pending on an idle node.
+pub fn long_polls(count: usize, max: usize) -> Result<(), Violation> {
+    ensure(count <= max, "INV-51", || format!("{count} long polls are pending, limit {max}"))
 }
 
-/// Judges how many jobs a disk was given and has not done: a few for each request that may be on its way.
+/// Checks the number of outstanding disk jobs, which may be a few per in-flight request.
 pub fn jobs(count: usize, max: usize) -> Result<(), Violation> {
-    ensure(count <= max, "INV-51", || format!("{count} jobs wait for a disk, at most {max} are explained"))
+    ensure(count <= max, "INV-51", || format!("{count} disk jobs are outstanding, expected at most {max}"))
 }
 
-/// Judges what a node still holds when everything is answered and nobody is connected.
-pub fn nothing_left(what: &str, left: bool) -> Result<(), Violation> {
-    ensure(!left, "INV-51", || format!("nobody is connected, and the node still holds {what}"))
+/// Checks that a resource is released once all requests are answered and all clients have disconnected.
+pub fn no_leak(resource: &str, leaked: bool) -> Result<(), Violation> {
+    ensure(!leaked, "INV-51", || format!("the node still holds {resource} with no client connected"))
 }
 
-/// Judges a push: credit bounds what is on its way.
+/// Checks that a stream's unacknowledged records fit its window.
 pub fn credit(stream: impl std::fmt::Display, in_flight: u32, window: u32) -> Result<(), Violation> {
     ensure(in_flight <= window, "INV-51", || {
-        format!("{stream}: {in_flight} records are on their way, its window is {window}")
+        format!("{stream}: {in_flight} records in flight exceed the window of {window}")
     })
 }
 
-/// Judges a push: the one before it was written.
+/// Checks that a stream's previous push was written before the next.
 pub fn one_push(stream: impl std::fmt::Display, pushing: bool) -> Result<(), Violation> {
-    ensure(!pushing, "INV-51", || format!("{stream}: a push comes before the last one was written"))
+    ensure(!pushing, "INV-51", || format!("{stream}: a push was sent before the previous one was written"))
 }

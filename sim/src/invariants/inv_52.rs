@@ -1,13 +1,15 @@
-//! INV-52: waiting for something slow or broken never blocks work that does not need it.
+//! INV-52: a slow or failed dependency never blocks unrelated work.
 //!
-//! One node's half of it: ranges that wait for a parent's segment to end hold back nothing but their own keys. In
-//! some lifetimes nothing is wrong but that one segment, and then no request to other ranges may fail.
+//! On a single node, ranges that wait for a parent's seal block only their own keys. In some boots that seal
+//! is the only fault, and no request to other ranges may fail.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges a request to ranges that need nothing of what is stuck.
-pub fn unrelated(what: impl Display, needs_it: bool) -> Result<(), Violation> {
-    ensure(needs_it, "INV-52", || format!("{what} is refused, and needs nothing of what is stuck"))
+/// Checks that a refused request depends on the blocked range.
+pub fn check(request: impl Display, is_dependent: bool) -> Result<(), Violation> {
+    ensure(is_dependent, "INV-52", || {
+        format!("{request} was refused although it does not depend on the blocked range")
+    })
 }

@@ -1,13 +1,14 @@
-//! INV-53: a request of a producer that repeats itself is stored once, however often it was sent.
+//! INV-53: an idempotent producer's request is stored once, however often it is sent.
 //!
-//! Our own; `docs/idempotence.md` says what it rests on. Nothing of such a request is ever readable twice, and a
-//! repetition is refused for want of memory by a name that says so.
+//! This invariant is an addition to the specification; `docs/developers/idempotence.md` gives its assumptions. No record
+//! of such a request is readable twice. If the broker lacks the state to deduplicate a retry, it refuses it
+//! with a specific error.
 
 use std::fmt::Display;
 
 use super::{Violation, ensure};
 
-/// Judges what a reader is given of such a request.
-pub fn once(what: impl Display, again: bool) -> Result<(), Violation> {
-    ensure(!again, "INV-53", || format!("{what} was sent again and is there twice"))
+/// Checks that a reader does not receive an idempotent producer's record twice.
+pub fn stored_once(record: impl Display, is_duplicate: bool) -> Result<(), Violation> {
+    ensure(!is_duplicate, "INV-53", || format!("{record} was retried and stored twice"))
 }

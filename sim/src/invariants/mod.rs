@@ -1,8 +1,9 @@
-//! The promises, one file each, named by their ids.
+//! The invariants, one per file, named by id.
 //!
-//! Each says whose rule it is and judges plain facts, so that the checks read like the rules and can be used by
-//! every simulated world.
+//! Each file states its rule and checks plain values, so the checks read like the rule and any world can use
+//! them.
 
+pub mod busy_loop;
 pub mod c_07;
 pub mod c_13;
 pub mod inv_01;
@@ -61,21 +62,19 @@ pub mod inv_53;
 pub mod one_cluster;
 pub mod p_37;
 pub mod p_38;
-pub mod rest;
 
 use std::fmt;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its id.
+    /// The invariant's id, such as `INV-3`.
     pub invariant: &'static str,
-    /// What was seen.
+    /// What was observed.
     pub detail: String,
 }
 
 impl Violation {
-    /// A broken promise.
     pub fn new(invariant: &'static str, detail: impl Into<String>) -> Self {
         Self { invariant, detail: detail.into() }
     }
@@ -83,15 +82,15 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} broken: {}", self.invariant, self.detail)
+        write!(f, "{} violated: {}", self.invariant, self.detail)
     }
 }
 
-/// `Ok`, or a violation that says what was seen.
+/// Returns a violation of `invariant` unless `condition` is true.
 pub fn ensure(
-    holds: bool,
+    condition: bool,
     invariant: &'static str,
     detail: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation::new(invariant, detail())) }
+    if condition { Ok(()) } else { Err(Violation::new(invariant, detail())) }
 }

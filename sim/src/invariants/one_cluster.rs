@@ -1,9 +1,10 @@
-//! ONE CLUSTER: nodes that start for the first time, with one list, form one cluster and no other, and no node is ever
-//! of two.
+//! ONE CLUSTER: new nodes with the same node list bootstrap exactly one cluster, and no node ever belongs to
+//! two.
 //!
-//! The rule is the control plane's ("two concurrent formations cannot both succeed"). It is judged by Raft logs: an id
-//! that was drawn and written down is no cluster yet, since nothing was decided under it. Where lists differ there may
-//! be two clusters, since nobody could tell them from two that are meant to be; each of them is one node's doing.
+//! The control plane rule is "two concurrent formations cannot both succeed". The check uses Raft logs,
+//! because a cluster id that was only generated and persisted has committed nothing. Nodes with different
+//! lists may form two clusters, which cannot be told from an intended setup, but each must have a single
+//! founder.
 
 use std::collections::BTreeMap;
 
@@ -11,36 +12,41 @@ use types::ControlPlaneId;
 
 use super::{Violation, ensure};
 
-/// Of which cluster each node with a Raft log is.
+/// The cluster of each node that has a Raft log.
 #[derive(Clone, Debug, Default)]
-pub struct Settled {
-    of: BTreeMap<usize, ControlPlaneId>,
-    drew: BTreeMap<ControlPlaneId, usize>,
+pub struct ClusterTracker {
+    cluster_of: BTreeMap<usize, ControlPlaneId>,
+    founders: BTreeMap<ControlPlaneId, usize>,
 }
 
-impl Settled {
-    /// A node has a Raft log of a cluster, whose id it drew itself or not.
-    pub fn is_of(&mut self, node: usize, cluster: ControlPlaneId, drew: bool) -> Result<(), Violation> {
-        let before = self.of.insert(node, cluster);
+impl ClusterTracker {
+    /// Records that a node has a Raft log for `cluster`. `is_founder` is whether it generated the id.
+    pub fn record(
+        &mut self,
+        node: usize,
+        cluster: ControlPlaneId,
+        is_founder: bool,
+    ) -> Result<(), Violation> {
+        let before = self.cluster_of.insert(node, cluster);
         ensure(before.is_none_or(|before| before == cluster), "ONE CLUSTER", || {
-            format!("node {node} has a log of {before:?} and is of {cluster} now")
+            format!("node {node} has a log of {before:?} but now belongs to {cluster}")
         })?;
-        let other = if drew { self.drew.insert(cluster, node) } else { None };
+        let other = if is_founder { self.founders.insert(cluster, node) } else { None };
         ensure(other.is_none_or(|other| other == node), "ONE CLUSTER", || {
-            format!("nodes {other:?} and {node} both formed {cluster}")
+            format!("nodes {other:?} and {node} both bootstrapped {cluster}")
         })
     }
 
-    /// How many clusters there are.
+    /// Returns the number of distinct clusters.
     #[must_use]
     pub fn clusters(&self) -> usize {
-        self.of.values().collect::<std::collections::BTreeSet<_>>().len()
+        self.cluster_of.values().collect::<std::collections::BTreeSet<_>>().len()
     }
 
-    /// All nodes have one list.
-    pub fn is_one(&self) -> Result<(), Violation> {
+    /// Checks that at most one cluster exists. Applies when all nodes have the same node list.
+    pub fn check_single_cluster(&self) -> Result<(), Violation> {
         ensure(self.clusters() <= 1, "ONE CLUSTER", || {
-            format!("two clusters came of one list: {:?}", self.of)
+            format!("one node list produced several clusters: {:?}", self.cluster_of)
         })
     }
 }

@@ -1,19 +1,19 @@
-//! P-37, and the liveness that goes with it: nothing that somebody lists is ever removed, and what nobody lists is
-//! gone once the faults are over.
+//! P-37 and its liveness counterpart: a replica that the metadata lists is never removed, and unlisted
+//! replicas are removed once faults stop.
 //!
-//! The first half is INV-1's and INV-3's to see: a listed copy that was removed is missing when it is read. One node
-//! knows of every topic, so here "somebody" is its own metadata.
+//! INV-1 and INV-3 cover the first half, because reads would miss a removed replica. A single node knows
+//! every topic, so its own metadata is authoritative.
 
 use super::{Violation, ensure};
 
-/// Judges what a healed node still has of copies that no topic lists.
-pub fn gone(unlisted: usize) -> Result<(), Violation> {
-    ensure(unlisted == 0, "P-37", || format!("{unlisted} copies are here that no topic lists"))
+/// Checks that a healed node has no orphan replicas.
+pub fn no_orphans(orphans: usize) -> Result<(), Violation> {
+    ensure(orphans == 0, "P-37", || format!("{orphans} orphan replicas remain"))
 }
 
-/// Judges a healed node's directory: there is one for each copy it knows of, and no other.
-pub fn explained(directories: usize, copies: usize) -> Result<(), Violation> {
-    ensure(directories == copies, "P-37", || {
-        format!("{directories} directories of copies are here, and the node knows of {copies}")
+/// Checks that a healed node has exactly one directory per known replica.
+pub fn no_stray_directories(directories: usize, replicas: usize) -> Result<(), Violation> {
+    ensure(directories == replicas, "P-37", || {
+        format!("{directories} replica directories exist, but the node knows of {replicas}")
     })
 }

@@ -1,4 +1,4 @@
-//! Everything heals: all that live must come to agree on who lives, as what, where, and what it says.
+//! The heal phase: all live nodes must agree on each member's status, incarnation, address and digest.
 
 use membership::{MemberView, Status};
 use types::NodeId;
@@ -7,36 +7,36 @@ use super::node::Node;
 use super::world::World;
 use crate::invariants::{Violation, ensure};
 
-/// How long that may take, microseconds.
-const PATIENCE: u64 = 60_000_000;
+/// The time limit for the heal phase, in microseconds.
+const HEAL_TIMEOUT: u64 = 60_000_000;
 const STEP: u64 = 250_000;
 
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.say(|| "everything heals".to_owned());
-        self.calm_network();
+        self.log(|| "healing all faults".to_owned());
+        self.heal_network();
         let seeds = self.seed_addresses();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.nodes.get_mut(&id).expect("nodes are never removed").paused_until = 0;
             self.boot(id)?;
-            // Who looks for a seed that moved is told where it is now.
+            // Update nodes that still have the old address of a seed.
             if self.nodes[&id].seeds != seeds {
-                self.step(id, membership::Event::Seeds(seeds.clone()))?;
+                self.step(id, membership::Event::SetSeeds(seeds.clone()))?;
             }
         }
-        let began = self.now;
-        while let Some(complaint) = self.complaint() {
-            ensure(self.now < began + PATIENCE, "CONVERGENCE", || complaint)?;
+        let started_at = self.now;
+        while let Some(mismatch) = self.first_disagreement() {
+            ensure(self.now < started_at + HEAL_TIMEOUT, "CONVERGENCE", || mismatch)?;
             let until = self.now + STEP;
             self.run_until(until)?;
         }
-        self.summary.healing = self.now - began;
+        self.summary.heal_micros = self.now - started_at;
         Ok(())
     }
 
-    /// What is not agreed on yet.
-    fn complaint(&self) -> Option<String> {
+    /// Describes one way in which the nodes have not converged.
+    fn first_disagreement(&self) -> Option<String> {
         let pairs = self.nodes.values().flat_map(|observer| {
             let others = self.nodes.values().filter(move |other| other.id != observer.id);
             others.map(move |other| (observer, other))
@@ -60,8 +60,9 @@ fn disagreement(observer: &Node, other: &Node) -> Option<String> {
                 && **name == *name_of(other.id)
         }
     };
-    let lives = other.process.as_ref().map(membership::Membership::incarnation);
-    (!agrees).then(|| format!("node {} lives as {lives:?}, and {} knows {view:?}", other.id, observer.id))
+    let actual = other.process.as_ref().map(membership::Membership::incarnation);
+    (!agrees)
+        .then(|| format!("node {} has incarnation {actual:?}, but {} sees {view:?}", other.id, observer.id))
 }
 
 fn name_of(id: NodeId) -> String {

@@ -1,4 +1,4 @@
-//! A network that only loses packets: what failure detection costs and how good it is.
+//! Measures the cost and accuracy of failure detection on a network that only drops packets.
 
 use std::collections::BTreeMap;
 
@@ -10,45 +10,44 @@ use types::{Incarnation, Instant, NodeId};
 
 use super::node::{CONTROL_PLANE, address, key};
 
-/// What is measured.
+/// The parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// Members.
+    /// The number of members.
     pub count: u128,
     /// Chance that a packet is lost.
     pub loss: f64,
-    /// How long they live together, seconds of virtual time.
+    /// The length of the steady state, in virtual seconds.
     pub seconds: u64,
-    /// Times to go by.
+    /// Protocol timeouts and intervals.
     pub tuning: Tuning,
 }
 
 impl Setup {
-    /// Fifty members at one lost packet in ten, for ten minutes.
+    /// Fifty members with 10% packet loss, for ten minutes.
     #[must_use]
-    pub fn usual() -> Self {
+    pub fn standard() -> Self {
         Self { count: 50, loss: 0.1, seconds: 600, tuning: Tuning::default() }
     }
 }
 
-/// What was seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Figures {
-    /// Members that lived and were declared dead, each once for each of its lives.
+pub struct Measurements {
+    /// Live members declared dead, counted once per incarnation.
     pub false_deaths: u64,
-    /// Suspicions somebody had of somebody who lived.
+    /// Times a live member was suspected.
     pub suspicions: u64,
-    /// From a member's end until the first other knew, seconds.
-    pub noticed: f64,
-    /// Until the last one knew.
-    pub known: f64,
-    /// From the first start until all knew each other.
+    /// Seconds from a member's death until the first node detected it.
+    pub first_detection: f64,
+    /// Seconds from a member's death until the last node detected it.
+    pub last_detection: f64,
+    /// Seconds from the first start until all members knew each other.
     pub joined: f64,
-    /// Sent by one node in one second, bytes.
+    /// The mean send rate per node.
     pub bytes_per_second: f64,
 }
 
-enum Happening {
+enum SimEvent {
     Deliver(usize, Bytes),
     Wake(usize, Instant),
     Start(usize),
@@ -58,41 +57,42 @@ struct Run {
     setup: Setup,
     rng: SmallRng,
     now: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     number: u64,
     nodes: Vec<Membership>,
     wake_at: Vec<Option<Instant>>,
-    places: BTreeMap<Address, usize>,
+    index_by_address: BTreeMap<Address, usize>,
     dead: Option<(usize, u64)>,
-    knowing: BTreeMap<usize, u64>,
+    detected_at: BTreeMap<usize, u64>,
     false_deaths: std::collections::BTreeSet<(NodeId, Incarnation)>,
-    figures: Figures,
+    measurements: Measurements,
 }
 
-/// Lets members live together, ends one, and waits until all others know.
+/// Runs the cluster, kills one member and waits until all others have detected it.
 #[must_use]
-pub fn measure(seed: u64, setup: Setup) -> Figures {
+pub fn measure(seed: u64, setup: Setup) -> Measurements {
     let mut run = Run::new(seed, setup);
-    let quarter = 250_000;
-    while !run.all_know_each_other() && run.now < 120_000_000 {
-        run.run_for(quarter);
+    let poll_micros = 250_000;
+    while !run.has_converged() && run.now < 120_000_000 {
+        run.run_for(poll_micros);
     }
-    run.figures.joined = run.now as f64 / 1e6;
+    run.measurements.joined = run.now as f64 / 1e6;
     run.run_for(setup.seconds * 1_000_000);
-    let sent: u64 = run.nodes.iter().map(|node| node.tally().sent_bytes).sum();
-    run.figures.bytes_per_second = sent as f64 / run.nodes.len() as f64 / (run.now as f64 / 1e6);
+    let sent: u64 = run.nodes.iter().map(|node| node.counters().sent_bytes).sum();
+    run.measurements.bytes_per_second = sent as f64 / run.nodes.len() as f64 / (run.now as f64 / 1e6);
     let victim = run.rng.random_range(0..run.nodes.len());
     run.dead = Some((victim, run.now));
-    while run.knowing.len() + 1 < run.nodes.len() && run.now < run.dead.map_or(0, |(_, at)| at) + 120_000_000
+    while run.detected_at.len() + 1 < run.nodes.len()
+        && run.now < run.dead.map_or(0, |(_, at)| at) + 120_000_000
     {
-        run.run_for(quarter);
+        run.run_for(poll_micros);
     }
     let (_, died) = run.dead.expect("it was just set");
     let after = |at: Option<&u64>| at.map_or(f64::INFINITY, |at| (at - died) as f64 / 1e6);
-    run.figures.noticed = after(run.knowing.values().min());
-    run.figures.known = after(run.knowing.values().max());
-    run.figures.false_deaths = run.false_deaths.len() as u64;
-    run.figures
+    run.measurements.first_detection = after(run.detected_at.values().min());
+    run.measurements.last_detection = after(run.detected_at.values().max());
+    run.measurements.false_deaths = run.false_deaths.len() as u64;
+    run.measurements
 }
 
 impl Run {
@@ -108,11 +108,11 @@ impl Run {
             control_plane: CONTROL_PLANE,
             key: key(),
             tuning: setup.tuning,
-            bug: None,
+            mutant: None,
         };
         let nodes: Vec<Membership> =
             numbers.clone().map(|number| Membership::new(config(number), rng.random())).collect();
-        let places = numbers.zip(0..).map(|(number, place)| (address(number, 0), place)).collect();
+        let index_by_address = numbers.zip(0..).map(|(number, index)| (address(number, 0), index)).collect();
         let mut run = Self {
             setup,
             wake_at: vec![None; nodes.len()],
@@ -121,22 +121,22 @@ impl Run {
             now: 1,
             queue: BTreeMap::new(),
             number: 0,
-            places,
+            index_by_address,
             dead: None,
-            knowing: BTreeMap::new(),
+            detected_at: BTreeMap::new(),
             false_deaths: std::collections::BTreeSet::new(),
-            figures: Figures::default(),
+            measurements: Measurements::default(),
         };
-        for place in 0..run.nodes.len() {
+        for index in 0..run.nodes.len() {
             let delay = run.rng.random_range(0..2_000_000);
-            run.later(delay, Happening::Start(place));
+            run.schedule_in(delay, SimEvent::Start(index));
         }
         run
     }
 
-    fn later(&mut self, delay: u64, happening: Happening) {
+    fn schedule_in(&mut self, delay: u64, event: SimEvent) {
         self.number += 1;
-        self.queue.insert((self.now + delay, self.number), happening);
+        self.queue.insert((self.now + delay, self.number), event);
     }
 
     fn run_for(&mut self, micros: u64) {
@@ -145,74 +145,70 @@ impl Run {
             if at > end {
                 break;
             }
-            let happening = self.queue.remove(&(at, number)).expect("it was just seen");
+            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
             self.now = at;
-            self.happen(happening);
+            self.dispatch(event);
         }
         self.now = end;
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Deliver(place, bytes) => self.step(place, Event::Packet(bytes)),
-            Happening::Wake(place, at) => {
-                if self.wake_at[place] == Some(at) {
-                    self.wake_at[place] = None;
-                    self.step(place, Event::Timer);
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Deliver(index, bytes) => self.step(index, Event::Packet(bytes)),
+            SimEvent::Wake(index, at) => {
+                if self.wake_at[index] == Some(at) {
+                    self.wake_at[index] = None;
+                    self.step(index, Event::Timer);
                 }
             }
-            Happening::Start(place) => {
-                self.step(place, Event::Seeds((1..=3).map(|number| address(number, 0)).collect()));
-                self.step(place, Event::Start);
+            SimEvent::Start(index) => {
+                self.step(index, Event::SetSeeds((1..=3).map(|number| address(number, 0)).collect()));
+                self.step(index, Event::Start);
             }
         }
     }
 
-    fn step(&mut self, place: usize, event: Event) {
-        if self.dead.is_some_and(|(dead, _)| dead == place) {
+    fn step(&mut self, index: usize, event: Event) {
+        if self.dead.is_some_and(|(dead, _)| dead == index) {
             return;
         }
         let mut out = Vec::new();
-        self.nodes[place].step(Instant(self.now), event, &mut out);
+        self.nodes[index].step(Instant(self.now), event, &mut out);
         for action in out {
             match action {
-                Action::Send { to, bytes } => self.carry(&to, bytes),
+                Action::Send { to, bytes } => self.transmit(&to, bytes),
                 Action::WakeAt(at) => {
-                    self.wake_at[place] = Some(at);
+                    self.wake_at[index] = Some(at);
                     let delay = at.0.saturating_sub(self.now);
-                    self.later(delay, Happening::Wake(place, at));
+                    self.schedule_in(delay, SimEvent::Wake(index, at));
                 }
                 Action::Changed(view) => {
                     let is_dead = self.dead.is_some_and(|(dead, _)| dead as u128 + 1 == view.node.0);
                     match (view.status, is_dead) {
                         (Status::Down, true) => {
-                            self.knowing.entry(place).or_insert(self.now);
+                            self.detected_at.entry(index).or_insert(self.now);
                         }
                         (Status::Down, false) => {
                             self.false_deaths.insert((view.node, view.incarnation));
                         }
-                        (Status::Suspect, false) => self.figures.suspicions += 1,
+                        (Status::Suspect, false) => self.measurements.suspicions += 1,
                         (Status::Suspect, true) | (Status::Alive, _) => {}
                     }
                 }
-                Action::Forgotten(_)
-                | Action::Reserve(_)
-                | Action::Renewed(_)
-                | Action::Duplicate { .. }
-                | Action::Superseded { .. } => {}
+                _ => {}
             }
         }
     }
 
-    fn carry(&mut self, to: &Address, bytes: Bytes) {
-        let Some(&to) = self.places.get(to) else { return };
+    fn transmit(&mut self, to: &Address, bytes: Bytes) {
+        let Some(&to) = self.index_by_address.get(to) else { return };
         if !self.rng.random_bool(self.setup.loss) {
             let delay = self.rng.random_range(200..3000);
-            self.later(delay, Happening::Deliver(to, bytes));
+            self.schedule_in(delay, SimEvent::Deliver(to, bytes));
         }
     }
 
-    fn all_know_each_other(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let others = self.nodes.len() - 1;
         self.nodes.iter().all(|node| {
             node.members().filter(|view| view.status == Status::Alive && view.digest.is_some()).count()

@@ -1,59 +1,59 @@
-//! Membership on a bad network: everybody knows in the end who lives, and nobody is fooled.
+//! Simulates gossip membership on a faulty and hostile network.
 //!
-//! One run is one seed: three to fifty nodes that find each other through a few seeds, while packets are lost, repeated,
-//! overtaken and held up, links are cut in one direction or both, nodes stop, are killed, leave, come back elsewhere
-//! with their clock set back, and somebody on the network forges packets and sends old ones again. Then everything
-//! heals but those that stay dead, and all that live must agree within a bounded time.
+//! Each seed runs 3 to 50 nodes that discover each other through a few seed nodes. Packets are dropped,
+//! duplicated, reordered, delayed, forged and replayed, and links are cut in one or both directions. Nodes
+//! pause, crash, leave, and return with a new address or a skewed clock. Then all faults heal, and the live
+//! nodes must converge within a time limit.
 //!
-//! - [`judge`] holds what each process was told of each member: an incarnation never decreases (C-9), and none is used
-//!   above the recorded ceiling or in two lives; what was forged or received before changes nothing; nobody is taken
-//!   for a copy of itself; what is kept stays bounded.
-//! - [`loss`] is a world of its own, without faults but loss: how often somebody who lives is declared dead, how soon a
-//!   death is known, how much is sent. Figures, not promises, but for a bound.
-//! - Not here: two nodes with one id (told in the crate's own tests), and sockets.
+//! - [`checker`] verifies that an incarnation never decreases (C-9), exceeds the persisted ceiling or is
+//!   reused after a restart. The world also checks that forged and replayed packets have no effect, that no
+//!   node is mistaken for a duplicate, and that memory stays bounded.
+//! - [`loss`] is a separate measurement with only packet loss: false positives, detection latency and
+//!   bandwidth.
+//!
+//! Sockets are not simulated. The `membership` crate's own tests cover two nodes that share an id.
 
 mod attacker;
+mod checker;
+mod fault_schedule;
 mod heal;
-mod judge;
 pub mod loss;
 mod network;
 mod node;
-mod weather;
 mod world;
 
-use membership::planted::Bug;
+use membership::mutants::Mutant;
 
 use self::world::World;
 use crate::outcome;
 
 pub use crate::outcome::Failure;
 
-/// How to run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put in.
-    pub bug: Option<Bug>,
+    /// The mutant to enable.
+    pub mutant: Option<Mutant>,
     /// Print everything that happens to standard error.
     pub verbose: bool,
 }
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Process lifetimes.
-    pub lives: u64,
+    /// Process starts.
+    pub boots: u64,
     /// Packets delivered.
     pub packets: u64,
-    /// Things a process was told of a member.
+    /// Member status changes observed.
     pub changes: u64,
-    /// Members declared dead that had a process at that time.
-    pub wrong_deaths: u64,
-    /// Processes that went on as a later incarnation.
+    /// Members declared dead while their process was running.
+    pub false_deaths: u64,
+    /// Times a running process raised its incarnation.
     pub renewals: u64,
-    /// Packets that were forged or sent again.
+    /// Packets forged or replayed.
     pub attacks: u64,
-    /// Longest time from the healing until all agreed, microseconds.
-    pub healing: u64,
+    /// The longest time from healing to convergence.
+    pub heal_micros: u64,
     /// Virtual time, microseconds.
     pub micros: u64,
     /// Running digest of everything that happened.
@@ -61,15 +61,15 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Both together.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: Self) {
-        self.lives += other.lives;
+        self.boots += other.boots;
         self.packets += other.packets;
         self.changes += other.changes;
-        self.wrong_deaths += other.wrong_deaths;
+        self.false_deaths += other.false_deaths;
         self.renewals += other.renewals;
         self.attacks += other.attacks;
-        self.healing = self.healing.max(other.healing);
+        self.heal_micros = self.heal_micros.max(other.heal_micros);
         self.micros += other.micros;
         self.trace = self.trace.rotate_left(1) ^ other.trace;
     }
@@ -78,8 +78,10 @@ impl Summary {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
-    match outcome::attempt(&mut world, |world| world.live().and_then(|()| world.heal())) {
+    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
         Ok(()) => Ok(world.summary()),
-        Err(violation) => Err(Failure { world: "membership", seed, micros: world.now, violation }),
+        Err(violation) => {
+            Err(Failure { world: "membership", scenario: None, seed, micros: world.now, violation })
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Datagrams on their way: late, lost, twice, in another order, or nowhere.
+//! A datagram network that delays, drops, duplicates and reorders packets.
 
 use std::collections::BTreeSet;
 
@@ -8,23 +8,22 @@ use rand::Rng;
 use types::NodeId;
 
 use super::attacker::Captured;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::invariants::Violation;
 
-/// A socket's buffer, packets.
-const SOCKET: usize = 300;
+const SOCKET_BUFFER_PACKETS: usize = 300;
 
-/// How the network behaves now.
+/// The current state of the network.
 #[derive(Debug, Default)]
 pub(super) struct Network {
-    /// Links that carry nothing, each for one direction.
+    /// Partitioned links, as directed `(from, to)` pairs.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     pub(super) loss: f64,
-    pub(super) twice: f64,
+    pub(super) duplication: f64,
     /// Longest delay, microseconds.
     pub(super) delay: u64,
-    /// A stray packet takes this long.
-    pub(super) stray: u64,
+    /// The longest extra delay, applied to 1% of packets, in microseconds.
+    pub(super) straggler_delay: u64,
 }
 
 impl World {
@@ -33,38 +32,38 @@ impl World {
         if receiver.is_some_and(|to| self.network.cut.contains(&(from, to))) {
             return;
         }
-        if self.chaos.random_bool(self.network.loss) {
+        if self.fault_rng.random_bool(self.network.loss) {
             return;
         }
-        let copies = if self.chaos.random_bool(self.network.twice) { 2 } else { 1 };
-        for _ in 0..copies {
-            let mut delay = self.chaos.random_range(100..=self.network.delay.max(200));
-            if self.network.stray > 0 && self.chaos.random_bool(0.01) {
-                delay += self.chaos.random_range(0..self.network.stray);
+        let deliveries = if self.fault_rng.random_bool(self.network.duplication) { 2 } else { 1 };
+        for _ in 0..deliveries {
+            let mut delay = self.fault_rng.random_range(100..=self.network.delay.max(200));
+            if self.network.straggler_delay > 0 && self.fault_rng.random_bool(0.01) {
+                delay += self.fault_rng.random_range(0..self.network.straggler_delay);
             }
-            self.later(delay, Happening::Deliver(to.clone(), bytes.clone()));
+            self.schedule_in(delay, SimEvent::Deliver(to.clone(), bytes.clone()));
         }
     }
 
     pub(super) fn deliver(&mut self, to: Address, bytes: Bytes) -> Result<(), Violation> {
-        // Whoever has the address now.
+        // Resolve the address at delivery time, since the node may have moved.
         let Some(node) = self.nodes.values_mut().find(|node| node.address == to) else { return Ok(()) };
         if node.process.is_none() {
             return Ok(());
         }
         if self.now < node.paused_until {
-            if node.waiting < SOCKET {
-                node.waiting += 1;
+            if node.buffered_packets < SOCKET_BUFFER_PACKETS {
+                node.buffered_packets += 1;
                 let at = node.paused_until;
-                self.at(at, Happening::Deliver(to, bytes));
+                self.schedule_at(at, SimEvent::Deliver(to, bytes));
             }
             return Ok(());
         }
-        node.waiting = 0;
-        let (id, life) = (node.id, node.life);
+        node.buffered_packets = 0;
+        let (id, boot_id) = (node.id, node.boot_id);
         self.summary.packets += 1;
-        self.note(bytes.len() as u64 ^ id.0 as u64);
-        self.capture(Captured { to: id, life, bytes: bytes.clone() });
+        self.mix_trace(bytes.len() as u64 ^ id.0 as u64);
+        self.capture(Captured { to: id, boot_id, bytes: bytes.clone() });
         self.step(id, Event::Packet(bytes))
     }
 }

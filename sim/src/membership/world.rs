@@ -1,4 +1,4 @@
-//! Time, and what happens when.
+//! The virtual clock and event queue of the membership world.
 
 use std::collections::BTreeMap;
 
@@ -9,48 +9,45 @@ use rand::{Rng, SeedableRng};
 use types::{Incarnation, Instant, NodeId};
 
 use super::attacker::Captured;
-use super::judge::Judge;
+use super::checker::Checker;
 use super::network::Network;
 use super::node::Node;
 use super::{Options, Summary};
 use crate::invariants::{Violation, ensure};
 use crate::outcome;
 
-/// Happenings in one run: far more than any seed has. A cluster that keeps itself busy is found by it.
-const HAPPENINGS_MAX: u64 = 3_000_000;
+/// Livelock limit on events per run; far above what any seed needs.
+const EVENTS_MAX: u64 = 3_000_000;
 
-/// Something that will happen. What belongs to a process that is gone by then is dropped when its turn comes.
+/// A scheduled event. Events for a process that has since stopped are dropped.
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     Deliver(Address, Bytes),
     Wake(NodeId, u64, Instant),
-    /// A ceiling is durable.
-    Recorded(NodeId, u64, Incarnation),
+    CeilingPersisted(NodeId, u64, Incarnation),
     Boot(NodeId),
-    /// A node has something else to say about itself.
-    Say,
-    Weather,
+    /// A random node changes the digest that it gossips.
+    ChangeDigest,
+    ChangeFaults,
     Attack,
 }
 
-/// The simulated world.
 pub(super) struct World {
     pub(super) options: Options,
-    /// Of what nodes do by themselves.
+    /// Drives the workload.
     pub(super) rng: SmallRng,
-    /// Of faults.
-    pub(super) chaos: SmallRng,
-    /// Microseconds since the beginning.
+    pub(super) fault_rng: SmallRng,
+    /// Virtual time in microseconds.
     pub(super) now: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
-    number: u64,
-    happened: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    last_id: u64,
+    event_count: u64,
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    /// Everybody looks for these.
+    /// The seed nodes used for discovery.
     pub(super) seeds: Vec<NodeId>,
     pub(super) network: Network,
     pub(super) captured: Vec<Captured>,
-    pub(super) judge: Judge,
+    pub(super) checker: Checker,
     pub(super) healing: bool,
     pub(super) summary: Summary,
 }
@@ -58,7 +55,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x6d65_6d62_6572_7300);
-        let chaos = SmallRng::seed_from_u64(seed.rotate_left(31) ^ 0x7765_6174_6865_7200);
+        let fault_rng = SmallRng::seed_from_u64(seed.rotate_left(31) ^ 0x7765_6174_6865_7200);
         let count: u128 = match rng.random_range(0..100) {
             0..60 => rng.random_range(3..6),
             60..92 => rng.random_range(6..13),
@@ -66,7 +63,7 @@ impl World {
             _ => 50,
         };
         let nodes: BTreeMap<NodeId, Node> = (1..=count).map(Node::new).map(|node| (node.id, node)).collect();
-        // One to three, and not always the first ones.
+        // One to three seed nodes, not always starting with the first node.
         let seed_count = rng.random_range(1..4);
         let seeds = nodes.keys().copied().skip(rng.random_range(0..2)).take(seed_count).collect();
         Self {
@@ -75,13 +72,13 @@ impl World {
             seeds,
             network: Network { delay: 3000, ..Network::default() },
             rng,
-            chaos,
+            fault_rng,
             now: 1,
             queue: BTreeMap::new(),
-            number: 0,
-            happened: 0,
+            last_id: 0,
+            event_count: 0,
             captured: Vec::new(),
-            judge: Judge::default(),
+            checker: Checker::default(),
             healing: false,
             summary: Summary::default(),
         }
@@ -91,39 +88,37 @@ impl World {
         Summary { micros: self.now, ..self.summary }
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
-        outcome::say(self.options.verbose, self.now, line);
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
+        outcome::log(self.options.verbose, self.now, line);
     }
 
-    /// Mixes something that happened into the run's digest.
-    pub(super) fn note(&mut self, what: u64) {
-        self.summary.trace = outcome::mixed(self.summary.trace, what, self.now);
+    /// Mixes `value` into the run's trace hash.
+    pub(super) fn mix_trace(&mut self, value: u64) {
+        self.summary.trace = outcome::mix_trace(self.summary.trace, value, self.now);
     }
 
-    pub(super) fn later(&mut self, delay: u64, happening: Happening) {
-        self.at(self.now + delay, happening);
+    pub(super) fn schedule_in(&mut self, delay: u64, event: SimEvent) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    pub(super) fn at(&mut self, at: u64, happening: Happening) {
-        self.number += 1;
-        self.queue.insert((at, self.number), happening);
+    pub(super) fn schedule_at(&mut self, at: u64, event: SimEvent) {
+        self.last_id += 1;
+        self.queue.insert((at, self.last_id), event);
     }
 
-    /// Some node.
-    pub(super) fn somebody(&mut self) -> NodeId {
-        let at = self.chaos.random_range(0..self.nodes.len());
-        *self.nodes.keys().nth(at).expect("it is below their number")
+    pub(super) fn random_node(&mut self) -> NodeId {
+        let at = self.fault_rng.random_range(0..self.nodes.len());
+        *self.nodes.keys().nth(at).expect("the index is in range")
     }
 
-    /// The part of the run in which things go wrong.
-    pub(super) fn live(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let delay = self.chaos.random_range(0..3_000_000);
-            self.later(delay, Happening::Boot(id));
+            let delay = self.fault_rng.random_range(0..3_000_000);
+            self.schedule_in(delay, SimEvent::Boot(id));
         }
-        self.later(500_000, Happening::Say);
-        self.later(100_000, Happening::Weather);
-        self.later(1_000_000, Happening::Attack);
+        self.schedule_in(500_000, SimEvent::ChangeDigest);
+        self.schedule_in(100_000, SimEvent::ChangeFaults);
+        self.schedule_in(1_000_000, SimEvent::Attack);
         let end = self.rng.random_range(10_000_000..60_000_000);
         self.run_until(end)
     }
@@ -133,59 +128,59 @@ impl World {
             if at > end {
                 break;
             }
-            let happening = self.queue.remove(&(at, number)).expect("it was just seen");
+            let event = self.queue.remove(&(at, number)).expect("the key was just peeked");
             self.now = at;
-            self.happened += 1;
-            ensure(self.happened < HAPPENINGS_MAX, "LIVENESS", || {
-                "the cluster never comes to rest".to_owned()
+            self.event_count += 1;
+            ensure(self.event_count < EVENTS_MAX, "LIVENESS", || {
+                "the cluster never becomes idle".to_owned()
             })?;
-            self.happen(happening)?;
+            self.dispatch(event)?;
         }
         self.now = end;
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), Violation> {
-        match happening {
-            Happening::Deliver(to, bytes) => self.deliver(to, bytes),
-            Happening::Wake(id, life, at) => self.wake(id, life, at),
-            Happening::Recorded(id, life, ceiling) => {
+    fn dispatch(&mut self, event: SimEvent) -> Result<(), Violation> {
+        match event {
+            SimEvent::Deliver(to, bytes) => self.deliver(to, bytes),
+            SimEvent::Wake(id, boot_id, at) => self.wake(id, boot_id, at),
+            SimEvent::CeilingPersisted(id, boot_id, ceiling) => {
                 let node = self.nodes.get_mut(&id).expect("nodes are never removed");
-                if node.life != life || node.process.is_none() {
+                if node.boot_id != boot_id || node.process.is_none() {
                     return Ok(());
                 }
                 node.file = Some(incarnation::encode(ceiling));
                 self.step(id, Event::Reserved(ceiling))
             }
-            Happening::Boot(id) => self.boot(id),
-            Happening::Say => self.say_something(),
-            Happening::Weather => self.change_weather(),
-            Happening::Attack => self.attack(),
+            SimEvent::Boot(id) => self.boot(id),
+            SimEvent::ChangeDigest => self.change_digest(),
+            SimEvent::ChangeFaults => self.change_faults(),
+            SimEvent::Attack => self.attack(),
         }
     }
 
-    fn wake(&mut self, id: NodeId, life: u64, at: Instant) -> Result<(), Violation> {
+    fn wake(&mut self, id: NodeId, boot_id: u64, at: Instant) -> Result<(), Violation> {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
-        if node.life != life || node.process.is_none() || node.wake_at != Some(at) {
+        if node.boot_id != boot_id || node.process.is_none() || node.wake_at != Some(at) {
             return Ok(());
         }
         if self.now < node.paused_until {
             let until = node.paused_until;
-            self.at(until, Happening::Wake(id, life, at));
+            self.schedule_at(until, SimEvent::Wake(id, boot_id, at));
             return Ok(());
         }
         node.wake_at = None;
         self.step(id, Event::Timer)
     }
 
-    fn say_something(&mut self) -> Result<(), Violation> {
+    fn change_digest(&mut self) -> Result<(), Violation> {
         if self.healing {
             return Ok(());
         }
         let next = self.rng.random_range(100_000..4_000_000);
-        self.later(next, Happening::Say);
+        self.schedule_in(next, SimEvent::ChangeDigest);
         let at = self.rng.random_range(0..self.nodes.len());
-        let id = *self.nodes.keys().nth(at).expect("it is below their number");
+        let id = *self.nodes.keys().nth(at).expect("the index is in range");
         let digest = Digest {
             ring_version: self.rng.random_range(0..5),
             attributes: self.rng.random(),
@@ -194,6 +189,6 @@ impl World {
             led: self.rng.random(),
         };
         self.nodes.get_mut(&id).expect("nodes are never removed").digest = digest;
-        self.step(id, Event::SetOwn(digest))
+        self.step(id, Event::SetDigest(digest))
     }
 }

@@ -1,4 +1,4 @@
-//! Everything heals: the group must finish what it was asked, and everybody must come to agree.
+//! The heal phase: with all faults removed, the group must finish every request and converge.
 
 use raft::Change;
 use types::NodeId;
@@ -6,47 +6,47 @@ use types::NodeId;
 use super::world::World;
 use crate::invariants::{Violation, ensure};
 
-/// How long that may take, microseconds.
-const PATIENCE: u64 = 60_000_000;
+/// The time limit for the heal phase, in microseconds.
+const HEAL_TIMEOUT: u64 = 60_000_000;
 const STEP: u64 = 250_000;
 
 impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.healing = true;
-        self.say(|| "everything heals".to_owned());
-        self.calm_network();
+        self.log(|| "healing all faults".to_owned());
+        self.heal_network();
         self.slow.clear();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let node = self.nodes.get_mut(&id).expect("nodes are never removed");
             node.paused_until = 0;
             if node.store.is_broken {
-                self.end(id, true)?;
+                self.stop_process(id, true)?;
             }
             self.is_down.remove(&id);
             self.boot(id)?;
         }
-        let deadline = self.now + PATIENCE;
+        let deadline = self.now + HEAL_TIMEOUT;
         let leader = self.wait_for_leader(deadline)?;
         self.replace_lost(leader, deadline)?;
         let leader = self.wait_for_leader(deadline)?;
-        self.last_words(leader, deadline)?;
-        self.wait_until(deadline, "members do not come to agree", Self::agree)?;
-        self.wait_until(deadline, "something is never answered", Self::is_quiet)?;
-        let (_, machine) = self.judge.end();
-        ensure(machine.count >= self.judge.acknowledged_count(), "DURABILITY", || {
-            format!("{} commands acknowledged, {} there", self.judge.acknowledged_count(), machine.count)
+        self.final_write_and_read(leader, deadline)?;
+        self.wait_until(deadline, "members did not converge", Self::has_converged)?;
+        self.wait_until(deadline, "a request never completed", Self::is_idle)?;
+        let (_, machine) = self.checker.latest_state();
+        ensure(machine.count >= self.checker.acknowledged_count(), "DURABILITY", || {
+            format!("{} commands acknowledged, {} applied", self.checker.acknowledged_count(), machine.count)
         })
     }
 
     fn wait_until(
         &mut self,
         deadline: u64,
-        what: &str,
+        failure: &str,
         done: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
         while !done(self) {
-            ensure(self.now < deadline, "LIVENESS", || format!("{what}: {}", self.describe()))?;
-            self.clean_up()?;
+            ensure(self.now < deadline, "LIVENESS", || format!("{failure}: {}", self.describe()))?;
+            self.delete_removed_replicas()?;
             let until = self.now + STEP;
             self.run_until(until)?;
         }
@@ -54,11 +54,11 @@ impl World {
     }
 
     fn wait_for_leader(&mut self, deadline: u64) -> Result<NodeId, Violation> {
-        self.wait_until(deadline, "nobody leads", |world| world.ready_leader().is_some())?;
-        Ok(self.ready_leader().expect("it was waited for"))
+        self.wait_until(deadline, "no leader was elected", |world| world.ready_leader().is_some())?;
+        Ok(self.ready_leader().expect("the wait ended with a leader"))
     }
 
-    /// An operator replaces the member whose files are gone.
+    /// Removes the member that lost its disk, as an operator would.
     fn replace_lost(&mut self, leader: NodeId, deadline: u64) -> Result<(), Violation> {
         let lost = self.nodes.values().find(|node| node.is_lost).map(|node| node.id);
         let Some(lost) = lost else { return Ok(()) };
@@ -76,13 +76,15 @@ impl World {
         }
     }
 
-    /// A last command and a last read, so that everybody has something to agree on.
-    fn last_words(&mut self, leader: NodeId, deadline: u64) -> Result<(), Violation> {
-        let acknowledged = self.judge.acknowledged_count();
+    /// Completes one more command and one more read, to prove that the group is live.
+    fn final_write_and_read(&mut self, leader: NodeId, deadline: u64) -> Result<(), Violation> {
+        let acknowledged = self.checker.acknowledged_count();
         let reads = self.summary.reads;
         let mut leader = leader;
-        while self.judge.acknowledged_count() == acknowledged || self.summary.reads == reads {
-            ensure(self.now < deadline, "LIVENESS", || format!("nothing is agreed on: {}", self.describe()))?;
+        while self.checker.acknowledged_count() == acknowledged || self.summary.reads == reads {
+            ensure(self.now < deadline, "LIVENESS", || {
+                format!("no write and read completed: {}", self.describe())
+            })?;
             self.propose(leader)?;
             self.read(leader)?;
             let until = self.now + STEP;
@@ -92,10 +94,10 @@ impl World {
         Ok(())
     }
 
-    /// Every member has applied everything.
-    fn agree(&self) -> bool {
-        let (last, _) = self.judge.end();
-        let Some(members) = self.judge.members() else {
+    /// Whether every member has applied every committed entry.
+    fn has_converged(&self) -> bool {
+        let (last, _) = self.checker.latest_state();
+        let Some(members) = self.checker.members() else {
             return self.founders.iter().all(|id| self.applied_at(*id) >= last);
         };
         members.iter().all(|(member, _)| {
@@ -104,24 +106,24 @@ impl World {
         })
     }
 
-    /// Nothing waits for an answer and nothing is on its way to a disk.
-    fn is_quiet(&self) -> bool {
+    /// Whether no request or disk write is in flight.
+    fn is_idle(&self) -> bool {
         self.nodes.values().all(|node| {
-            let asked = node
+            let has_pending = node
                 .process
                 .as_ref()
                 .is_some_and(|process| !process.proposals.is_empty() || !process.reads.is_empty());
-            !asked && node.store.is_idle()
+            !has_pending && node.store.is_idle()
         })
     }
 
     fn describe(&self) -> String {
         let node = |node: &super::member::Node| {
             let group = node.process.as_ref().map(|process| &process.group);
-            let waits = node.process.as_ref().map(|process| (process.proposals.len(), process.reads.len()));
-            format!("{} {group:?} waits {waits:?} lost {}", node.id, node.is_lost)
+            let pending = node.process.as_ref().map(|process| (process.proposals.len(), process.reads.len()));
+            format!("{} {group:?} pending {pending:?} lost {}", node.id, node.is_lost)
         };
         let nodes: Vec<String> = self.nodes.values().map(node).collect();
-        format!("{:?}; {:?}; {}", self.judge.end().0, self.judge.members(), nodes.join("; "))
+        format!("{:?}; {:?}; {}", self.checker.latest_state().0, self.checker.members(), nodes.join("; "))
     }
 }

@@ -1,4 +1,4 @@
-//! Links between nodes: late, lost, twice, in another order, or cut until they heal.
+//! Network links that delay, drop, duplicate and reorder messages, and can be partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,98 +6,100 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use types::NodeId;
 
-/// Something that arrives.
+/// A scheduled message delivery.
 pub(crate) struct Arrival<P> {
     pub(crate) at: u64,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
-    pub(crate) what: P,
+    pub(crate) payload: P,
 }
 
-/// How the network behaves now.
+/// The current state of the network.
 #[derive(Debug)]
 pub(crate) struct Links<P> {
-    /// Links that carry nothing, each for one direction.
+    /// Partitioned links, as directed `(from, to)` pairs.
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
-    /// What cut links hold; the others lose it.
-    held: Vec<(NodeId, NodeId, P)>,
-    pub(crate) holds: bool,
+    /// Messages waiting for a cut link to heal. Without `buffers_when_cut` they are dropped.
+    buffered: Vec<(NodeId, NodeId, P)>,
+    pub(crate) buffers_when_cut: bool,
     pub(crate) loss: f64,
-    pub(crate) twice: f64,
+    pub(crate) duplication: f64,
     /// Longest delay, microseconds.
     pub(crate) delay: u64,
-    /// A stray message takes this long.
-    pub(crate) stray: u64,
+    /// The longest extra delay, applied to 1% of messages, in microseconds.
+    pub(crate) straggler_delay: u64,
     /// Messages of a link arrive in order.
     pub(crate) in_order: bool,
-    last: BTreeMap<(NodeId, NodeId), u64>,
+    last_arrival: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 impl<P> Links<P> {
     pub(crate) fn new(delay: u64, in_order: bool) -> Self {
         Self {
             cut: BTreeSet::new(),
-            held: Vec::new(),
-            holds: false,
+            buffered: Vec::new(),
+            buffers_when_cut: false,
             loss: 0.0,
-            twice: 0.0,
+            duplication: 0.0,
             delay,
-            stray: 0,
+            straggler_delay: 0,
             in_order,
-            last: BTreeMap::new(),
+            last_arrival: BTreeMap::new(),
         }
     }
 }
 
 impl<P: Clone> Links<P> {
-    /// When and how often something that is sent now arrives.
+    /// Returns the zero, one or two deliveries of a message sent at `now`.
     pub(crate) fn send(
         &mut self,
-        chaos: &mut SmallRng,
+        fault_rng: &mut SmallRng,
         now: u64,
         (from, to): (NodeId, NodeId),
-        what: P,
+        payload: P,
     ) -> Vec<Arrival<P>> {
         if self.cut.contains(&(from, to)) {
-            if self.holds && self.held.len() < 2000 {
-                self.held.push((from, to, what));
+            if self.buffers_when_cut && self.buffered.len() < 2000 {
+                self.buffered.push((from, to, payload));
             }
             return Vec::new();
         }
-        if chaos.random_bool(self.loss) {
+        if fault_rng.random_bool(self.loss) {
             return Vec::new();
         }
-        let copies = if chaos.random_bool(self.twice) { 2 } else { 1 };
-        (0..copies).map(|_| self.on_its_way(chaos, now, (from, to), what.clone())).collect()
+        let deliveries = if fault_rng.random_bool(self.duplication) { 2 } else { 1 };
+        (0..deliveries).map(|_| self.schedule_arrival(fault_rng, now, (from, to), payload.clone())).collect()
     }
 
-    fn on_its_way(
+    fn schedule_arrival(
         &mut self,
-        chaos: &mut SmallRng,
+        fault_rng: &mut SmallRng,
         now: u64,
         (from, to): (NodeId, NodeId),
-        what: P,
+        payload: P,
     ) -> Arrival<P> {
-        let mut delay = chaos.random_range(100..=self.delay.max(200));
-        if self.stray > 0 && chaos.random_bool(0.01) {
-            delay += chaos.random_range(0..self.stray);
+        let mut delay = fault_rng.random_range(100..=self.delay.max(200));
+        if self.straggler_delay > 0 && fault_rng.random_bool(0.01) {
+            delay += fault_rng.random_range(0..self.straggler_delay);
         }
         let mut at = now + delay;
         if self.in_order {
-            let last = self.last.entry((from, to)).or_default();
-            at = at.max(*last + 1);
-            *last = at;
+            let last_arrival = self.last_arrival.entry((from, to)).or_default();
+            at = at.max(*last_arrival + 1);
+            *last_arrival = at;
         }
-        Arrival { at, from, to, what }
+        Arrival { at, from, to, payload }
     }
 
-    /// Links carry again, without fault, and bring what they held.
-    pub(crate) fn calm(&mut self, chaos: &mut SmallRng, now: u64) -> Vec<Arrival<P>> {
+    /// Removes all faults and returns the deliveries of the buffered messages.
+    pub(crate) fn heal(&mut self, fault_rng: &mut SmallRng, now: u64) -> Vec<Arrival<P>> {
         self.cut.clear();
-        let held = std::mem::take(&mut self.held);
-        let arrivals =
-            held.into_iter().map(|(from, to, what)| self.on_its_way(chaos, now, (from, to), what)).collect();
-        (self.loss, self.twice, self.delay, self.stray) = (0.0, 0.0, 3000, 0);
+        let buffered = std::mem::take(&mut self.buffered);
+        let arrivals = buffered
+            .into_iter()
+            .map(|(from, to, payload)| self.schedule_arrival(fault_rng, now, (from, to), payload))
+            .collect();
+        (self.loss, self.duplication, self.delay, self.straggler_delay) = (0.0, 0.0, 3000, 0);
         arrivals
     }
 
@@ -108,20 +110,20 @@ impl<P: Clone> Links<P> {
         }
     }
 
-    /// One node is cut off, maybe in one direction only.
-    pub(crate) fn isolate(&mut self, chaos: &mut SmallRng, ids: &[NodeId], id: NodeId) {
-        self.holds = chaos.random_bool(0.5);
-        let (in_and_out, only_in) = (chaos.random_bool(0.6), chaos.random_bool(0.5));
+    /// Isolates one node, possibly in only one direction.
+    pub(crate) fn isolate(&mut self, fault_rng: &mut SmallRng, ids: &[NodeId], id: NodeId) {
+        self.buffers_when_cut = fault_rng.random_bool(0.5);
+        let (both_ways, inbound_only) = (fault_rng.random_bool(0.6), fault_rng.random_bool(0.5));
         for other in ids.iter().copied().filter(|other| *other != id) {
-            let (from, to) = if only_in { (other, id) } else { (id, other) };
-            self.cut(from, to, in_and_out);
+            let (from, to) = if inbound_only { (other, id) } else { (id, other) };
+            self.cut(from, to, both_ways);
         }
     }
 
-    /// Two sides that do not hear each other.
-    pub(crate) fn split(&mut self, chaos: &mut SmallRng, ids: &[NodeId]) {
-        self.holds = chaos.random_bool(0.5);
-        let side: Vec<NodeId> = ids.iter().copied().filter(|_| chaos.random_bool(0.5)).collect();
+    /// Partitions the nodes into two random sides.
+    pub(crate) fn partition(&mut self, fault_rng: &mut SmallRng, ids: &[NodeId]) {
+        self.buffers_when_cut = fault_rng.random_bool(0.5);
+        let side: Vec<NodeId> = ids.iter().copied().filter(|_| fault_rng.random_bool(0.5)).collect();
         for a in &side {
             for b in ids.iter().filter(|b| !side.contains(b)) {
                 self.cut(*a, *b, true);
@@ -129,24 +131,24 @@ impl<P: Clone> Links<P> {
         }
     }
 
-    /// Some links only: two that do not hear each other both hear a third.
-    pub(crate) fn cut_some(&mut self, chaos: &mut SmallRng, ids: &[NodeId]) {
-        self.holds = chaos.random_bool(0.5);
+    /// Cuts random links, so that two disconnected nodes may both reach a third.
+    pub(crate) fn partition_partially(&mut self, fault_rng: &mut SmallRng, ids: &[NodeId]) {
+        self.buffers_when_cut = fault_rng.random_bool(0.5);
         for a in ids {
             for b in ids {
-                if a != b && chaos.random_bool(0.2) {
-                    let both_ways = chaos.random_bool(0.5);
+                if a != b && fault_rng.random_bool(0.2) {
+                    let both_ways = fault_rng.random_bool(0.5);
                     self.cut(*a, *b, both_ways);
                 }
             }
         }
     }
 
-    /// Loss, repetition, delay.
-    pub(crate) fn worsen(&mut self, chaos: &mut SmallRng) {
-        self.loss = chaos.random_range(0.0..0.3);
-        self.twice = chaos.random_range(0.0..0.3);
-        self.delay = [1000, 30_000, 300_000][chaos.random_range(0..3)];
-        self.stray = [0, 500_000, 6_000_000][chaos.random_range(0..3)];
+    /// Picks random loss, duplication and delay.
+    pub(crate) fn degrade(&mut self, fault_rng: &mut SmallRng) {
+        self.loss = fault_rng.random_range(0.0..0.3);
+        self.duplication = fault_rng.random_range(0.0..0.3);
+        self.delay = [1000, 30_000, 300_000][fault_rng.random_range(0..3)];
+        self.straggler_delay = [0, 500_000, 6_000_000][fault_rng.random_range(0..3)];
     }
 }

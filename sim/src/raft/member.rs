@@ -1,4 +1,4 @@
-//! One node: its disk, and the process that is a member of the group while it runs.
+//! A simulated node: its disk, and the process that runs its Raft member.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use raft::{
 };
 use types::{NodeId, RaftIndex, Term};
 
-use super::disclosure;
-use super::judge::CommandId;
-use super::machine::Machine;
-use super::store::{Done, Store};
-use super::world::{Happening, World};
+use super::checker::CommandId;
+use super::persist_before_send;
+use super::state_machine::StateMachine;
+use super::store::{Completed, Store};
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
-/// What a proposal was for.
+/// The content of a pending proposal.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Proposed {
     Command(CommandId),
     Change(Change),
 }
 
-/// A member that runs.
+/// A running Raft member.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) group: Group,
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     pub(super) proposals: BTreeMap<ProposalId, Proposed>,
-    /// What each read must see at least.
+    /// The minimum number of commands that each pending read must observe.
     pub(super) reads: BTreeMap<ReadId, u64>,
 }
 
@@ -36,22 +36,22 @@ pub(super) struct Process {
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) id: NodeId,
-    /// Counts processes, so that what was meant for an earlier one is known.
-    pub(super) life: u64,
+    /// Incremented on each boot, so that events for an earlier process can be dropped.
+    pub(super) boot_id: u64,
     pub(super) store: Store,
-    /// The highest replica this node ever was, which it remembers with its own identity: it never becomes one of
-    /// an older number, also when the group's files are gone.
+    /// The highest replica id this node has had. It is stored with the node's identity, so the node never
+    /// reverts to an older id even if the group's files are lost.
     pub(super) replica: Option<ReplicaId>,
-    /// Begins the group with the others; not after its files were lost or removed.
+    /// Whether it bootstraps the group. Cleared once its files are lost or removed.
     pub(super) is_founder: bool,
-    /// Its files are gone: the replica must be replaced.
+    /// Its files were lost, so the replica must be replaced.
     pub(super) is_lost: bool,
-    /// The replica left, and its files were removed: it must never answer again, or it would deny what it said.
+    /// The replica left the group and its files were removed. It must never reply again, because it could
+    /// contradict its earlier messages.
     pub(super) is_retired: bool,
     pub(super) process: Option<Process>,
-    /// The process does nothing until then.
     pub(super) paused_until: u64,
-    /// Ticks come this often, microseconds.
+    /// The tick interval.
     pub(super) tick_micros: u64,
 }
 
@@ -59,7 +59,7 @@ impl Node {
     pub(super) fn new(id: NodeId, is_founder: bool, tick_micros: u64) -> Self {
         Self {
             id,
-            life: 0,
+            boot_id: 0,
             store: Store::default(),
             replica: None,
             is_founder,
@@ -71,58 +71,58 @@ impl Node {
         }
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.group.role() == Role::Leader)
     }
 }
 
 impl World {
-    /// Starts a node's process, if it has anything to run.
+    /// Starts a node's process if it is a founder or hosts a replica.
     pub(super) fn boot(&mut self, id: NodeId) -> Result<(), Violation> {
         let config = self.group_config(id);
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
-        let is_out = node.is_lost || node.is_retired;
-        if node.process.is_some() || is_out || (node.replica.is_none() && !node.is_founder) {
+        let is_excluded = node.is_lost || node.is_retired;
+        if node.process.is_some() || is_excluded || (node.replica.is_none() && !node.is_founder) {
             return Ok(());
         }
         let (recovered, state) = node.store.recovered()?;
-        let machine = Machine::decode(&state);
+        let machine = StateMachine::decode(&state);
         let group = Group::new(config, recovered)
             .map_err(|error| Violation::new("RECOVERY", format!("node {id}: {error}")))?;
         if group.applied() == RaftIndex(1) {
-            self.judge.founded(group.members())?;
+            self.checker.on_bootstrap(group.members())?;
         }
-        node.life += 1;
+        node.boot_id += 1;
         node.replica = Some(group.replica());
         node.process = Some(Process { group, machine, proposals: BTreeMap::new(), reads: BTreeMap::new() });
-        let (life, tick_micros) = (node.life, node.tick_micros);
-        self.summary.lives += 1;
-        self.say(|| format!("node {id} starts"));
-        self.later(tick_micros, Happening::Tick(id, life));
+        let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
+        self.summary.boots += 1;
+        self.log(|| format!("node {id} starts"));
+        self.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.step(id, Event::Start)
     }
 
     fn group_config(&mut self, id: NodeId) -> Config {
         let node = &self.nodes[&id];
         let voters = if node.is_founder { self.founders.clone() } else { Vec::new() };
-        let config = Config { voters, replica: node.replica, bug: self.options.bug, ..self.config.clone() };
-        Config { node: id, seed: self.seed.rotate_left(17) ^ (id.0 as u64) ^ (node.life << 32), ..config }
+        let config =
+            Config { voters, replica: node.replica, mutant: self.options.mutant, ..self.config.clone() };
+        Config { node: id, seed: self.seed.rotate_left(17) ^ (id.0 as u64) ^ (node.boot_id << 32), ..config }
     }
 
-    /// Ends a node's process.
-    pub(super) fn end(&mut self, id: NodeId, with_power: bool) -> Result<(), Violation> {
+    pub(super) fn stop_process(&mut self, id: NodeId, power_loss: bool) -> Result<(), Violation> {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         let ended = node.process.take();
-        node.store.crash(with_power, &mut self.chaos)?;
+        node.store.crash(power_loss, &mut self.fault_rng)?;
         if let Some(process) = ended {
-            self.say(|| format!("node {id} ends, power {with_power}"));
-            // Nobody will hear of what it was asked.
+            self.log(|| format!("node {id} stops, power loss: {power_loss}"));
+            // Its pending proposals never get an outcome.
             self.summary.unknown += process.proposals.len() as u64;
         }
         Ok(())
     }
 
-    /// Gives an event to a member and does what it asks for.
+    /// Feeds an event to a member and performs the resulting actions.
     pub(super) fn step(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
         let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
             return Ok(());
@@ -130,80 +130,82 @@ impl World {
         let mut out = Vec::new();
         process.group.step(event, &mut out);
         for action in out {
-            self.act(id, action)?;
+            self.perform_action(id, action)?;
         }
         let Some(process) = &self.nodes[&id].process else { return Ok(()) };
         if process.group.role() != Role::Stopped {
-            self.judge.check_state(id, process.group.applied(), process.machine)?;
+            self.checker.check_state(id, process.group.applied(), process.machine)?;
         }
         Ok(())
     }
 
-    fn act(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
-        self.say(|| format!("node {id} {}", brief(&action)));
+    fn perform_action(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
+        self.log(|| format!("node {id} {}", describe_action(&action)));
         match action {
             Action::Persist(persist) => self.persist(id, persist),
             Action::Send { to, message } => self.send(id, to, &message),
             Action::Apply { entry, proposal } => self.apply(id, entry, proposal),
             Action::MembersChanged { index, members, proposal } => {
-                let term = self.nodes[&id].store.view.term_at(index);
-                let term = term.ok_or_else(|| Violation::new("AGREEMENT", "an entry that is not stored"))?;
-                let (now, at) = (self.process(id).group.term(), EntryId { index, term });
-                if self.judge.members_changed(id, now, at, &members)? {
-                    self.say(|| format!("members now: {members:?}"));
+                let term = self.nodes[&id].store.submitted.term_at(index);
+                let term =
+                    term.ok_or_else(|| Violation::new("AGREEMENT", "applied an entry that is not stored"))?;
+                let (current_term, entry_id) = (self.process(id).group.term(), EntryId { index, term });
+                if self.checker.on_members_changed(id, current_term, entry_id, &members)? {
+                    self.log(|| format!("members now: {members:?}"));
                     self.summary.changes += 1;
                 }
-                self.note(index.0);
+                self.mix_trace(index.0);
                 match proposal {
-                    Some(proposal) => self.answered(id, proposal).map(|_| ()),
+                    Some(proposal) => self.take_proposal(id, proposal).map(|_| ()),
                     None => Ok(()),
                 }
             }
             Action::Restore { mark, state, .. } => {
                 self.summary.installed += 1;
-                let machine = Machine::decode(&state);
+                let machine = StateMachine::decode(&state);
                 self.process(id).machine = machine;
-                self.judge.check_state(id, mark.index, machine)
+                self.checker.check_state(id, mark.index, machine)
             }
             Action::Refused { id: proposal, reason } => {
-                self.note(proposal.0);
-                match self.answered(id, proposal)? {
-                    Proposed::Command(command) => self.judge.refused(command),
+                self.mix_trace(proposal.0);
+                match self.take_proposal(id, proposal)? {
+                    Proposed::Command(command) => self.checker.on_refused(command),
                     Proposed::Change(change) => {
-                        self.say(|| format!("{change:?} is refused: {reason}"));
+                        self.log(|| format!("{change:?} is refused: {reason}"));
                         Ok(())
                     }
                 }
             }
-            Action::Unknown { id: proposal } => {
+            Action::OutcomeUnknown { id: proposal } => {
                 self.summary.unknown += 1;
-                let known = self.process(id).proposals.remove(&proposal);
-                ensure(known.is_some(), "OUTCOME", || format!("{proposal:?} has two outcomes"))
+                let pending = self.process(id).proposals.remove(&proposal);
+                ensure(pending.is_some(), "OUTCOME", || format!("{proposal:?} has two outcomes"))
             }
-            Action::ReadReady { id: read } => self.read_ready(id, read),
+            Action::ReadReady { id: read } => self.on_read_ready(id, read),
             Action::ReadRefused { id: read, .. } => {
-                let known = self.process(id).reads.remove(&read);
-                ensure(known.is_some(), "OUTCOME", || format!("{read:?} is answered twice"))
+                let pending = self.process(id).reads.remove(&read);
+                ensure(pending.is_some(), "OUTCOME", || format!("{read:?} completed twice"))
             }
-            Action::TakeSnapshot(order) => {
-                let image = order.image(&self.process(id).machine.encode());
-                self.save(id, Snapshot { mark: order.mark, image });
+            Action::TakeSnapshot(request) => {
+                let image = request.image(&self.process(id).machine.encode());
+                self.save(id, Snapshot { mark: request.mark, image });
                 Ok(())
             }
             Action::LoadSnapshot { mark } => {
                 self.load(id, mark);
                 Ok(())
             }
-            Action::RoleChanged { role, term } => self.role_changed(id, role, term),
-            Action::Contradiction(what) => {
-                Err(Violation::new("CONTRADICTION", format!("node {id}, whose disk lost nothing: {what}")))
-            }
+            Action::RoleChanged { role, term } => self.on_role_changed(id, role, term),
+            Action::SafetyViolation(detail) => Err(Violation::new(
+                "CONTRADICTION",
+                format!("node {id} reported data loss with an intact disk: {detail}"),
+            )),
         }
     }
 
     pub(super) fn process(&mut self, id: NodeId) -> &mut Process {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
-        node.process.as_mut().expect("it has just acted")
+        node.process.as_mut().expect("the node is running")
     }
 
     fn apply(
@@ -214,60 +216,62 @@ impl World {
     ) -> Result<(), Violation> {
         let bytes = entry.data.get(..8).and_then(|bytes| bytes.try_into().ok());
         let command = bytes.map(u64::from_be_bytes).map(CommandId);
-        let command = command.ok_or_else(|| Violation::new("AGREEMENT", format!("an unknown {entry:?}")))?;
-        let (now, at) = (self.process(id).group.term(), EntryId { index: entry.index, term: entry.term });
-        self.judge.applied(id, now, at, command)?;
+        let command = command
+            .ok_or_else(|| Violation::new("AGREEMENT", format!("applied an unknown entry: {entry:?}")))?;
+        let (current_term, entry_id) =
+            (self.process(id).group.term(), EntryId { index: entry.index, term: entry.term });
+        self.checker.on_applied(id, current_term, entry_id, command)?;
         self.process(id).machine.apply(command);
-        self.note(entry.index.0 ^ command.0.rotate_left(32));
+        self.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
         let Some(proposal) = proposal else { return Ok(()) };
-        match self.answered(id, proposal)? {
+        match self.take_proposal(id, proposal)? {
             Proposed::Command(proposed) => {
                 ensure(proposed == command, "OUTCOME", || {
-                    format!("{proposed:?} is told of as {command:?} at {}", entry.index)
+                    format!("{proposed:?} was reported as {command:?} at {}", entry.index)
                 })?;
                 self.summary.acknowledged += 1;
-                self.judge.acknowledged(command)
+                self.checker.on_acknowledged(command)
             }
             Proposed::Change(change) => {
-                Err(Violation::new("OUTCOME", format!("{change:?} is told of as {command:?}")))
+                Err(Violation::new("OUTCOME", format!("{change:?} was reported as {command:?}")))
             }
         }
     }
 
-    /// A proposal has its one outcome.
-    fn answered(&mut self, id: NodeId, proposal: ProposalId) -> Result<Proposed, Violation> {
-        let known = self.process(id).proposals.remove(&proposal);
-        let known = known.ok_or_else(|| {
+    /// Removes a completed proposal, checking that this is its only outcome.
+    fn take_proposal(&mut self, id: NodeId, proposal: ProposalId) -> Result<Proposed, Violation> {
+        let pending = self.process(id).proposals.remove(&proposal);
+        let pending = pending.ok_or_else(|| {
             Violation::new("OUTCOME", format!("{proposal:?} has two outcomes, or was never made"))
         })?;
-        self.finish_change(known);
-        Ok(known)
+        self.finish_change(pending);
+        Ok(pending)
     }
 
-    fn read_ready(&mut self, id: NodeId, read: ReadId) -> Result<(), Violation> {
+    fn on_read_ready(&mut self, id: NodeId, read: ReadId) -> Result<(), Violation> {
         let process = self.process(id);
         let (floor, seen) = (process.reads.remove(&read), process.machine.count);
-        let floor = floor.ok_or_else(|| Violation::new("OUTCOME", format!("{read:?} is answered twice")))?;
+        let floor = floor.ok_or_else(|| Violation::new("OUTCOME", format!("{read:?} completed twice")))?;
         self.summary.reads += 1;
-        self.note(seen);
-        self.judge.read_ends(id, floor, seen)
+        self.mix_trace(seen);
+        self.checker.finish_read(id, floor, seen)
     }
 
-    fn role_changed(&mut self, id: NodeId, role: Role, term: Term) -> Result<(), Violation> {
-        self.note(term.0 << 8 | role as u64);
+    fn on_role_changed(&mut self, id: NodeId, role: Role, term: Term) -> Result<(), Violation> {
+        self.mix_trace(term.0 << 8 | role as u64);
         if role != Role::Leader {
             return Ok(());
         }
         self.summary.elections += 1;
         let node = &self.nodes[&id];
-        let log = &node.store.view;
-        self.judge.leads(id, node.life, term, log.mark().index, |index| log.term_at(index))
+        let log = &node.store.submitted;
+        self.checker.on_elected(id, node.boot_id, term, log.mark().index, |index| log.term_at(index))
     }
 
     fn send(&mut self, id: NodeId, to: NodeId, message: &Message) -> Result<(), Violation> {
         let node = &self.nodes[&id];
-        if self.options.bug.is_none() || self.reads_messages {
-            disclosure::check(message, &node.store.durable)?;
+        if self.options.mutant.is_none() || self.checks_messages {
+            persist_before_send::check(message, &node.store.durable)?;
         }
         self.transmit(id, to, message.encode());
         Ok(())
@@ -276,25 +280,25 @@ impl World {
     fn persist(&mut self, id: NodeId, persist: raft::Persist) -> Result<(), Violation> {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.persist(persist)?;
-        let (life, delay) = (node.life, self.disk_delay(id));
-        self.later(delay, Happening::Written(id, life, false));
+        let (boot_id, delay) = (node.boot_id, self.disk_delay(id));
+        self.schedule_in(delay, SimEvent::Written(id, boot_id, false));
         Ok(())
     }
 
     fn save(&mut self, id: NodeId, snapshot: Snapshot) {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.save(snapshot);
-        let (life, delay) = (node.life, 3 * self.disk_delay(id));
-        self.later(delay, Happening::Written(id, life, true));
+        let (boot_id, delay) = (node.boot_id, 3 * self.disk_delay(id));
+        self.schedule_in(delay, SimEvent::Written(id, boot_id, true));
     }
 
     fn load(&mut self, id: NodeId, mark: SnapshotMark) {
-        let (life, delay) = (self.nodes[&id].life, self.disk_delay(id));
-        self.later(delay, Happening::Loaded(id, life, mark));
+        let (boot_id, delay) = (self.nodes[&id].boot_id, self.disk_delay(id));
+        self.schedule_in(delay, SimEvent::Loaded(id, boot_id, mark));
     }
 
-    /// A change or a snapshot has reached the disk, or failed to.
-    pub(super) fn written(&mut self, id: NodeId, is_save: bool) -> Result<(), Violation> {
+    /// Completes or fails the oldest log write, or snapshot save if `is_save`.
+    pub(super) fn on_written(&mut self, id: NodeId, is_save: bool) -> Result<(), Violation> {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         if node.store.is_broken {
             let failed = node.store.fail();
@@ -305,24 +309,24 @@ impl World {
         }
         match node.store.finish(is_save)? {
             None => Ok(()),
-            Some(Done::Persisted(persist)) => self.step(id, Event::Persisted(persist)),
-            Some(Done::Saved(index, true)) => self.step(id, Event::SnapshotSaved { index }),
-            Some(Done::Saved(index, false)) => self.step(id, Event::SnapshotFailed { index }),
+            Some(Completed::Persisted(persist)) => self.step(id, Event::Persisted(persist)),
+            Some(Completed::Saved(index, true)) => self.step(id, Event::SnapshotSaved { index }),
+            Some(Completed::Saved(index, false)) => self.step(id, Event::SnapshotFailed { index }),
         }
     }
 
-    pub(super) fn loaded(&mut self, id: NodeId, mark: SnapshotMark) -> Result<(), Violation> {
+    pub(super) fn on_snapshot_loaded(&mut self, id: NodeId, mark: SnapshotMark) -> Result<(), Violation> {
         let stored = self.nodes[&id].store.durable.snapshot.clone();
-        let fails = self.rng_chance(0.05);
+        let fails = self.draw_fault(0.05);
         match stored {
             Some(Snapshot { mark, image }) if !fails => self.step(id, Event::SnapshotLoaded { mark, image }),
-            Some(_) | None => self.step(id, Event::SnapshotNotLoaded { mark }),
+            Some(_) | None => self.step(id, Event::SnapshotLoadFailed { mark }),
         }
     }
 
-    /// Removes what a node holds of the group; it will be another replica, if it comes back.
-    pub(super) fn forget(&mut self, id: NodeId) -> Result<(), Violation> {
-        self.end(id, false)?;
+    /// Deletes a node's state for the group. It can rejoin only under a new replica id.
+    pub(super) fn delete_replica(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.stop_process(id, false)?;
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store = Store::default();
         (node.is_founder, node.is_retired) = (false, true);
@@ -335,7 +339,7 @@ impl World {
     }
 }
 
-fn brief(action: &Action) -> String {
+fn describe_action(action: &Action) -> String {
     match action {
         Action::Persist(persist) => format!(
             "persists {} {:?}, {} entries from {:?}, snapshot {:?}",

@@ -1,60 +1,59 @@
-//! One Raft group on several nodes: what is agreed stays agreed, whatever becomes of nodes, disks and networks.
+//! Simulates one Raft group under node, disk and network faults.
 //!
-//! One run is one seed: a group of one, three or five founders and spare nodes, with proposals, reads, hand-overs
-//! and members that come and go, under partitions, loss, power cuts and slow or failing disks. Then everything
-//! heals, and the group must finish what it was asked.
+//! Each seed runs one, three or five founding members plus spare nodes. Proposals, reads, leadership
+//! transfers and membership changes run under partitions, message loss, power losses and slow or failing
+//! disks. Then all faults heal, and the group must finish every request.
 //!
-//! - [`judge`] knows what was committed, by whom first and in which order, and what clients were told. It judges:
-//!   one leader for each term; every member applies the same entries at the same places; a leader has all that was
-//!   committed before it; members at one index have one state; a read sees every write that ended before it began;
-//!   a proposal has one outcome, a refused one never happens, and an acknowledged one stays.
-//! - [`store`] is a disk reduced to what storage promises: changes become durable whole and in order, a power loss
-//!   keeps any prefix of those on their way. It refuses what the real one refuses.
-//! - [`disclosure`] reads every message that leaves, and compares what it claims with what is durable.
-//! - Not here: the bytes on the disk, many groups, and how a node comes to host one (the `consensus` world).
+//! - [`checker`] tracks committed entries and client outcomes. It checks election safety, state machine
+//!   safety, leader completeness, equal state at equal index and linearizable reads. A proposal has one
+//!   outcome: a refused one is never applied and an acknowledged one is never lost.
+//! - [`store`] models only the storage contract: changes become durable atomically and in order, and a power
+//!   loss keeps any prefix of those in flight. It rejects what the real log rejects.
+//! - [`persist_before_send`] checks every outgoing message against the sender's durable state.
+//!
+//! The `consensus` world covers the on-disk format, multiple groups and replica creation.
 
-mod disclosure;
+pub(crate) mod checker;
+mod fault_schedule;
 mod heal;
-pub(crate) mod judge;
 pub(crate) mod links;
-pub(crate) mod machine;
 mod member;
 mod network;
+mod persist_before_send;
+pub(crate) mod state_machine;
 mod store;
-mod weather;
 mod workload;
 mod world;
 
-use raft::planted::Bug;
+use raft::mutants::Mutant;
 
 use self::world::World;
 use crate::outcome;
 
 pub use crate::outcome::Failure;
 
-/// How to run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put in.
-    pub bug: Option<Bug>,
+    /// The mutant to enable.
+    pub mutant: Option<Mutant>,
     /// Print everything that happens to standard error.
     pub verbose: bool,
 }
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Process lifetimes.
-    pub lives: u64,
+    /// Process starts.
+    pub boots: u64,
     /// Leaders elected.
     pub elections: u64,
     /// Proposals acknowledged.
     pub acknowledged: u64,
-    /// Proposals nobody knows the outcome of.
+    /// Proposals with an unknown outcome.
     pub unknown: u64,
-    /// Reads answered.
+    /// Reads completed.
     pub reads: u64,
-    /// Changes of members.
+    /// Membership changes.
     pub changes: u64,
     /// Snapshots installed from a leader.
     pub installed: u64,
@@ -67,9 +66,9 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Both together.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: Self) {
-        self.lives += other.lives;
+        self.boots += other.boots;
         self.elections += other.elections;
         self.acknowledged += other.acknowledged;
         self.unknown += other.unknown;
@@ -85,8 +84,8 @@ impl Summary {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
-    match outcome::attempt(&mut world, |world| world.live().and_then(|()| world.heal())) {
+    match outcome::catch_panic(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal())) {
         Ok(()) => Ok(world.summary()),
-        Err(violation) => Err(Failure { world: "raft", seed, micros: world.now, violation }),
+        Err(violation) => Err(Failure { world: "raft", scenario: None, seed, micros: world.now, violation }),
     }
 }

@@ -1,46 +1,45 @@
-//! The Raft log on a bad disk: random groups, appends, votes, conflicts, snapshots; power losses at any step,
-//! failing disks, flipped bits; recover, compare with what was promised, go on.
+//! Simulates the Raft log under power losses, disk faults and bit flips, with random appends, votes,
+//! conflicts and snapshots across several Raft groups.
 //!
-//! One run is one seed. What is checked after each start, for each group ([`model`] is the judge):
-//! - nothing acknowledged is lost, no vote and no term forgotten, no entry invented, reordered or changed;
-//! - a change is there whole or not at all, and only after all that came before it;
-//! - a snapshot the log shows can be loaded and is the one that was saved;
-//! - a group is called damaged only when a bit was flipped, and with a flipped bit nothing that a later flush
-//!   testifies to is missing silently: it is there, or the group is called damaged;
-//! - on a healthy disk every request is answered, and the log comes to rest and gives files back.
+//! After each restart, every group is checked against the [`model`]:
+//! - No acknowledged entry, vote or term is lost, and no entry is invented, reordered or changed.
+//! - Changes are atomic and take effect in order.
+//! - A snapshot that the log lists can be loaded and matches what was saved.
+//! - A group is reported as damaged only after a bit flip. Data that a later flush proves durable is never
+//!   lost silently: it is either present or its group is reported as damaged.
+//! - On a healthy disk every request gets a reply, and the log becomes idle and reclaims old files.
 
 mod model;
 mod workload;
 mod world;
 
 use rand::Rng;
-use storage::raft_log::Planted;
+use storage::raft_log::Mutants;
 
 use world::World;
 
-/// How to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Bugs to put back.
-    pub planted: Planted,
-    /// Whether bits rot.
-    pub rot: bool,
-    /// Print every reply and notice to standard error, and keep the disk's steps for the failure.
+    /// The mutants to enable.
+    pub mutants: Mutants,
+    /// Whether to flip bits on disk.
+    pub bit_flips: bool,
+    /// Print every reply and log event to standard error, and include the disk trace in a failure.
     pub verbose: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { planted: Planted::default(), rot: true, verbose: false }
+        Self { mutants: Mutants::default(), bit_flips: true, verbose: false }
     }
 }
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Starts of the log, those cut short included.
+    /// Log startups, including interrupted ones.
     pub cycles: u64,
-    /// Requests answered.
+    /// Replies received.
     pub replies: u64,
     /// Bits flipped.
     pub flips: u64,
@@ -51,14 +50,13 @@ pub struct Summary {
     pub(crate) violation: Option<String>,
 }
 
-/// A promise that was broken.
+/// A run that violated an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Replays it.
+    /// Replays the run exactly.
     pub seed: u64,
-    /// What is wrong.
     pub violation: String,
-    /// The disk's steps, when asked for.
+    /// The disk trace, in verbose mode.
     pub trace: Vec<String>,
 }
 
@@ -67,7 +65,7 @@ impl std::fmt::Display for Failure {
         for line in &self.trace {
             writeln!(f, "{line}")?;
         }
-        write!(f, "raft log: seed {} breaks a promise: {}", self.seed, self.violation)
+        write!(f, "raft log: seed {} violates an invariant: {}", self.seed, self.violation)
     }
 }
 
@@ -75,9 +73,9 @@ impl std::fmt::Display for Failure {
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
     let mut rng = world::workload_rng(seed);
-    let lives = rng.random_range(2..12);
-    let lived = (0..lives).try_for_each(|_| world.live(&mut rng));
-    match lived.and_then(|()| world.heal(&mut rng)) {
+    let boots = rng.random_range(2..12);
+    let outcome = (0..boots).try_for_each(|_| world.run_boot(&mut rng));
+    match outcome.and_then(|()| world.heal(&mut rng)) {
         Ok(()) => {
             let digest = world.digest();
             Ok(Summary { digest, ..world.summary })

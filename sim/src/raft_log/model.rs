@@ -1,8 +1,8 @@
-//! The oracle: what each group may look like after a restart, worked out from what was asked and answered.
+//! The reference model: the states a Raft group may have after a restart, given the requests and replies.
 //!
-//! The changes of one group take effect in the order they were asked for, each whole or not at all; the
-//! record of a snapshot falls somewhere among them, whenever its file was finished. So after a restart a
-//! group shows what was acknowledged, continued by any prefix of what was still on its way.
+//! A group's changes take effect atomically and in request order. A snapshot record lands among them whenever
+//! its file is finished. A recovered group therefore has all acknowledged changes, followed by any prefix of
+//! those in flight.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use storage::raft_log::{Append, GroupView, HardState, RaftLog, SnapshotMark};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-/// What one group holds.
+/// The persistent state of one Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) exists: bool,
@@ -23,7 +23,7 @@ pub(super) struct State {
     pub(super) entries: Vec<(u64, Bytes)>,
 }
 
-/// A change asked for.
+/// A requested change.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Append(Append),
@@ -50,16 +50,16 @@ impl State {
         if index == self.snapshot.0 {
             return Some(self.snapshot.1);
         }
-        let place = usize::try_from(index.checked_sub(self.snapshot.0 + 1)?).ok()?;
-        self.entries.get(place).map(|(term, _)| *term)
+        let position = usize::try_from(index.checked_sub(self.snapshot.0 + 1)?).ok()?;
+        self.entries.get(position).map(|(term, _)| *term)
     }
 
-    fn cut_from(&mut self, index: u64) {
+    fn truncate_from(&mut self, index: u64) {
         let keep = usize::try_from(index.saturating_sub(self.snapshot.0 + 1)).unwrap_or(usize::MAX);
         self.entries.truncate(keep);
     }
 
-    pub(super) fn change(&mut self, change: &Change) {
+    pub(super) fn apply(&mut self, change: &Change) {
         match change {
             Change::Append(append) => self.append(append),
             Change::Snapshot(mark) => self.take_snapshot(*mark),
@@ -70,10 +70,10 @@ impl State {
     fn append(&mut self, append: &Append) {
         self.exists = true;
         if let Some(from) = append.truncate_from {
-            self.cut_from(from.0);
+            self.truncate_from(from.0);
         }
         if let Some(first) = append.entries.first() {
-            self.cut_from(first.index.0);
+            self.truncate_from(first.index.0);
         }
         self.entries.extend(append.entries.iter().map(|entry| (entry.term.0, entry.data.clone())));
         if let Some(HardState { term, voted_for, commit }) = append.hard_state {
@@ -105,8 +105,8 @@ impl State {
         HardState { term: Term(self.term), voted_for, commit: RaftIndex(self.commit) }
     }
 
-    /// What the log shows of a group.
-    pub(super) fn shown(log: &RaftLog, group: VnodeId, view: &GroupView) -> Self {
+    /// Reads a group's state from the log.
+    pub(super) fn from_log(log: &RaftLog, group: VnodeId, view: &GroupView) -> Self {
         let from = RaftIndex(view.snapshot.index.0 + 1);
         let entries = log.entries(group, from, RaftIndex(u64::MAX)).unwrap_or_default();
         Self {
@@ -120,121 +120,127 @@ impl State {
     }
 }
 
-/// What is known of one group.
+/// The expected state of one Raft group.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
-    /// What a later flush testifies to: not even a flipped bit may take it away silently.
-    testified: State,
+pub(super) struct GroupModel {
+    /// The state that a later flush proves durable. Even a bit flip must not lose it silently.
+    proven_durable: State,
     /// Acknowledged in the last flush, in order.
     recent: Vec<Change>,
-    /// `testified` continued by `recent`: what a power loss may not take away.
+    /// `proven_durable` plus `recent`: the state that must survive a power loss.
     acknowledged: State,
-    /// Asked for and not answered, in order; snapshots are in `saving`.
-    pub(super) waiting: Vec<(u64, Change)>,
+    /// In-flight changes in request order. Snapshots are in `saving`.
+    pub(super) pending: Vec<(u64, Change)>,
     pub(super) saving: Option<(u64, SnapshotMark)>,
-    /// The forget asked for while a snapshot was being saved: the snapshot falls before it or is not saved.
+    /// The id of a forget request sent during a snapshot save. The snapshot must land before it or not at
+    /// all.
     pub(super) save_before: Option<u64>,
-    /// The log said it cannot vouch for the group.
+    /// The log reported the group as damaged.
     pub(super) damaged: bool,
 }
 
-impl Known {
-    /// What the log would show now, as far as it was told (a snapshot on its way is not counted).
+impl GroupModel {
+    /// The state once all in-flight changes apply, excluding an in-flight snapshot.
     pub(super) fn accepted(&self) -> State {
         let mut state = self.acknowledged.clone();
-        self.waiting.iter().for_each(|(_, change)| state.change(change));
+        self.pending.iter().for_each(|(_, change)| state.apply(change));
         state
     }
 
-    /// The change asked for by request `id` is durable; it must be the next one.
+    /// Records that request `id` is durable. Fails if it was acknowledged out of order.
     pub(super) fn acknowledge(&mut self, id: u64) -> Result<(), String> {
         let change = match self.saving {
             Some((save, mark)) if save == id => {
                 let forget = self.save_before.take();
-                if forget.is_some_and(|forget| !self.waiting.iter().any(|(id, _)| *id == forget)) {
+                if forget.is_some_and(|forget| !self.pending.iter().any(|(id, _)| *id == forget)) {
                     return Err(format!("request {id} saved a snapshot of a group that was forgotten"));
                 }
                 self.saving = None;
                 Change::Snapshot(mark)
             }
             Some(_) | None => {
-                if self.waiting.first().map(|(first, _)| *first) != Some(id) {
-                    return Err(format!("request {id} was answered before an earlier one"));
+                if self.pending.first().map(|(first, _)| *first) != Some(id) {
+                    return Err(format!("request {id} was acknowledged before an earlier one"));
                 }
-                self.waiting.remove(0).1
+                self.pending.remove(0).1
             }
         };
-        self.acknowledged.change(&change);
+        self.acknowledged.apply(&change);
         self.recent.push(change);
         Ok(())
     }
 
     /// Request `id` was refused: it changed nothing.
     pub(super) fn refuse(&mut self, id: u64) {
-        self.waiting.retain(|(waiting, _)| *waiting != id);
+        self.pending.retain(|(pending, _)| *pending != id);
         if self.saving.is_some_and(|(save, _)| save == id) {
             (self.saving, self.save_before) = (None, None);
         }
     }
 
-    /// The log cannot vouch for the group; what was asked for will not be answered.
-    pub(super) fn give_up(&mut self) {
+    /// Marks the group as damaged and drops its in-flight requests.
+    pub(super) fn mark_damaged(&mut self) {
         self.damaged = true;
-        self.waiting.clear();
+        self.pending.clear();
         (self.saving, self.save_before) = (None, None);
     }
 
-    /// A later flush was acknowledged.
-    pub(super) fn testify(&mut self) {
+    /// Records that a later flush was acknowledged.
+    pub(super) fn mark_proven(&mut self) {
         self.recent.clear();
-        self.testified.clone_from(&self.acknowledged);
+        self.proven_durable.clone_from(&self.acknowledged);
     }
 
-    /// What the group may look like after a restart.
-    fn possible(&self, flipped: bool) -> Vec<State> {
+    /// The states that the group may have after a restart.
+    fn possible_states(&self, flipped: bool) -> Vec<State> {
         let save = self.saving.map(|(_, mark)| Change::Snapshot(mark));
-        // Place of the forget that a snapshot being saved must not pass, among what waits.
-        let before = self.save_before.map(|id| self.waiting.iter().position(|(waiting, _)| *waiting == id));
+        // The position in `pending` of the forget that an in-flight snapshot must precede.
+        let before = self.save_before.map(|id| self.pending.iter().position(|(pending, _)| *pending == id));
         let save = save.filter(|_| before != Some(None));
-        let waiting = self.waiting.iter().map(|(_, change)| change);
-        let places = before.flatten().unwrap_or(self.waiting.len());
+        let pending = self.pending.iter().map(|(_, change)| change);
+        let positions = before.flatten().unwrap_or(self.pending.len());
         if flipped {
-            let changes: Vec<&Change> = self.recent.iter().chain(waiting).collect();
-            return continued(&self.testified, &changes, save.as_ref(), self.recent.len() + places);
+            let changes: Vec<&Change> = self.recent.iter().chain(pending).collect();
+            return prefix_states(
+                &self.proven_durable,
+                &changes,
+                save.as_ref(),
+                self.recent.len() + positions,
+            );
         }
-        continued(&self.acknowledged, &waiting.collect::<Vec<_>>(), save.as_ref(), places)
+        prefix_states(&self.acknowledged, &pending.collect::<Vec<_>>(), save.as_ref(), positions)
     }
 
-    /// Judges what the log shows after a restart, and goes on from there.
-    pub(super) fn settle(&mut self, shown: State, flipped: bool) -> Result<(), String> {
-        let possible = self.possible(flipped);
-        if !possible.contains(&shown) {
+    /// Checks the recovered state and adopts it as the new baseline.
+    pub(super) fn check_recovered(&mut self, recovered: State, flipped: bool) -> Result<(), String> {
+        let possible = self.possible_states(flipped);
+        if !possible.contains(&recovered) {
             let possible: Vec<String> = possible.iter().map(|state| format!("  {state}")).collect();
-            return Err(format!("shows\n  {shown}\npossible are\n{}", possible.join("\n")));
+            return Err(format!("recovered as\n  {recovered}\nexpected one of\n{}", possible.join("\n")));
         }
-        *self = Self { testified: shown.clone(), acknowledged: shown, ..Self::default() };
+        *self = Self { proven_durable: recovered.clone(), acknowledged: recovered, ..Self::default() };
         Ok(())
     }
 }
 
-/// `base`, continued by each prefix of `changes`, with the snapshot at each of the first places among them or
-/// not at all.
-fn continued(base: &State, changes: &[&Change], save: Option<&Change>, places: usize) -> Vec<State> {
+/// Applies each prefix of `changes` to `base`, with the snapshot `save` omitted or inserted at each index in
+/// `0..=positions`.
+fn prefix_states(base: &State, changes: &[&Change], save: Option<&Change>, positions: usize) -> Vec<State> {
     let mut possible = Vec::new();
-    let places: Vec<Option<usize>> = match save {
+    let positions: Vec<Option<usize>> = match save {
         None => vec![None],
-        Some(_) => (0..=places).map(Some).chain([None]).collect(),
+        Some(_) => (0..=positions).map(Some).chain([None]).collect(),
     };
-    for place in places {
+    for position in positions {
         let mut state = base.clone();
         for at in 0..=changes.len() {
             possible.push(state.clone());
-            if place == Some(at) {
-                save.into_iter().for_each(|change| state.change(change));
+            if position == Some(at) {
+                save.into_iter().for_each(|change| state.apply(change));
                 possible.push(state.clone());
             }
             if let Some(change) = changes.get(at) {
-                state.change(change);
+                state.apply(change);
             }
         }
     }
@@ -242,9 +248,9 @@ fn continued(base: &State, changes: &[&Change], save: Option<&Change>, places: u
 }
 
 /// Every group ever used.
-pub(super) type Groups = BTreeMap<VnodeId, Known>;
+pub(super) type Groups = BTreeMap<VnodeId, GroupModel>;
 
-/// The content of a snapshot, so that another one never passes for it.
+/// Snapshot contents that are unique to `group` and `mark`.
 pub(super) fn snapshot_data(group: VnodeId, mark: SnapshotMark) -> Bytes {
     let text = format!("state of group {group} at {} of term {}; ", mark.index, mark.term);
     let repeats = usize::try_from(mark.index.0 % 40).expect("below 40") + 1;

@@ -1,4 +1,4 @@
-//! One disk, one log after another, and the judge of every answer.
+//! The Raft log world: restarts the log on one disk and checks every reply.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,11 @@ use types::VnodeId;
 
 use super::model::{Change, Groups, State, snapshot_data};
 use super::{Options, Summary, workload};
-use crate::disk::{Chance, Class, Faults, Found, Injection, NODE_BYTES, NameLoss, Side, SimDisk};
+use crate::disk::{
+    Chance, DirEntryLoss, EntryKind, Faults, INODE_BYTES, Injection, Layer, SimDisk, StepClass,
+};
 
-/// Disk steps after which work that should have ended is called a livelock.
+/// Disk steps after which unfinished work counts as a livelock.
 const STEPS_MAX: usize = 200_000;
 
 pub(super) struct World {
@@ -23,28 +25,28 @@ pub(super) struct World {
     pub(super) groups: Groups,
     requests: u64,
     tags: u64,
-    /// Which group a request is of.
-    asked: BTreeMap<u64, VnodeId>,
+    /// The group of each in-flight change.
+    pending: BTreeMap<u64, VnodeId>,
     loads: BTreeMap<u64, VnodeId>,
-    opening: Opening,
-    /// A bit was flipped in this run, so damage may be reported, and remains.
-    rotten: bool,
+    startup: Startup,
+    /// A bit was flipped at some point in this run, so the log may report damage from then on.
+    ever_corrupted: bool,
     /// A bit was flipped since the last successful start.
     flipped: bool,
-    /// Faults were ordered in this life, so requests may fail.
+    /// Faults were injected in this boot, so requests may fail.
     faulty: bool,
     seed: u64,
     pub(super) summary: Summary,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Opening {
+enum Startup {
     Running,
     Started,
     Failed(StartError),
 }
 
-type Judged = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
@@ -59,10 +61,10 @@ impl World {
             groups: Groups::new(),
             requests: 0,
             tags: 0,
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             loads: BTreeMap::new(),
-            opening: Opening::Running,
-            rotten: false,
+            startup: Startup::Running,
+            ever_corrupted: false,
             flipped: false,
             faulty: false,
             seed,
@@ -70,62 +72,62 @@ impl World {
         }
     }
 
-    /// One process life: start, whatever happens; judge what is found; work; end badly.
-    pub(super) fn live(&mut self, rng: &mut SmallRng) -> Judged {
+    /// Runs one process: starts the log, checks the recovered state, sends requests and crashes.
+    pub(super) fn run_boot(&mut self, rng: &mut SmallRng) -> CheckResult {
         self.start(rng)?;
-        self.judge_groups()?;
-        self.order_faults(rng);
+        self.check_groups()?;
+        self.inject_faults(rng);
         for _ in 0..rng.random_range(0..120) {
-            workload::ask(self, rng);
+            workload::random_request(self, rng);
             if rng.random_bool(0.7) {
                 self.run(rng.random_range(0..12))?;
             }
         }
         if rng.random_bool(0.3) {
-            self.settle()?;
+            self.run_to_idle()?;
         }
-        self.end(rng);
+        self.crash(rng);
         Ok(())
     }
 
-    /// After the last life nothing is wrong with the disk: every group that can be vouched for goes on, damaged
-    /// ones begin anew, and the log does not keep what nobody needs.
-    pub(super) fn heal(&mut self, rng: &mut SmallRng) -> Judged {
+    /// Runs on a healthy disk. Intact groups must make progress, damaged ones are recreated, and the log must
+    /// reclaim unused files.
+    pub(super) fn heal(&mut self, rng: &mut SmallRng) -> CheckResult {
         self.start(rng)?;
-        self.judge_groups()?;
-        self.calm();
+        self.check_groups()?;
+        self.clear_faults();
         let mut out = Vec::new();
-        self.log.every_group_is_listed(&mut out);
+        self.log.confirm_all_groups_listed(&mut out);
         self.handle(out)?;
         let groups: Vec<VnodeId> = self.groups.keys().copied().collect();
         for group in groups {
             if self.groups[&group].damaged {
                 self.change(group, Change::Forget);
-                self.settle()?;
+                self.run_to_idle()?;
             }
         }
         for _ in 0..60 {
-            workload::ask(self, rng);
+            workload::random_request(self, rng);
         }
-        self.settle()?;
-        let waiting = self.groups.values().any(|known| !known.waiting.is_empty() || known.saving.is_some());
+        self.run_to_idle()?;
+        let waiting = self.groups.values().any(|model| !model.pending.is_empty() || model.saving.is_some());
         if waiting {
-            return Err("a healthy disk is idle and requests still wait".to_owned());
+            return Err("requests are still pending on a healthy, idle disk".to_owned());
         }
-        self.end(rng);
+        self.crash(rng);
         self.start(rng)?;
-        self.judge_groups()?;
-        self.check_room()
+        self.check_groups()?;
+        self.check_space_reclaimed()
     }
 
-    /// What is live is small and was written again while it was: the log has given old files back.
-    fn check_room(&mut self) -> Judged {
+    /// Checks that the log rewrote its small live data and deleted the old files.
+    fn check_space_reclaimed(&mut self) -> CheckResult {
         let live: usize = self.log.groups().map(|(_, view)| view.bytes + 150).sum();
-        let bytes: u64 =
-            self.disk.list(Side::View).keys().filter(|name| name.ends_with(".wal")).count() as u64;
+        let files: u64 =
+            self.disk.list(Layer::Cached).keys().filter(|name| name.ends_with(".wal")).count() as u64;
         let allowed = 8 + 4 * live as u64 / self.config().file_bytes;
-        if bytes > allowed && !self.rotten {
-            return Err(format!("{bytes} log files for {live} live bytes"));
+        if files > allowed && !self.ever_corrupted {
+            return Err(format!("{files} log files for {live} live bytes"));
         }
         Ok(())
     }
@@ -135,108 +137,110 @@ impl World {
         Config {
             file_bytes: [1024, 3000, 16 * 1024][usize::try_from(shape).expect("below three")],
             files_max: 3,
-            move_bytes_max: 1500,
+            compact_bytes_max: 1500,
             seed: self.seed ^ self.summary.cycles,
-            planted: self.options.planted,
+            mutants: self.options.mutants,
         }
     }
 
-    /// Opens the log. Power may go again and again while it does, and the disk may fail a few times.
-    fn start(&mut self, rng: &mut SmallRng) -> Judged {
+    /// Opens the log, with up to three crashes or disk faults during recovery.
+    fn start(&mut self, rng: &mut SmallRng) -> CheckResult {
         for attempt in 0.. {
             self.summary.cycles += 1;
-            let bad = attempt < 3 && rng.random_bool(0.35);
-            if bad && rng.random_bool(0.3) {
-                self.order_faults(rng);
+            let interrupt = attempt < 3 && rng.random_bool(0.35);
+            if interrupt && rng.random_bool(0.3) {
+                self.inject_faults(rng);
             }
             self.log = RaftLog::new(self.config());
-            self.opening = Opening::Running;
+            self.startup = Startup::Running;
             let mut out = Vec::new();
             self.log.start(&mut out);
             self.handle(out)?;
-            if bad {
+            if interrupt {
                 self.run(rng.random_range(0..60))?;
             } else {
-                self.run_until(|world| world.opening != Opening::Running)?;
+                self.run_until(|world| world.startup != Startup::Running)?;
             }
-            match self.opening.clone() {
-                Opening::Started if !bad => break,
-                Opening::Failed(StartError::Disk(_)) if self.faulty => {}
-                Opening::Failed(error) => return Err(format!("the log does not open: {error}")),
-                Opening::Running | Opening::Started => {}
+            match self.startup.clone() {
+                Startup::Started if !interrupt => break,
+                Startup::Failed(StartError::Disk(_)) if self.faulty => {}
+                Startup::Failed(error) => return Err(format!("the log failed to open: {error}")),
+                Startup::Running | Startup::Started => {}
             }
-            self.end_without_flips(rng);
+            self.crash_without_flips(rng);
         }
-        self.calm();
+        self.clear_faults();
         Ok(())
     }
 
-    /// Compares every group with what it may be.
-    fn judge_groups(&mut self) -> Judged {
-        let listed: Vec<_> = self.log.groups().collect();
-        for (group, view) in listed {
-            let known = self.groups.entry(group).or_default();
+    /// Checks every recovered group against the model.
+    fn check_groups(&mut self) -> CheckResult {
+        let groups: Vec<_> = self.log.groups().collect();
+        for (group, view) in groups {
+            let model = self.groups.entry(group).or_default();
             if view.status == Status::Damaged {
-                if !self.rotten {
-                    return Err(format!("group {group} is called damaged and no bit was flipped"));
+                if !self.ever_corrupted {
+                    return Err(format!("group {group} is reported as damaged without a bit flip"));
                 }
-                known.give_up();
+                model.mark_damaged();
                 self.summary.damaged += 1;
                 continue;
             }
-            let shown = State::shown(&self.log, group, &view);
-            known.settle(shown, self.flipped).map_err(|why| format!("group {group} {why}"))?;
+            let recovered = State::from_log(&self.log, group, &view);
+            model
+                .check_recovered(recovered, self.flipped)
+                .map_err(|reason| format!("group {group} {reason}"))?;
         }
-        for (group, known) in &mut self.groups {
+        for (group, model) in &mut self.groups {
             if self.log.group(*group).is_some() {
                 continue;
             }
-            let outcome = known.clone().settle(State::default(), self.flipped);
+            let outcome = model.clone().check_recovered(State::default(), self.flipped);
             match outcome {
-                Ok(()) => known.settle(State::default(), self.flipped)?,
-                Err(_) if self.log.unlisted_groups_possible() && self.rotten => {
-                    known.give_up();
+                Ok(()) => model.check_recovered(State::default(), self.flipped)?,
+                Err(_) if self.log.unlisted_groups_possible() && self.ever_corrupted => {
+                    model.mark_damaged();
                 }
-                Err(why) => return Err(format!("group {group} is gone: {why}")),
+                Err(reason) => return Err(format!("group {group} is missing: {reason}")),
             }
         }
         self.flipped = false;
-        self.asked.clear();
+        self.pending.clear();
         self.loads.clear();
         let snapshots: Vec<_> = self.log.groups().filter(|(_, view)| view.snapshot.index.0 > 0).collect();
         for (group, _) in snapshots {
             self.load(group);
         }
-        // Recovery ended with a mark: from here on nothing may be lost silently.
-        self.settle()
+        // Recovery ends by writing a mark, so from here on nothing may be lost silently.
+        self.run_to_idle()
     }
 
     pub(super) fn change(&mut self, group: VnodeId, change: Change) {
         self.requests += 1;
         let id = self.requests;
         let mut out = Vec::new();
-        let known = self.groups.entry(group).or_default();
-        if matches!(change, Change::Forget) && known.saving.is_some() {
-            known.save_before.get_or_insert(id);
+        let model = self.groups.entry(group).or_default();
+        if matches!(change, Change::Forget) && model.saving.is_some() {
+            model.save_before.get_or_insert(id);
         }
-        known.waiting.push((id, change.clone()));
-        self.asked.insert(id, group);
+        model.pending.push((id, change.clone()));
+        self.pending.insert(id, group);
         match change {
             Change::Append(append) => self.log.append(RequestId(id), group, append, &mut out),
             Change::Forget => self.log.forget(RequestId(id), group, &mut out),
-            Change::Snapshot(_) => unreachable!("snapshots are saved"),
+            Change::Snapshot(_) => unreachable!("snapshots go through save"),
         }
-        self.later(out);
+        self.handle_deferring_error(out);
     }
 
     pub(super) fn save(&mut self, group: VnodeId, mark: SnapshotMark) {
         self.requests += 1;
         let id = self.requests;
         self.groups.entry(group).or_default().saving = Some((id, mark));
-        self.asked.insert(id, group);
+        self.pending.insert(id, group);
         let mut out = Vec::new();
         self.log.save_snapshot(RequestId(id), group, mark, snapshot_data(group, mark), &mut out);
-        self.later(out);
+        self.handle_deferring_error(out);
     }
 
     pub(super) fn load(&mut self, group: VnodeId) {
@@ -245,13 +249,13 @@ impl World {
         self.loads.insert(id, group);
         let mut out = Vec::new();
         self.log.load_snapshot(RequestId(id), group, &mut out);
-        self.later(out);
+        self.handle_deferring_error(out);
     }
 
     pub(super) fn mark(&mut self) {
         let mut out = Vec::new();
-        self.log.mark(&mut out);
-        self.later(out);
+        self.log.write_mark(&mut out);
+        self.handle_deferring_error(out);
     }
 
     pub(super) fn next_tag(&mut self) -> u64 {
@@ -259,15 +263,15 @@ impl World {
         self.tags
     }
 
-    /// Bytes of a log file, from where a record may begin.
-    pub(super) fn stolen_bytes(&self, rng: &mut SmallRng) -> Vec<u8> {
+    /// Returns bytes from a log file, starting at a record's magic number.
+    pub(super) fn sample_log_bytes(&self, rng: &mut SmallRng) -> Vec<u8> {
         let logs: Vec<String> =
-            self.disk.list(Side::View).into_keys().filter(|name| name.ends_with(".wal")).collect();
+            self.disk.list(Layer::Cached).into_keys().filter(|name| name.ends_with(".wal")).collect();
         if logs.is_empty() {
             return Vec::new();
         }
         let name = &logs[rng.random_range(0..logs.len())];
-        let bytes = self.disk.bytes(name, Side::View).unwrap_or_default();
+        let bytes = self.disk.bytes(name, Layer::Cached).unwrap_or_default();
         let starts: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"RL")).collect();
         if starts.is_empty() {
             return Vec::new();
@@ -276,99 +280,103 @@ impl World {
         bytes[from..(from + 200).min(bytes.len())].to_vec()
     }
 
-    /// For callers that cannot fail: the verdict comes with the next run of the disk.
-    fn later(&mut self, out: Vec<Action>) {
-        if let Err(why) = self.handle(out) {
-            self.summary.violation.get_or_insert(why);
+    /// Handles actions for infallible callers. A violation is reported when the disk next runs.
+    fn handle_deferring_error(&mut self, out: Vec<Action>) {
+        if let Err(reason) = self.handle(out) {
+            self.summary.violation.get_or_insert(reason);
         }
     }
 
-    fn handle(&mut self, out: Vec<Action>) -> Judged {
+    fn handle(&mut self, out: Vec<Action>) -> CheckResult {
         let acknowledges = |action: &Action| match action {
             Action::Reply(_, reply) => {
                 matches!(reply, Reply::Appended | Reply::Forgotten | Reply::SnapshotSaved)
             }
-            Action::Disk(_) | Action::Started { .. } | Action::StartFailed(_) | Action::Notice(_) => false,
+            Action::Disk(_) | Action::Started { .. } | Action::StartFailed(_) | Action::LogEvent(_) => false,
         };
         if out.iter().any(acknowledges) {
-            self.groups.values_mut().for_each(|known| known.testify());
+            self.groups.values_mut().for_each(|model| model.mark_proven());
         }
         for action in out {
             match action {
                 Action::Disk(job) => self.disk.submit(job),
-                Action::Reply(id, reply) => self.judge_reply(id.0, reply)?,
-                Action::Started { .. } => self.opening = Opening::Started,
-                Action::StartFailed(error) => self.opening = Opening::Failed(error),
-                Action::Notice(notice) => self.note(|| format!("{notice:?}")),
+                Action::Reply(id, reply) => self.check_reply(id.0, reply)?,
+                Action::Started { .. } => self.startup = Startup::Started,
+                Action::StartFailed(error) => self.startup = Startup::Failed(error),
+                Action::LogEvent(log_event) => self.log_verbose(|| format!("{log_event:?}")),
             }
         }
         Ok(())
     }
 
-    fn note(&self, words: impl FnOnce() -> String) {
+    fn log_verbose(&self, line: impl FnOnce() -> String) {
         if self.options.verbose {
-            #[expect(clippy::print_stderr, reason = "asked for by a person who replays a seed")]
+            #[expect(clippy::print_stderr, reason = "verbose output for replaying a seed")]
             {
-                eprintln!("{}", words());
+                eprintln!("{}", line());
             }
         }
     }
 
-    fn judge_reply(&mut self, id: u64, reply: Reply) -> Judged {
+    fn check_reply(&mut self, id: u64, reply: Reply) -> CheckResult {
         self.summary.replies += 1;
-        self.note(|| format!("reply {id}: {reply:?}"));
+        self.log_verbose(|| format!("reply {id}: {reply:?}"));
         if let Some(group) = self.loads.remove(&id) {
-            return self.judge_load(group, reply);
+            return self.check_load_reply(group, reply);
         }
-        let Some(group) = self.asked.remove(&id) else {
-            return Err(format!("request {id} was answered twice, or never asked"));
+        let Some(group) = self.pending.remove(&id) else {
+            return Err(format!("duplicate or unsolicited reply to request {id}"));
         };
-        let known = self.groups.entry(group).or_default();
+        let model = self.groups.entry(group).or_default();
         let failed = match reply {
-            Reply::Appended | Reply::SnapshotSaved => return known.acknowledge(id),
+            Reply::Appended | Reply::SnapshotSaved => return model.acknowledge(id),
             Reply::Forgotten => {
-                known.damaged = false;
-                return known.acknowledge(id);
+                model.damaged = false;
+                return model.acknowledge(id);
             }
-            Reply::Snapshot { .. } => return Err(format!("request {id} did not ask for a snapshot")),
+            Reply::Snapshot { .. } => {
+                return Err(format!("unexpected snapshot in the reply to request {id}"));
+            }
             Reply::Failed(error) => error,
         };
         match failed {
-            // Whether it took effect is not known; nothing later will until the next start, unless it was only
-            // the snapshot's own file that failed.
+            // The outcome is unknown. No later change takes effect until a restart, unless only the snapshot
+            // file failed.
             Error::Storage(_) if self.faulty => Ok(()),
-            Error::NoSuchGroup if known.save_before.is_some() => {
-                known.refuse(id);
+            Error::NoSuchGroup if model.save_before.is_some() => {
+                model.refuse(id);
                 Ok(())
             }
             Error::Stale => {
-                known.refuse(id);
+                model.refuse(id);
                 Ok(())
             }
-            // Also of a group that was never used, while records of such a group may be lost.
-            Error::Damaged if known.damaged || self.log.unlisted_groups_possible() => {
-                known.refuse(id);
-                known.damaged = true;
+            // An unknown group also counts as damaged while the log may have lost a whole group's records.
+            Error::Damaged if model.damaged || self.log.unlisted_groups_possible() => {
+                model.refuse(id);
+                model.damaged = true;
                 Ok(())
             }
             Error::Damaged
-            | Error::Impossible(_)
+            | Error::InvalidChange(_)
             | Error::NotStarted
             | Error::NoSuchGroup
             | Error::NoSnapshot
             | Error::Storage(_) => {
-                Err(format!("request {id} of group {group} was refused without a reason: {failed}"))
+                Err(format!("request {id} of group {group} failed unexpectedly: {failed}"))
             }
         }
     }
 
-    fn judge_load(&mut self, group: VnodeId, reply: Reply) -> Judged {
+    fn check_load_reply(&mut self, group: VnodeId, reply: Reply) -> CheckResult {
         match reply {
             Reply::Snapshot { mark, data } if data == snapshot_data(group, mark) => Ok(()),
-            Reply::Snapshot { mark, .. } => Err(format!("group {group}: other bytes in {mark:?}")),
+            Reply::Snapshot { mark, .. } => {
+                Err(format!("group {group}: wrong contents in snapshot {mark:?}"))
+            }
             Reply::Failed(Error::NoSnapshot | Error::NoSuchGroup) => Ok(()),
             Reply::Failed(Error::Storage(_)) if self.faulty => Ok(()),
-            Reply::Failed(Error::Damaged) if self.rotten => {
+            Reply::Failed(Error::Damaged) if self.ever_corrupted => {
                 self.groups.entry(group).or_default().damaged = true;
                 Ok(())
             }
@@ -378,63 +386,69 @@ impl World {
         }
     }
 
-    /// Runs so many steps of the disk.
-    fn run(&mut self, steps: usize) -> Judged {
+    /// Runs at most `steps` disk steps.
+    fn run(&mut self, steps: usize) -> CheckResult {
         for _ in 0..steps {
             if self.disk.step().is_none() {
                 break;
             }
-            self.take_ready()?;
+            self.deliver_completions()?;
         }
-        self.take_ready()
+        self.deliver_completions()
     }
 
-    fn take_ready(&mut self) -> Judged {
-        while let Some(completion) = self.disk.ready() {
+    fn deliver_completions(&mut self) -> CheckResult {
+        while let Some(completion) = self.disk.pop_completion() {
             let mut out = Vec::new();
             self.log.complete(completion, &mut out);
             self.handle(out)?;
         }
         match self.summary.violation.take() {
             None => Ok(()),
-            Some(why) => Err(why),
+            Some(reason) => Err(reason),
         }
     }
 
-    fn run_until(&mut self, done: impl Fn(&Self) -> bool) -> Judged {
+    fn run_until(&mut self, done: impl Fn(&Self) -> bool) -> CheckResult {
         for _ in 0..STEPS_MAX {
-            self.take_ready()?;
+            self.deliver_completions()?;
             if done(self) {
                 return Ok(());
             }
             if self.disk.step().is_none() && self.disk.outstanding() == 0 {
-                return if done(self) { Ok(()) } else { Err("the log stopped working".to_owned()) };
+                return if done(self) { Ok(()) } else { Err("the log stalled".to_owned()) };
             }
         }
-        Err("the log never comes to rest".to_owned())
+        Err("the log never becomes idle".to_owned())
     }
 
-    /// Runs until nothing is left to do.
-    fn settle(&mut self) -> Judged {
+    fn run_to_idle(&mut self) -> CheckResult {
         self.run_until(|world| world.disk.outstanding() == 0)
     }
 
-    fn order_faults(&mut self, rng: &mut SmallRng) {
+    fn inject_faults(&mut self, rng: &mut SmallRng) {
         if rng.random_bool(0.75) {
             return;
         }
         self.faulty = true;
-        let names = if rng.random_bool(0.5) { NameLoss::Independent } else { NameLoss::Prefix };
-        self.disk.faults_mut().names = names;
+        let dir_entry_loss =
+            if rng.random_bool(0.5) { DirEntryLoss::Independent } else { DirEntryLoss::Prefix };
+        self.disk.faults_mut().dir_entry_loss = dir_entry_loss;
         match rng.random_range(0..4) {
             0 => {
-                let room = rng.random_range(0..8000);
-                self.disk.faults_mut().capacity_bytes = Some(self.used_bytes() + room);
+                let free_bytes = rng.random_range(0..8000);
+                self.disk.faults_mut().capacity_bytes = Some(self.used_bytes() + free_bytes);
             }
             1 => self.disk.faults_mut().write_error = Chance::one_in(60),
             _ => {
-                let classes =
-                    [Class::Write, Class::Sync, Class::SyncDir, Class::Name, Class::Open, Class::Read];
+                let classes = [
+                    StepClass::Write,
+                    StepClass::Sync,
+                    StepClass::SyncDir,
+                    StepClass::Namespace,
+                    StepClass::Open,
+                    StepClass::Read,
+                ];
                 let class = classes[rng.random_range(0..classes.len())];
                 let mut injection = Injection::next(class, ErrorKind::Io);
                 injection.skip = rng.random_range(0..20);
@@ -444,44 +458,43 @@ impl World {
     }
 
     fn used_bytes(&self) -> u64 {
-        let bytes = |found: &Found| match found {
-            Found::Dir => 0,
-            Found::File(bytes) => *bytes,
+        let bytes = |kind: &EntryKind| match kind {
+            EntryKind::Dir => 0,
+            EntryKind::File(bytes) => *bytes,
         };
-        self.disk.list(Side::View).values().map(|found| bytes(found) + NODE_BYTES).sum()
+        self.disk.list(Layer::Cached).values().map(|kind| bytes(kind) + INODE_BYTES).sum()
     }
 
-    /// The disk is healthy again.
-    fn calm(&mut self) {
+    fn clear_faults(&mut self) {
         self.disk.clear_injections();
-        let names = self.disk.faults_mut().names;
-        *self.disk.faults_mut() = Faults { names, ..Faults::none() };
+        let dir_entry_loss = self.disk.faults_mut().dir_entry_loss;
+        *self.disk.faults_mut() = Faults { dir_entry_loss, ..Faults::none() };
         self.faulty = false;
     }
 
-    /// Ends the process, most times with the power, and sometimes lets a bit rot.
-    fn end(&mut self, rng: &mut SmallRng) {
-        self.end_without_flips(rng);
-        if self.options.rot
+    /// Ends the process, usually with a power loss, and sometimes flips a bit.
+    fn crash(&mut self, rng: &mut SmallRng) {
+        self.crash_without_flips(rng);
+        if self.options.bit_flips
             && rng.random_bool(0.25)
             && let Some(flip) = self.disk.flip_random_durable(|_| true)
         {
             self.summary.flips += 1;
-            self.note(|| format!("{flip:?}"));
-            (self.flipped, self.rotten) = (true, true);
+            self.log_verbose(|| format!("{flip:?}"));
+            (self.flipped, self.ever_corrupted) = (true, true);
         }
     }
 
-    fn end_without_flips(&mut self, rng: &mut SmallRng) {
+    fn crash_without_flips(&mut self, rng: &mut SmallRng) {
         if rng.random_bool(0.8) {
             self.disk.crash()
         } else {
             self.disk.kill()
         }
-        self.calm();
+        self.clear_faults();
     }
 
-    /// What happened, as one number.
+    /// A hash of the whole run.
     pub(super) fn digest(&self) -> u64 {
         self.disk.trace_hash() ^ self.summary.replies.rotate_left(32)
     }
@@ -491,7 +504,7 @@ impl World {
     }
 }
 
-/// The generator of the workload: another stream than the disk's.
+/// The workload's RNG, which is independent of the disk's.
 pub(super) fn workload_rng(seed: u64) -> SmallRng {
     SmallRng::seed_from_u64(seed.rotate_left(23) ^ 0x7261_6674)
 }

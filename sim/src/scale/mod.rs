@@ -1,8 +1,8 @@
-//! A large cluster on perfect disks and links: what many groups and topics cost, and how soon a death is over.
+//! Measures idle traffic and failover time in a large cluster with fault-free disks and links.
 //!
-//! Groups are placed as the product places them, and topics are made through the groups' logs; who is alive is told by
-//! [`crate::membership::loss`]. What is not here: replacing the members that died with their node, which waits for
-//! minutes on purpose, and the copies of all tables that every node keeps, whose size [`tables`] gives.
+//! Raft groups use the real placement, and topics are created through their logs. [`crate::membership::loss`]
+//! measures failure detection separately. Member replacement, which deliberately waits minutes, is not
+//! simulated. Neither is each node's metadata cache, whose size [`metadata_state`] shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,103 +19,103 @@ use types::{NodeId, RaftIndex, Ring, TopicId, VnodeId};
 
 use crate::disk::{Faults, SimDisk};
 
-/// Ticks after which whatever is waited for must have come.
+/// The timeout of every wait, in ticks.
 const TICKS_MAX: u64 = 400;
-/// A tick of the product's.
+/// The broker's tick interval.
 const TICK_SECONDS: f64 = 0.1;
-/// Topics asked for in one tick.
+/// Topics created per tick.
 const TOPICS_PER_TICK: u64 = 10_000;
-/// Members of a group.
+/// Members per Raft group.
 const REPLICAS: usize = 3;
-/// How much more than its share of groups a node may hold.
+/// How far a node may exceed its even share of groups.
 const MAX_SKEW: usize = 2;
 
-/// How large.
+/// The cluster size.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// Nodes.
     pub nodes: u128,
-    /// Vnodes, each a group.
+    /// The number of vnodes, each with one Raft group.
     pub vnodes: u32,
-    /// Topics over all of them.
+    /// The total number of topics.
     pub topics: u64,
 }
 
 impl Setup {
     /// A hundred nodes, 1,024 vnodes, 100,000 topics.
     #[must_use]
-    pub fn usual() -> Self {
+    pub fn standard() -> Self {
         Self { nodes: 100, vnodes: 1024, topics: 100_000 }
     }
 }
 
-/// What was seen, in virtual time.
+/// Results, in virtual time.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Figures {
-    /// From the first start until every group had a leader, seconds.
-    pub led: f64,
-    /// Groups the node led that died.
-    pub orphaned: usize,
-    /// From the death until half of those had a leader again that may answer.
-    pub half_again: f64,
-    /// Until all had.
-    pub all_again: f64,
-    /// Groups whose leader changed although it lived.
+pub struct Measurements {
+    /// Seconds from the first start until every group had a leader.
+    pub all_elected: f64,
+    /// Groups that the killed node led.
+    pub leaderless: usize,
+    /// Seconds from the kill until half of its groups had a ready leader.
+    pub half_failed_over: f64,
+    /// Seconds from the kill until all groups had a ready leader.
+    pub all_failed_over: f64,
+    /// Groups whose leader changed although it was alive.
     pub disturbed: usize,
-    /// Letters one node sends in a second while nothing happens.
-    pub letters: f64,
-    /// Their bytes.
+    /// Raft envelopes per second sent by one idle node.
+    pub envelopes: f64,
+    /// Bytes per second sent by one idle node.
     pub bytes: f64,
 }
 
-/// A cluster of groups.
 struct Groups {
     nodes: BTreeMap<NodeId, (Host, SimDisk)>,
     machines: BTreeMap<(NodeId, VnodeId), Vnode>,
     dead: Option<NodeId>,
-    letters: u64,
+    envelopes: u64,
     bytes: u64,
 }
 
-/// Forms the cluster, makes the topics, lets it rest, and ends the node that leads most.
+/// Starts the cluster, creates the topics, measures idle traffic, then kills the node that leads the most
+/// groups.
 ///
-/// Panics when what must come does not.
+/// Panics if an election times out.
 #[must_use]
-pub fn measure(setup: Setup) -> Figures {
+pub fn measure(setup: Setup) -> Measurements {
     let mut groups = Groups::new(setup);
     let ticks = groups
         .wait_until("every group has a leader", |groups| groups.leaders().len() == setup.vnodes as usize);
-    let mut figures = Figures { led: ticks as f64 * TICK_SECONDS, ..Figures::default() };
-    groups.make_topics(setup);
-    let (letters, bytes) = (groups.letters, groups.bytes);
-    groups.ticks(100);
-    let each = 100.0 * TICK_SECONDS * setup.nodes as f64;
-    figures.letters = (groups.letters - letters) as f64 / each;
-    figures.bytes = (groups.bytes - bytes) as f64 / each;
-    groups.die(setup, &mut figures);
+    let mut measurements =
+        Measurements { all_elected: ticks as f64 * TICK_SECONDS, ..Measurements::default() };
+    groups.create_topics(setup);
+    let (envelopes, bytes) = (groups.envelopes, groups.bytes);
+    groups.run_ticks(100);
+    let node_seconds = 100.0 * TICK_SECONDS * setup.nodes as f64;
+    measurements.envelopes = (groups.envelopes - envelopes) as f64 / node_seconds;
+    measurements.bytes = (groups.bytes - bytes) as f64 / node_seconds;
+    groups.kill_busiest_node(setup, &mut measurements);
     groups.check(setup);
-    figures
+    measurements
 }
 
-/// The tables of all vnodes with so many topics, as each node has them.
+/// Builds the metadata state of all vnodes, as every node caches it.
 #[must_use]
-pub fn tables(setup: Setup) -> BTreeMap<VnodeId, Vnode> {
+pub fn metadata_state(setup: Setup) -> BTreeMap<VnodeId, Vnode> {
     let ring = ring(setup);
-    let mut tables: BTreeMap<VnodeId, (u64, Vnode)> = BTreeMap::new();
+    let mut states: BTreeMap<VnodeId, (u64, Vnode)> = BTreeMap::new();
     for number in 0..setup.topics {
         let (vnode, command) = topic(&ring, number);
-        let (index, machine) = tables.entry(vnode).or_insert_with(|| (0, Vnode::new(Version::BUILD)));
+        let (index, machine) = states.entry(vnode).or_insert_with(|| (0, Vnode::new(Version::BUILD)));
         *index += 1;
         machine.apply(RaftIndex(*index), &command);
     }
-    tables.into_iter().map(|(vnode, (_, machine))| (vnode, machine)).collect()
+    states.into_iter().map(|(vnode, (_, machine))| (vnode, machine)).collect()
 }
 
 fn ring(setup: Setup) -> Ring {
-    Ring::boot(setup.vnodes).expect("a ring has a vnode")
+    Ring::initial(setup.vnodes).expect("a ring has a vnode")
 }
 
-/// The command that makes a topic, and the vnode it is for.
+/// Returns the vnode and the create command for topic `number`.
 fn topic(ring: &Ring, number: u64) -> (VnodeId, Bytes) {
     let name = Bytes::from(format!("department-{}.events-{number}", number % 97));
     let vnode = ring.route(KeyHash::Xxh32.of(&name)).expect("the ring covers everything");
@@ -135,25 +135,25 @@ impl Groups {
             nodes: (1..).zip(&ids).map(node).collect(),
             machines: BTreeMap::new(),
             dead: None,
-            letters: 0,
+            envelopes: 0,
             bytes: 0,
         };
         groups.nodes.values_mut().for_each(|(host, _)| host.start());
-        groups.settle();
+        groups.run_to_idle();
         let items: Vec<Item> = (0..setup.vnodes).map(|vnode| Item::Vnode(VnodeId(vnode.into()))).collect();
         let placed = place_all(&items, &ids, REPLICAS, Options::default(), Some(MAX_SKEW));
         for (item, founders) in placed.expect("there are nodes") {
             let Item::Vnode(vnode) = item else { continue };
             for founder in &founders {
-                let (host, _) = groups.nodes.get_mut(founder).expect("it was placed on one of them");
-                host.found_group(vnode, &founders);
+                let (host, _) = groups.nodes.get_mut(founder).expect("placement returns known nodes");
+                host.create_group(vnode, &founders);
             }
         }
-        groups.settle();
+        groups.run_to_idle();
         groups
     }
 
-    /// Who leads which group and may answer.
+    /// The ready leader of each group.
     fn leaders(&self) -> BTreeMap<VnodeId, NodeId> {
         let mut leaders = BTreeMap::new();
         for (node, (host, _)) in &self.nodes {
@@ -163,23 +163,23 @@ impl Groups {
         leaders
     }
 
-    fn make_topics(&mut self, setup: Setup) {
+    fn create_topics(&mut self, setup: Setup) {
         let ring = ring(setup);
         let leaders = self.leaders();
         for number in 0..setup.topics {
             let (vnode, command) = topic(&ring, number);
-            let (host, _) = self.nodes.get_mut(&leaders[&vnode]).expect("it leads");
+            let (host, _) = self.nodes.get_mut(&leaders[&vnode]).expect("the leader is running");
             host.propose(vnode, ProposalId(number), command);
             if (number + 1) % TOPICS_PER_TICK == 0 {
-                self.ticks(1);
+                self.run_ticks(1);
             }
         }
-        // Those that follow learn with the next sign of life what is committed.
-        self.ticks(5);
+        // Followers learn the commit index from the next heartbeat.
+        self.run_ticks(5);
         self.check(setup);
     }
 
-    /// Every member that lives has every topic of its group.
+    /// Checks that every live member has all of its group's topics.
     fn check(&self, setup: Setup) {
         let leaders = self.leaders();
         let topics: usize =
@@ -192,19 +192,19 @@ impl Groups {
         }
     }
 
-    /// Ends the node that leads most, and looks until every group has a leader again.
-    fn die(&mut self, setup: Setup, figures: &mut Figures) {
+    /// Kills the node that leads the most groups and waits for the failover.
+    fn kill_busiest_node(&mut self, setup: Setup, measurements: &mut Measurements) {
         let before = self.leaders();
         let led_by = |node: &NodeId| before.values().filter(|leader| *leader == node).count();
         let victim = *self.nodes.keys().max_by_key(|node| led_by(node)).expect("there are nodes");
-        figures.orphaned = led_by(&victim);
+        measurements.leaderless = led_by(&victim);
         self.nodes.remove(&victim);
         self.dead = Some(victim);
         let mut half = None;
         let all = setup.vnodes as usize;
-        let missing = figures.orphaned;
+        let missing = measurements.leaderless;
         let mut ticks = 0;
-        let again = self.wait_until("every group has a leader again", |groups| {
+        let total_ticks = self.wait_until("every group has a leader again", |groups| {
             ticks += 1;
             let led = groups.leaders().len();
             if led + missing / 2 >= all {
@@ -212,70 +212,75 @@ impl Groups {
             }
             led == all
         });
-        figures.half_again = half.unwrap_or(again) as f64 * TICK_SECONDS;
-        figures.all_again = again as f64 * TICK_SECONDS;
+        measurements.half_failed_over = half.unwrap_or(total_ticks) as f64 * TICK_SECONDS;
+        measurements.all_failed_over = total_ticks as f64 * TICK_SECONDS;
         let now = self.leaders();
-        let lived = before.iter().filter(|(_, leader)| **leader != victim);
-        figures.disturbed = lived.filter(|(vnode, leader)| now.get(vnode) != Some(leader)).count();
-        self.ticks(5);
+        let survivors = before.iter().filter(|(_, leader)| **leader != victim);
+        measurements.disturbed = survivors.filter(|(vnode, leader)| now.get(vnode) != Some(leader)).count();
+        self.run_ticks(5);
     }
 
-    /// Gives how many ticks it took.
-    fn wait_until(&mut self, what: &str, mut is_so: impl FnMut(&Self) -> bool) -> u64 {
+    /// Returns the number of ticks until `condition` held.
+    fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> u64 {
         for ticks in 1..=TICKS_MAX {
-            self.ticks(1);
-            if is_so(self) {
+            self.run_ticks(1);
+            if condition(self) {
                 return ticks;
             }
         }
-        panic!("it never comes that {what}");
+        panic!("timed out waiting until {what}");
     }
 
-    /// Lets time pass, and everything arrive that is sent.
-    fn ticks(&mut self, count: u64) {
+    /// Runs `count` ticks, delivering all messages after each.
+    fn run_ticks(&mut self, count: u64) {
         for _ in 0..count {
             self.nodes.values_mut().for_each(|(host, _)| host.tick());
-            self.settle();
+            self.run_to_idle();
         }
     }
 
-    fn settle(&mut self) {
+    fn run_to_idle(&mut self) {
         let mut busy: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
         while !busy.is_empty() {
-            let mut mail = Vec::new();
+            let mut outbox = Vec::new();
             for id in std::mem::take(&mut busy) {
                 let Some((host, disk)) = self.nodes.get_mut(&id) else { continue };
-                work(id, host, disk, &mut self.machines);
-                mail.extend(host.take_mail().map(|(to, letters)| (id, to, letters)));
+                drain_actions(id, host, disk, &mut self.machines);
+                outbox.extend(host.take_outbox().map(|(to, envelopes)| (id, to, envelopes)));
             }
-            for (from, to, letters) in mail {
-                self.letters += letters.len() as u64;
-                self.bytes += letters.iter().map(|(_, letter)| 8 + letter.len() as u64).sum::<u64>();
+            for (from, to, envelopes) in outbox {
+                self.envelopes += envelopes.len() as u64;
+                self.bytes += envelopes.iter().map(|(_, envelope)| 8 + envelope.len() as u64).sum::<u64>();
                 let Some((host, _)) = self.nodes.get_mut(&to) else { continue };
                 busy.insert(to);
-                for (group, letter) in letters {
-                    assert!(host.receive(from, group, letter), "what a node says is understood");
+                for (group, envelope) in envelopes {
+                    assert!(host.receive(from, group, envelope), "every envelope is accepted");
                 }
             }
         }
     }
 }
 
-/// Does everything a host asks for.
-fn work(id: NodeId, host: &mut Host, disk: &mut SimDisk, machines: &mut BTreeMap<(NodeId, VnodeId), Vnode>) {
+/// Performs a host's actions and disk jobs until it is idle.
+fn drain_actions(
+    id: NodeId,
+    host: &mut Host,
+    disk: &mut SimDisk,
+    machines: &mut BTreeMap<(NodeId, VnodeId), Vnode>,
+) {
     loop {
         while let Some(action) = host.next_action() {
             match action {
                 Action::Disk(job) => disk.submit(job),
-                Action::Found { group, .. } => {
+                Action::ReplicaLoaded { group, .. } => {
                     machines.insert((id, group), Vnode::new(Version::BUILD));
-                    host.begin(group);
+                    host.start_group(group);
                 }
                 Action::Apply { group, entry, .. } => {
-                    let machine = machines.get_mut(&(id, group)).expect("it was found");
+                    let machine = machines.get_mut(&(id, group)).expect("the replica was loaded");
                     machine.apply(entry.index, &entry.data);
                 }
-                Action::TakeSnapshot { group, order } => host.not_saved(group, &order),
+                Action::TakeSnapshot { group, order } => host.skip_snapshot(group, &order),
                 _ => {}
             }
         }
@@ -291,14 +296,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_death_is_over_soon_and_disturbs_nobody_else() {
+    fn failover_is_fast_and_leaves_other_groups_alone() {
         let setup = Setup { nodes: 9, vnodes: 40, topics: 300 };
-        let figures = measure(setup);
-        assert!(figures.orphaned > 0 && figures.disturbed == 0, "{figures:?}");
-        // Between one and two election timeouts, and again for those whose votes were split.
-        assert!(figures.all_again >= 0.9 && figures.all_again < 8.0, "{figures:?}");
-        assert_eq!(measure(setup), figures, "the same again");
-        let tables = tables(setup);
-        assert_eq!(tables.values().map(Vnode::topic_count).sum::<usize>(), 300);
+        let measurements = measure(setup);
+        assert!(measurements.leaderless > 0 && measurements.disturbed == 0, "{measurements:?}");
+        // Failover takes one to two election timeouts, plus another round after a split vote.
+        assert!(
+            measurements.all_failed_over >= 0.9 && measurements.all_failed_over < 8.0,
+            "{measurements:?}"
+        );
+        assert_eq!(measure(setup), measurements, "the run is deterministic");
+        let states = metadata_state(setup);
+        assert_eq!(states.values().map(Vnode::topic_count).sum::<usize>(), 300);
     }
 }

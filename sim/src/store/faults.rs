@@ -1,31 +1,32 @@
-//! What is done to the volume behind the store's back.
+//! Injects disk faults and out-of-band corruption into the store world.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::ErrorKind;
 use storage::format::batch::Seed;
 use storage::format::index::{self, Entry};
-use storage::format::journal::{HEADER_BYTES, Header, RECORDS_AT, Stamp};
+use storage::format::journal::{FileHeader, HEADER_BYTES, Header, RECORDS_AT};
 use storage::format::meta::META_BYTES;
 use storage::segment::layout;
 use types::{Offset, SegmentId, WallTime};
 
-use super::model::{Exists, Frame, Rot};
+use super::model::{Corruption, Exists, Frame};
 use super::world::World;
-use crate::disk::{Chance, Class, Injection, Side};
+use crate::disk::{Chance, Injection, Layer, StepClass};
 
 impl World {
-    /// Chooses the faults of one life.
-    pub(super) fn weather(&mut self, rng: &mut SmallRng) {
+    /// Chooses the random faults for one boot.
+    pub(super) fn choose_faults(&mut self, rng: &mut SmallRng) {
         self.disk.clear_injections();
         self.disk.set_read_only(false);
         let faults = self.disk.faults_mut();
         faults.capacity_bytes = None;
-        (faults.read_error, faults.write_error, faults.sync_error, faults.name_error) = Default::default();
-        for copy in self.model.values_mut() {
-            copy.may_fail = false;
+        (faults.read_error, faults.write_error, faults.sync_error, faults.namespace_error) =
+            Default::default();
+        for replica in self.model.values_mut() {
+            replica.may_fail = false;
         }
-        let bad = match rng.random_range(0..10) {
+        let faulty = match rng.random_range(0..10) {
             0 => {
                 let rare = Chance::one_in(rng.random_range(20..200));
                 let faults = self.disk.faults_mut();
@@ -33,7 +34,7 @@ impl World {
                     0 => faults.read_error = rare,
                     1 => faults.write_error = rare,
                     2 => faults.sync_error = rare,
-                    _ => faults.name_error = rare,
+                    _ => faults.namespace_error = rare,
                 }
                 true
             }
@@ -43,61 +44,62 @@ impl World {
             }
             _ => false,
         };
-        for copy in self.model.values_mut() {
-            copy.may_fail = bad;
+        for replica in self.model.values_mut() {
+            replica.may_fail = faulty;
         }
     }
 
-    /// Orders one fault on one copy; every other copy must not notice.
-    pub(super) fn order_fault(&mut self, rng: &mut SmallRng, segment: SegmentId) {
-        let class = [Class::Write, Class::Sync, Class::Read][rng.random_range(0..3)];
+    /// Injects one fault into one replica's log. Other replicas must be unaffected.
+    pub(super) fn inject_fault(&mut self, rng: &mut SmallRng, segment: SegmentId) {
+        let class = [StepClass::Write, StepClass::Sync, StepClass::Read][rng.random_range(0..3)];
         let kind = [ErrorKind::Io, ErrorKind::Full][rng.random_range(0..2)];
         let path = Some(self.log_path(segment));
-        self.say(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
+        self.log(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
         self.disk.inject(Injection { class, path, skip: rng.random_range(0..3), times: 1, kind });
-        self.excuse(segment);
+        self.allow_failures(segment);
     }
 
-    pub(super) fn excuse(&mut self, segment: SegmentId) {
-        if let Some(copy) = self.model.get_mut(&segment) {
-            copy.may_fail = true;
+    pub(super) fn allow_failures(&mut self, segment: SegmentId) {
+        if let Some(replica) = self.model.get_mut(&segment) {
+            replica.may_fail = true;
         }
     }
 
-    /// Removes, damages or forges a copy's index: nothing may come of it.
-    pub(super) fn vandalise_index(&mut self, rng: &mut SmallRng, segment: SegmentId) {
+    /// Removes, corrupts or forges a replica's index. This must not change any reply.
+    pub(super) fn damage_index(&mut self, rng: &mut SmallRng, segment: SegmentId) {
         let path = layout::index(segment, self.model[&segment].base).to_string();
-        self.say(|| format!("!! the index {path}"));
-        let dir_exists = self.disk.bytes(&layout::meta(segment).to_string(), Side::View).is_some();
+        self.log(|| format!("!! damaged the index {path}"));
+        let dir_exists = self.disk.bytes(&layout::meta(segment).to_string(), Layer::Cached).is_some();
         match rng.random_range(0..3) {
-            0 => self.disk.uproot(&path),
+            0 => self.disk.remove_all(&path),
             1 => {
-                let len = self.disk.bytes(&path, Side::Platter).map_or(0, <[u8]>::len) as u64;
+                let len = self.disk.bytes(&path, Layer::Durable).map_or(0, <[u8]>::len) as u64;
                 if len > 0 {
                     self.disk.corrupt(&path, rng.random_range(0..len), &[1 << rng.random_range(0..8)]);
                 }
             }
             _ if dir_exists => {
                 let entries = self.forged_entries(rng, segment);
-                self.disk.plant_file(&path, index::encode(Seed::of(segment), &entries).to_vec());
+                self.disk.put_file(&path, index::encode(Seed::of(segment), &entries).to_vec());
             }
             _ => {}
         }
     }
 
-    /// An index that decodes and lies: true places with false times, or places where nothing is.
+    /// Builds index entries that decode but are wrong: real positions with false times, or arbitrary
+    /// positions.
     fn forged_entries(&self, rng: &mut SmallRng, segment: SegmentId) -> Vec<Entry> {
-        let copy = &self.model[&segment];
+        let replica = &self.model[&segment];
         if rng.random_bool(0.5) {
             let time = |rng: &mut SmallRng| WallTime(rng.random_range(1000..1020));
-            let place = |(position, frame): (u64, &Frame)| (frame.batch.header.base_offset, position);
-            return copy
-                .placed()
-                .map(place)
+            let location = |(position, frame): (u64, &Frame)| (frame.batch.header.base_offset, position);
+            return replica
+                .frames_with_positions()
+                .map(location)
                 .map(|(offset, position)| Entry { offset, time: time(rng), position })
                 .collect();
         }
-        let (mut offset, mut position) = (copy.base.0, 0);
+        let (mut offset, mut position) = (replica.base.0, 0);
         (0..rng.random_range(1..6))
             .map(|_| {
                 offset += rng.random_range(1..5);
@@ -107,55 +109,58 @@ impl World {
             .collect()
     }
 
-    /// Flips a bit of the journal that later records testify to, or of one of a file's two headers.
-    pub(super) fn rot_journal(&mut self, rng: &mut SmallRng) {
-        let half = rng.random_range(0..2);
-        let path = ["journal/a.log", "journal/b.log"][half];
-        let Some(bytes) = self.disk.bytes(path, Side::Platter).map(<[u8]>::to_vec) else { return };
-        let Some(stamp) = Stamp::decode(&bytes) else { return };
-        let (mut at, mut spoken_for) = (RECORDS_AT as usize, 0);
-        while let Some((header, _)) = bytes.get(at..).and_then(|rest| Header::decode(rest, stamp, at as u64))
+    /// Flips a bit in a journal record that later records prove durable, or in one of a journal file's two
+    /// headers.
+    pub(super) fn corrupt_journal(&mut self, rng: &mut SmallRng) {
+        let file_index = rng.random_range(0..2);
+        let path = ["journal/a.log", "journal/b.log"][file_index];
+        let Some(bytes) = self.disk.bytes(path, Layer::Durable).map(<[u8]>::to_vec) else { return };
+        let Some(file_header) = FileHeader::decode(&bytes) else { return };
+        let (mut at, mut synced_end) = (RECORDS_AT as usize, 0);
+        while let Some((header, _)) =
+            bytes.get(at..).and_then(|rest| Header::decode(rest, file_header, at as u64))
         {
-            if header.durable_before.sequence == stamp.sequence {
-                spoken_for = header.durable_before.at;
+            if header.durable_before.sequence == file_header.sequence {
+                synced_end = header.durable_before.at;
             }
             at += HEADER_BYTES + header.payload_len as usize;
         }
         if rng.random_bool(0.2) {
-            // The other header still tells, unless a crash comes while it is being written, now or in a later life.
-            self.journal_headers_flipped[half] = true;
-            for copy in self.model.values_mut() {
-                copy.journal_header_flipped = true;
+            // The other header is still valid, unless a crash interrupts a write to it in this or a later
+            // boot.
+            self.journal_headers_flipped[file_index] = true;
+            for replica in self.model.values_mut() {
+                replica.journal_header_corrupt = true;
             }
             self.disk.corrupt(path, rng.random_range(0..36), &[1 << rng.random_range(0..8)]);
             return;
         }
-        if spoken_for <= RECORDS_AT {
+        if synced_end <= RECORDS_AT {
             return;
         }
-        let at = rng.random_range(RECORDS_AT..spoken_for);
-        let before = self.disk.bytes(path, Side::View).map(<[u8]>::to_vec);
+        let at = rng.random_range(RECORDS_AT..synced_end);
+        let before = self.disk.bytes(path, Layer::Cached).map(<[u8]>::to_vec);
         let bit = 1 << rng.random_range(0..8);
         self.disk.corrupt(path, at, &[bit]);
-        if self.disk.bytes(path, Side::View).map(<[u8]>::to_vec) == before {
+        if self.disk.bytes(path, Layer::Cached).map(<[u8]>::to_vec) == before {
             self.disk.corrupt(path, at, &[bit]);
             return;
         }
-        self.say(|| format!("!! a bit of {path} at {at}"));
+        self.log(|| format!("!! flipped a bit of {path} at {at}"));
         self.summary.flips += 1;
-        for copy in self.model.values_mut() {
-            copy.journal_rot = true;
+        for replica in self.model.values_mut() {
+            replica.journal_corrupt = true;
         }
     }
 
-    /// Flips a bit of a copy at rest: in its log, or in its `copy.meta`.
-    pub(super) fn rot(&mut self, rng: &mut SmallRng, segment: SegmentId) {
-        let copy = &self.model[&segment];
-        if copy.exists != Exists::Yes
-            || copy.dead
-            || copy.rot.is_some()
-            || copy.meta_flipped
-            || copy.delete_pending
+    /// Flips a bit in a replica's log or `copy.meta` while no process is running.
+    pub(super) fn corrupt_replica(&mut self, rng: &mut SmallRng, segment: SegmentId) {
+        let replica = &self.model[&segment];
+        if replica.exists != Exists::Yes
+            || replica.unreadable
+            || replica.corruption.is_some()
+            || replica.meta_corrupt
+            || replica.delete_pending
         {
             return;
         }
@@ -165,45 +170,48 @@ impl World {
                 rng.random_range(0..META_BYTES as u64),
                 rng.random_range(0..8),
             );
-            self.say(|| format!("!! a bit of copy.meta of {segment}: {flipped}"));
-            self.model.get_mut(&segment).expect("just looked at").meta_flipped = flipped;
+            self.log(|| format!("!! flipped a bit of copy.meta of {segment}: {flipped}"));
+            self.model.get_mut(&segment).expect("looked up above").meta_corrupt = flipped;
             self.summary.flips += u64::from(flipped);
             return;
         }
-        let bytes = copy.acked_bytes();
+        let bytes = replica.acked_bytes();
         if bytes == 0 {
             return;
         }
         let at = rng.random_range(0..bytes);
-        let Some(position) = copy.frame_at(at) else { return };
+        let Some(position) = replica.frame_at(at) else { return };
         let path = self.log_path(segment);
         let bit = rng.random_range(0..8);
-        let before = self.log_bytes(segment, Side::View);
+        let before = self.log_bytes(segment, Layer::Cached);
         if !self.disk.flip_bit(&path, at, bit) {
             return;
         }
-        if self.log_bytes(segment, Side::View) == before {
-            // The cache holds the byte unsynced and would mend the platter by and by: nothing to judge.
+        if self.log_bytes(segment, Layer::Cached) == before {
+            // The page cache holds a newer byte whose writeback would undo the flip, so revert it.
             self.disk.flip_bit(&path, at, bit);
             return;
         }
         self.summary.flips += 1;
-        let log = self.log_bytes(segment, Side::View);
-        let copy = self.model.get_mut(&segment).expect("just looked at");
-        copy.rot = Some(Rot { position, frozen: None });
-        if copy.rot_is_provable() {
-            // Behind the rotten frame the journal may still bring frames home that were acknowledged.
-            let frame = copy
-                .placed()
+        let log = self.log_bytes(segment, Layer::Cached);
+        let replica = self.model.get_mut(&segment).expect("looked up above");
+        replica.corruption = Some(Corruption { position, preserved: None });
+        if replica.corruption_is_detectable() {
+            // Journal replay may still write acknowledged frames after the corrupt one.
+            let frame = replica
+                .frames_with_positions()
                 .find(|(at, _)| *at == position)
                 .map(|(_, frame)| frame.batch.header.frame_len());
-            let end = frame.filter(|_| copy.journaled).map_or(copy.acked_bytes(), |len| position + len);
+            let end = frame.filter(|_| replica.journaled).map_or(replica.acked_bytes(), |len| position + len);
             let kept = usize::try_from(end).unwrap_or(usize::MAX);
-            copy.rot = Some(Rot { position, frozen: Some(log[..log.len().min(kept)].to_vec()) });
+            replica.corruption =
+                Some(Corruption { position, preserved: Some(log[..log.len().min(kept)].to_vec()) });
         }
-        let provable = copy.rot_is_provable();
-        self.say(|| {
-            format!("!! a bit of {path:?} at {at}, in the frame at {position}, provable: {provable}")
+        let detectable = replica.corruption_is_detectable();
+        self.log(|| {
+            format!(
+                "!! flipped a bit of {path:?} at {at}, in the frame at {position}, detectable: {detectable}"
+            )
         });
     }
 }

@@ -1,47 +1,47 @@
-//! The segment store on a bad disk: random operations, random faults, crash, recover, crash again.
+//! Simulates the segment store under random operations, disk faults and repeated crashes.
 //!
-//! One run is one seed: a few copies on one simulated volume live through many process lives. Every reply is
-//! judged against a [`model`] that knows only what was asked and answered; after each crash everything is read
-//! back. Each invariant is a file of its own in [`crate::invariants`].
+//! Each seed runs a few replicas on one volume through many restarts. Every reply is checked against a
+//! [`model`] built only from requests and replies, and all data is read back after each crash. The invariants
+//! are in [`crate::invariants`].
 //!
-//! What the model permits, and why it is no loophole:
-//! - an append without an answer may or may not be there afterwards, but only as the continuation of what is;
-//! - a copy on which a fault was ordered (or any copy, when the volume itself is full or failing) may refuse;
-//! - a flipped bit must be noticed, except in frames no later evidence speaks of: the last flush of a copy that
-//!   crashed within a second of it (see `storage::recovery`). The model works out from the answers alone which
-//!   those are.
+//! The model allows only these deviations:
+//! - An unacknowledged append may or may not survive, but must not leave a gap.
+//! - A replica with an injected fault may fail requests. So may any replica while the volume is full or
+//!   failing.
+//! - A bit flip may go undetected only in frames with no later evidence of durability: the last flush of a
+//!   replica that crashed within a second of it (see `storage::recovery`). The model identifies those frames
+//!   from the replies alone.
 
 mod audit;
+mod failure;
 mod faults;
+pub mod harness;
 mod model;
-pub mod single;
-mod trace;
 mod workload;
 mod world;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::planted::Bug;
+use storage::mutants::Mutant;
 
-pub use trace::Failure;
+pub use failure::Failure;
 
 use self::world::World;
 
-/// How to run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// A bug to put back.
-    pub bug: Option<Bug>,
+    /// The mutant to enable.
+    pub mutant: Option<Mutant>,
     /// Print every operation, reply and fault to standard error.
     pub verbose: bool,
 }
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Crash-recover cycles.
     pub cycles: u64,
-    /// Requests answered.
+    /// Replies received.
     pub replies: u64,
     /// Batches read back and compared.
     pub batches_checked: u64,
@@ -55,8 +55,8 @@ pub struct Summary {
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
     let mut rng = SmallRng::seed_from_u64(seed.rotate_left(17) ^ 0x776f_726b);
-    let lives = rng.random_range(3..16);
-    let outcome = (0..lives).try_for_each(|_| world.live(&mut rng));
+    let boots = rng.random_range(3..16);
+    let outcome = (0..boots).try_for_each(|_| world.run_boot(&mut rng));
     match outcome.and_then(|()| world.heal(&mut rng)) {
         Ok(()) => Ok(world.summary()),
         Err(violation) => Err(world.failure(seed, violation)),

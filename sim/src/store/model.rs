@@ -1,18 +1,18 @@
-//! What was asked of each copy, and what was answered: all the truth there is.
+//! The reference model of each replica, built only from requests and replies.
 //!
-//! The model knows no file formats and no recovery rules; only where each frame must lie (they are laid end to
-//! end) and which answers speak for which bytes.
+//! The model knows no file formats or recovery rules. It knows only that frames are contiguous, and which
+//! replies prove which bytes durable.
 
 use std::collections::BTreeMap;
 
 use storage::format::batch::Batch;
 use types::{Epoch, Offset, SegmentId, WallTime};
 
-/// Whether a copy exists.
+/// Whether a replica exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exists {
     No,
-    /// A creation or removal was asked for and not answered.
+    /// A create or delete request has an unknown outcome.
     Maybe,
     Yes,
 }
@@ -22,61 +22,63 @@ pub(super) enum Exists {
 pub(super) struct Frame {
     pub(super) batch: Batch,
     pub(super) acked: bool,
-    /// Bytes of log that had been acknowledged when this one was submitted: what the frame testifies.
-    pub(super) testimony: u64,
+    /// The log bytes already acknowledged when this frame was submitted. The frame proves that they were
+    /// synced.
+    pub(super) synced_watermark: u64,
 }
 
 /// A flipped bit in a frame of the log.
 #[derive(Clone, Debug)]
-pub(super) struct Rot {
-    /// First byte of the frame.
+pub(super) struct Corruption {
+    /// Byte position of the corrupt frame.
     pub(super) position: u64,
-    /// The log's bytes right after the flip, if nothing may change them: `[.., len)`.
-    pub(super) frozen: Option<Vec<u8>>,
+    /// The log prefix right after the flip, if the store must leave it unchanged.
+    pub(super) preserved: Option<Vec<u8>>,
 }
 
-/// One copy.
+/// The expected state of one replica.
 #[derive(Clone, Debug)]
-pub(super) struct Copy {
+pub(super) struct Replica {
     pub(super) exists: Exists,
     pub(super) base: Offset,
     pub(super) frames: Vec<Frame>,
-    /// Highest epoch of an acknowledged fence, and of any fence asked for.
+    /// The highest epoch of an acknowledged fence.
     pub(super) fenced: Epoch,
+    /// The highest epoch of any requested fence.
     pub(super) epoch_max: Epoch,
     pub(super) sealed: Option<Offset>,
-    /// Seals asked for that failed or were not answered.
+    /// End offsets of seal requests that failed or got no reply.
     pub(super) seals_pending: Vec<Offset>,
-    pub(super) latched: bool,
-    pub(super) latch_pending: bool,
+    pub(super) quarantined: bool,
+    pub(super) quarantine_pending: bool,
     pub(super) delete_pending: bool,
-    /// Whether it was made in the place of another and not told to be whole; `None` when that is not known.
+    /// Whether it replaces a lost replica and is not yet marked rebuilt; `None` if unknown.
     pub(super) rebuilding: Option<bool>,
-    /// Bytes a fence's answer recorded.
-    pub(super) recorded: u64,
-    pub(super) rot: Option<Rot>,
-    pub(super) meta_flipped: bool,
-    /// A bit of the journal flipped while the copy took appends: it may leave service.
-    pub(super) journal_rot: bool,
-    /// The same for a bit of one of the two headers of a journal file.
-    pub(super) journal_header_flipped: bool,
-    /// Appends may be durable in the journal alone: then their frames say less of the log's own file.
+    /// The log length persisted by an acknowledged fence.
+    pub(super) recorded_bytes: u64,
+    pub(super) corruption: Option<Corruption>,
+    pub(super) meta_corrupt: bool,
+    /// A journal bit flipped while the replica was writable, so it may be quarantined.
+    pub(super) journal_corrupt: bool,
+    /// A bit flipped in one of a journal file's two headers while the replica was writable.
+    pub(super) journal_header_corrupt: bool,
+    /// Appends may be durable only in the journal, so frames prove less about the log file itself.
     pub(super) journaled: bool,
-    /// Nobody touched anything but data that is asked for: the copy has no excuse.
+    /// A fault affects this replica, so its requests may fail.
     pub(super) may_fail: bool,
-    /// Its state has been looked at in this life.
-    pub(super) known: bool,
-    /// `copy.meta` is unreadable: nothing more can be learned.
-    pub(super) dead: bool,
-    /// A write failed in this life.
-    pub(super) stopped: bool,
-    /// A creation failed: its leftovers may turn up as an empty copy after a restart.
+    /// Its state has been checked since the last boot.
+    pub(super) audited: bool,
+    /// `copy.meta` is unreadable, so nothing more can be checked.
+    pub(super) unreadable: bool,
+    /// A write failed since the last boot.
+    pub(super) write_failed: bool,
+    /// A create failed. Its leftovers may appear as an empty replica after a restart.
     pub(super) half_created: bool,
-    /// A write failed in an earlier life, and the copy has not been looked at since.
+    /// A write failed in an earlier boot, and the replica has not been audited since.
     pub(super) poisoned: bool,
 }
 
-impl Copy {
+impl Replica {
     pub(super) fn new() -> Self {
         Self {
             exists: Exists::No,
@@ -86,36 +88,36 @@ impl Copy {
             epoch_max: Epoch(1),
             sealed: None,
             seals_pending: Vec::new(),
-            latched: false,
-            latch_pending: false,
+            quarantined: false,
+            quarantine_pending: false,
             delete_pending: false,
             rebuilding: Some(false),
-            recorded: 0,
+            recorded_bytes: 0,
             journaled: false,
-            rot: None,
-            meta_flipped: false,
-            journal_rot: false,
-            journal_header_flipped: false,
+            corruption: None,
+            meta_corrupt: false,
+            journal_corrupt: false,
+            journal_header_corrupt: false,
             may_fail: false,
-            known: true,
-            dead: false,
-            stopped: false,
+            audited: true,
+            unreadable: false,
+            write_failed: false,
             half_created: false,
             poisoned: false,
         }
     }
 
-    /// That it is whole was asked to be recorded, and nobody knows whether it was.
-    pub(super) fn doubt_rebuilding(&mut self) {
+    /// Records that a request to clear the rebuilding flag has an unknown outcome.
+    pub(super) fn mark_rebuild_unknown(&mut self) {
         self.rebuilding = self.rebuilding.filter(|rebuilding| !rebuilding);
     }
 
-    /// Where the next batch goes, if everything submitted is there.
+    /// The offset of the next batch, assuming that every submitted batch is stored.
     pub(super) fn submitted_end(&self) -> Offset {
         self.frames.last().map_or(self.base, |frame| frame.batch.header.end_offset())
     }
 
-    /// Everything below was acknowledged.
+    /// The exclusive end of the acknowledged prefix.
     pub(super) fn acked_end(&self) -> Offset {
         let acked = self.frames.iter().take_while(|frame| frame.acked).last();
         acked.map_or(self.base, |frame| frame.batch.header.end_offset())
@@ -126,8 +128,8 @@ impl Copy {
         self.frames.iter().take_while(|frame| frame.acked).map(|frame| frame.batch.header.frame_len()).sum()
     }
 
-    /// Each frame with its first byte.
-    pub(super) fn placed(&self) -> impl Iterator<Item = (u64, &Frame)> {
+    /// Each frame with its byte position in the log.
+    pub(super) fn frames_with_positions(&self) -> impl Iterator<Item = (u64, &Frame)> {
         self.frames.iter().scan(0, |position, frame| {
             let at = *position;
             *position += frame.batch.header.frame_len();
@@ -135,50 +137,55 @@ impl Copy {
         })
     }
 
-    /// A copy that is not there, or not yet: only what outlives it is kept.
+    /// The state of this replica when it does not exist. Keeps only the flags that outlive it.
     pub(super) fn absent(&self) -> Self {
         Self {
             may_fail: self.may_fail,
             half_created: self.half_created,
             base: if self.half_created { self.base } else { Offset::ZERO },
             journaled: self.journaled,
-            // A creation nobody has answered yet may have made it before the journal was damaged.
-            journal_rot: self.journal_rot,
-            journal_header_flipped: self.journal_header_flipped,
+            // An unacknowledged create may have completed before the journal was damaged.
+            journal_corrupt: self.journal_corrupt,
+            journal_header_corrupt: self.journal_header_corrupt,
             ..Self::new()
         }
     }
 
-    /// The frame that byte `at` of the log belongs to: its first byte.
+    /// The start position of the frame that contains byte `at`.
     pub(super) fn frame_at(&self, at: u64) -> Option<u64> {
-        self.placed()
+        self.frames_with_positions()
             .find(|(position, frame)| (*position..*position + frame.batch.header.frame_len()).contains(&at))
             .map(|(p, _)| p)
     }
 
-    /// How far surviving evidence says the log was synced: acknowledged frames other than the rotten one, and
-    /// recorded fences and seals.
-    pub(super) fn testimony(&self) -> u64 {
-        let rotten = self.rot.as_ref().map(|rot| rot.position);
-        let frames =
-            self.placed().filter(|(at, frame)| !self.journaled && frame.acked && Some(*at) != rotten);
-        frames.map(|(_, frame)| frame.testimony).max().unwrap_or(0).max(self.recorded)
+    /// The log length that surviving evidence proves synced. Evidence is any acknowledged frame except the
+    /// corrupt one, and any recorded fence or seal.
+    pub(super) fn synced_watermark(&self) -> u64 {
+        let corrupt_at = self.corruption.as_ref().map(|corruption| corruption.position);
+        let frames = self
+            .frames_with_positions()
+            .filter(|(at, frame)| !self.journaled && frame.acked && Some(*at) != corrupt_at);
+        frames.map(|(_, frame)| frame.synced_watermark).max().unwrap_or(0).max(self.recorded_bytes)
     }
 
-    /// Whether the rotten frame must be recognized as rot.
-    pub(super) fn rot_is_provable(&self) -> bool {
-        self.rot.as_ref().is_some_and(|rot| rot.position < self.testimony() || self.sealed.is_some())
+    /// Whether recovery must recognize the corrupt frame as corruption rather than a torn write.
+    pub(super) fn corruption_is_detectable(&self) -> bool {
+        self.corruption
+            .as_ref()
+            .is_some_and(|corruption| corruption.position < self.synced_watermark() || self.sealed.is_some())
     }
 
-    /// The offset of the frame that begins at a byte.
+    /// The base offset of the frame that starts at byte `position`.
     pub(super) fn offset_at(&self, position: u64) -> Option<Offset> {
-        self.placed().find(|(at, _)| *at == position).map(|(_, frame)| frame.batch.header.base_offset)
+        self.frames_with_positions()
+            .find(|(at, _)| *at == position)
+            .map(|(_, frame)| frame.batch.header.base_offset)
     }
 
-    /// Everything below can be read: acknowledged, and before any rot.
+    /// The exclusive end of the records that are acknowledged and precede any corruption.
     pub(super) fn readable_end(&self) -> Offset {
-        let rotten = self.rot.as_ref().and_then(|rot| self.offset_at(rot.position));
-        rotten.map_or(self.acked_end(), |rotten| rotten.min(self.acked_end()))
+        let corrupt_at = self.corruption.as_ref().and_then(|corruption| self.offset_at(corruption.position));
+        corrupt_at.map_or(self.acked_end(), |corrupt_at| corrupt_at.min(self.acked_end()))
     }
 
     /// The submitted batches in order.
@@ -186,15 +193,15 @@ impl Copy {
         self.frames.iter().map(|frame| frame.batch.clone()).collect()
     }
 
-    /// Nothing wrong was done to it and nothing is known to be wrong with it.
+    /// Whether the replica has no injected fault and no known failure.
     pub(super) fn is_healthy(&self) -> bool {
         !self.may_fail
-            && self.rot.is_none()
-            && !self.meta_flipped
-            && !self.latched
-            && !self.latch_pending
-            && !self.stopped
-            && !self.journal_rot
+            && self.corruption.is_none()
+            && !self.meta_corrupt
+            && !self.quarantined
+            && !self.quarantine_pending
+            && !self.write_failed
+            && !self.journal_corrupt
     }
 
     /// When the last batch was appended.
@@ -202,8 +209,8 @@ impl Copy {
         self.frames.last().map_or(WallTime(1000), |frame| frame.batch.header.append_time)
     }
 
-    /// Takes note that the log ends at `end`: everything below is durable, the rest never was.
-    pub(super) fn cut(&mut self, end: Offset) {
+    /// Records that the log ends at `end`: earlier frames are durable and later ones are dropped.
+    pub(super) fn truncate(&mut self, end: Offset) {
         self.frames.retain(|frame| frame.batch.header.end_offset() <= end);
         for frame in &mut self.frames {
             frame.acked = true;
@@ -211,20 +218,20 @@ impl Copy {
     }
 }
 
-impl Copy {
-    /// Takes note that the copy is sealed at `end`: what lies past it is gone, whatever was wrong with it.
+impl Replica {
+    /// Records a seal at `end`, which discards later frames and any corruption in them.
     pub(super) fn seal(&mut self, end: Offset) {
-        let rotten = self.rot.as_ref().and_then(|rot| self.offset_at(rot.position));
-        if rotten.is_some_and(|at| at >= end) {
-            self.rot = None;
+        let corrupt_at = self.corruption.as_ref().and_then(|corruption| self.offset_at(corruption.position));
+        if corrupt_at.is_some_and(|at| at >= end) {
+            self.corruption = None;
         }
-        self.cut(end);
+        self.truncate(end);
         let bytes = usize::try_from(self.acked_bytes()).unwrap_or(usize::MAX);
-        if let Some(frozen) = self.rot.as_mut().and_then(|rot| rot.frozen.as_mut()) {
-            frozen.truncate(bytes);
+        if let Some(preserved) = self.corruption.as_mut().and_then(|corruption| corruption.preserved.as_mut())
+        {
+            preserved.truncate(bytes);
         }
     }
 }
 
-/// All copies, by segment.
-pub(super) type Model = BTreeMap<SegmentId, Copy>;
+pub(super) type Model = BTreeMap<SegmentId, Replica>;

@@ -1,4 +1,4 @@
-//! One volume, one process at a time, and the requests under way.
+//! The store world: one volume, one process at a time, and its in-flight requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,59 +6,58 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::Disk;
-use storage::store::{Action, Config, Notice, Reply, Request, RequestId, Store};
+use storage::store::{Action, Config, LogEvent, Reply, Request, RequestId, Store};
 use types::{Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
-use super::model::{Copy, Exists, Model};
-use super::trace::Failure;
+use super::failure::Failure;
+use super::model::{Exists, Model, Replica};
 use super::{Options, Summary};
 use crate::disk::{Faults, SimDisk};
 use crate::invariants::{Violation, ensure};
 
-/// Steps of the disk in one run: hundreds of times what any needs that makes progress.
+/// Livelock limit on disk steps per run; hundreds of times what a normal run needs.
 const STEPS_MAX: u64 = 1_000_000;
 
-/// A request under way.
+/// An in-flight request.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingRequest {
     pub(super) segment: SegmentId,
     pub(super) request: Request,
-    /// What had been acknowledged when it was made.
+    /// The acknowledged end offset when the request was sent.
     pub(super) acked_end: Offset,
 }
 
-/// Why a life went no further.
+/// Why a boot ended early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// The crash that was planned came.
+    /// The scheduled crash occurred.
     Crash,
-    /// A promise was broken.
-    Broken(Violation),
+    /// An invariant was violated.
+    Violated(Violation),
 }
 
 impl From<Violation> for Stop {
     fn from(violation: Violation) -> Self {
-        Self::Broken(violation)
+        Self::Violated(violation)
     }
 }
 
-/// The simulated world.
 pub(super) struct World {
     pub(super) options: Options,
     pub(super) disk: SimDisk,
     pub(super) store: Store,
     pub(super) model: Model,
     pub(super) now: Instant,
-    pub(super) asked: BTreeMap<RequestId, Asked>,
-    answered: BTreeMap<RequestId, Reply>,
+    pub(super) pending: BTreeMap<RequestId, PendingRequest>,
+    replies: BTreeMap<RequestId, Reply>,
     next_request: u64,
     started: bool,
     pub(super) foreign_seen: Vec<String>,
-    /// Which journal files ever lost a bit of one of their two headers. When both did, nothing may be left that
-    /// says which uses of the journal are concerned.
+    /// Which journal files ever had a header bit flipped. If both did, recovery may be unable to tell which
+    /// journal generations are affected.
     pub(super) journal_headers_flipped: [bool; 2],
-    /// Payload bytes of every batch, when all are alike.
-    pub(super) uniform: Option<usize>,
+    /// The payload length of every batch, in runs that use a single size.
+    pub(super) fixed_payload_len: Option<usize>,
     /// Disk steps until the crash; `None` is never.
     pub(super) crash_in: Option<u32>,
     steps: u64,
@@ -73,42 +72,42 @@ impl World {
             topic: TopicId(0xabc0_0000_0000_0000_0000_0000_0000_0000 + u128::from(seed)),
             seq: RangeSeq(1),
         };
-        let copies = rng.random_range(1..5);
+        let replicas = rng.random_range(1..5);
         let mut config = Config {
             seed,
-            open_copies_max: rng.random_range(1..4),
+            open_replicas_max: rng.random_range(1..4),
             tail_cache_bytes: [0, 300, 1 << 20][rng.random_range(0..3)],
             block_bytes: crate::disk::block_bytes(seed),
             preallocate_bytes: [(0, 0), (64, 512), (600, 3000)][rng.random_range(0..3)],
             preallocate_below_bytes: 2000,
             recycled_files_max: rng.random_range(0..3),
             recycled_bytes_min: 100,
-            // None, one in which a file takes a few records, one that lasts for a while.
+            // No journal, one that rotates every few records, or a larger one.
             journal_bytes: match rng.random_range(0..10) {
                 0..=3 => 0,
                 4..=6 => rng.random_range(1400..3000),
                 _ => rng.random_range(3000..20_000),
             },
-            journal_copies_min: rng.random_range(1..4),
-            journal_part_bytes_max: rng.random_range(200..6000),
+            journal_replicas_min: rng.random_range(1..4),
+            journal_write_bytes_max: rng.random_range(200..6000),
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
-            removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
-            recycled_for: Duration::from_secs(if (seed / 86).is_multiple_of(2) { 1 } else { 3600 }),
-            bug: options.bug,
+            removal_chunk_bytes: crate::disk::removal_chunk_bytes(seed),
+            recycled_ttl: Duration::from_secs(if (seed / 86).is_multiple_of(2) { 1 } else { 3600 }),
+            mutant: options.mutant,
             ..Config::default()
         };
-        let fresh = Copy { journaled: config.journal_bytes > 0, ..Copy::new() };
+        let fresh = Replica { journaled: config.journal_bytes > 0, ..Replica::new() };
         let model =
-            (0..copies).map(|seq| (SegmentId { range, seq: SegmentSeq(seq) }, fresh.clone())).collect();
+            (0..replicas).map(|seq| (SegmentId { range, seq: SegmentSeq(seq) }, fresh.clone())).collect();
         let mut faults = Faults::none();
         if rng.random_bool(0.3) {
-            faults.names = crate::disk::NameLoss::Prefix;
+            faults.dir_entry_loss = crate::disk::DirEntryLoss::Prefix;
         }
-        config.spare_files_max = rng.random_range(0..3);
-        config.spare_bytes = [600, 3000][rng.random_range(0..2)];
-        config.spare_piece_bytes = 1000;
-        let mut disk = SimDisk::new(seed, faults).in_run(seed);
+        config.prealloc_files_max = rng.random_range(0..3);
+        config.prealloc_file_bytes = [600, 3000][rng.random_range(0..2)];
+        config.prealloc_chunk_bytes = 1000;
+        let mut disk = SimDisk::new(seed, faults).with_ordering_for_seed(seed);
         if options.verbose {
             disk.record_trace();
         }
@@ -118,13 +117,13 @@ impl World {
             store: Store::new(config.clone()),
             model,
             now: Instant(1),
-            asked: BTreeMap::new(),
-            answered: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            replies: BTreeMap::new(),
             next_request: 0,
             started: false,
             foreign_seen: Vec::new(),
             journal_headers_flipped: [false; 2],
-            uniform: rng.random_bool(0.3).then(|| [40, 441][rng.random_range(0..2)]),
+            fixed_payload_len: rng.random_bool(0.3).then(|| [40, 441][rng.random_range(0..2)]),
             crash_in: None,
             steps: 0,
             summary: Summary::default(),
@@ -140,67 +139,67 @@ impl World {
         Failure { seed, cycles: self.summary.cycles, violation }
     }
 
-    pub(super) fn say(&self, line: impl FnOnce() -> String) {
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
         if self.options.verbose {
-            #[expect(clippy::print_stderr, reason = "asked for by the person who replays a seed")]
+            #[expect(clippy::print_stderr, reason = "verbose output for replaying a seed")]
             {
                 eprintln!("{}", line());
             }
         }
     }
 
-    /// A new process looks at the directory.
+    /// Starts a new store process on the volume.
     pub(super) fn start(&mut self) -> Result<(), Stop> {
         self.config.seed = self.config.seed.wrapping_add(0x1234_5678_9abc_def1);
         self.store = Store::new(self.config.clone());
         self.started = false;
         let mut out = Vec::new();
         self.store.start(&mut out);
-        self.act(out)?;
+        self.perform_actions(out)?;
         while !self.started {
             if !self.step()? {
-                return Err(Violation::new("START", "the store neither started nor failed to").into());
+                return Err(Violation::new("START", "store startup neither completed nor failed").into());
             }
         }
         Ok(())
     }
 
-    /// The process ends, by power loss or by itself.
-    pub(super) fn end(&mut self, power: bool) {
-        self.say(|| format!("== {}", if power { "POWER LOSS" } else { "KILL" }));
-        if power {
+    /// Ends the process with a power loss or a kill.
+    pub(super) fn crash(&mut self, power_loss: bool) {
+        self.log(|| format!("== {}", if power_loss { "POWER LOSS" } else { "KILL" }));
+        if power_loss {
             self.disk.crash();
         } else {
             self.disk.kill();
         }
-        let left = std::mem::take(&mut self.asked);
-        for asked in left.into_values() {
-            self.unanswered(&asked);
+        let in_flight = std::mem::take(&mut self.pending);
+        for pending in in_flight.into_values() {
+            self.record_unknown_outcome(&pending);
         }
-        self.answered.clear();
-        for copy in self.model.values_mut() {
-            copy.known = copy.exists == Exists::No && !copy.delete_pending;
-            // A fault may have struck a write nobody lived to hear of.
-            copy.poisoned |= copy.stopped || copy.may_fail;
-            copy.stopped = false;
+        self.replies.clear();
+        for replica in self.model.values_mut() {
+            replica.audited = replica.exists == Exists::No && !replica.delete_pending;
+            // A fault may have hit a write whose completion was never delivered.
+            replica.poisoned |= replica.write_failed || replica.may_fail;
+            replica.write_failed = false;
         }
         self.summary.cycles += 1;
     }
 
-    /// What a request may have done that was never answered.
-    fn unanswered(&mut self, asked: &Asked) {
-        let Some(copy) = self.model.get_mut(&asked.segment) else { return };
-        match &asked.request {
+    /// Records the possible effects of a request that never got a reply.
+    fn record_unknown_outcome(&mut self, pending: &PendingRequest) {
+        let Some(replica) = self.model.get_mut(&pending.segment) else { return };
+        match &pending.request {
             Request::Create { .. } => {
-                copy.exists = if copy.exists == Exists::Yes { Exists::Yes } else { Exists::Maybe }
+                replica.exists = if replica.exists == Exists::Yes { Exists::Yes } else { Exists::Maybe }
             }
             Request::Seal { end, .. } => {
-                copy.seals_pending.push(*end);
-                copy.doubt_rebuilding();
+                replica.seals_pending.push(*end);
+                replica.mark_rebuild_unknown();
             }
-            Request::Rebuilt { .. } => copy.doubt_rebuilding(),
-            Request::Latch { .. } => copy.latch_pending = true,
-            Request::Delete { .. } => copy.delete_pending = true,
+            Request::Rebuilt { .. } => replica.mark_rebuild_unknown(),
+            Request::Quarantine { .. } => replica.quarantine_pending = true,
+            Request::Delete { .. } => replica.delete_pending = true,
             Request::Append { .. }
             | Request::Fence { .. }
             | Request::Read { .. }
@@ -210,76 +209,76 @@ impl World {
         }
     }
 
-    /// Makes a request and goes on.
+    /// Sends a request without waiting.
     pub(super) fn send(&mut self, request: Request) -> Result<RequestId, Stop> {
         let id = RequestId(self.next_request);
         self.next_request += 1;
         let segment = request.segment();
-        let acked_end = self.model.get(&segment).map_or(Offset::ZERO, Copy::acked_end);
-        self.say(|| format!("{id:?} {}", brief(&request)));
-        self.asked.insert(id, Asked { segment, request: request.clone(), acked_end });
+        let acked_end = self.model.get(&segment).map_or(Offset::ZERO, Replica::acked_end);
+        self.log(|| format!("{id:?} {}", describe_request(&request)));
+        self.pending.insert(id, PendingRequest { segment, request: request.clone(), acked_end });
         let mut out = Vec::new();
         self.store.request(self.now, id, request, &mut out);
-        // A burst is some requests; what it gathered flies with the next step of the disk at the latest.
+        // Skip some flushes so that requests form batches. The next disk step flushes them at the latest.
         if !id.0.is_multiple_of(3) {
             self.store.flush(self.now, &mut out);
         }
-        self.act(out)?;
+        self.perform_actions(out)?;
         Ok(id)
     }
 
-    /// Makes a request and runs the disk until it is answered.
+    /// Sends a request and runs the disk until the reply arrives.
     pub(super) fn call(&mut self, request: Request) -> Result<Reply, Stop> {
         let id = self.send(request)?;
         loop {
-            if let Some(reply) = self.answered.remove(&id) {
+            if let Some(reply) = self.replies.remove(&id) {
                 return Ok(reply);
             }
             if !self.step()? {
-                return Err(Violation::new("INV-5", format!("{id:?} was never answered")).into());
+                return Err(Violation::new("INV-5", format!("{id:?} never got a reply")).into());
             }
         }
     }
 
-    /// Runs one step of the disk; false when it has nothing to do.
+    /// Runs one disk step. Returns false if the disk is idle.
     pub(super) fn step(&mut self) -> Result<bool, Stop> {
         self.steps += 1;
-        ensure(self.steps < STEPS_MAX, "LIVENESS", || "the store never comes to rest".to_owned())?;
-        if let Some(left) = &mut self.crash_in {
-            if *left == 0 {
+        ensure(self.steps < STEPS_MAX, "LIVENESS", || "the store never becomes idle".to_owned())?;
+        if let Some(remaining) = &mut self.crash_in {
+            if *remaining == 0 {
                 return Err(Stop::Crash);
             }
-            *left -= 1;
+            *remaining -= 1;
         }
         let mut out = Vec::new();
         self.store.flush(self.now, &mut out);
-        self.act(out)?;
-        let took = self.disk.step();
-        if let Some(took) = took {
-            self.now = self.now.plus(took);
+        self.perform_actions(out)?;
+        let elapsed = self.disk.step();
+        if let Some(elapsed) = elapsed {
+            self.now = self.now.plus(elapsed);
         }
-        let mut any = took.is_some();
+        let mut progressed = elapsed.is_some();
         for line in self.disk.take_trace() {
-            self.say(|| format!("      {line}"));
+            self.log(|| format!("      {line}"));
         }
-        while let Some(completion) = self.disk.ready() {
-            any = true;
+        while let Some(completion) = self.disk.pop_completion() {
+            progressed = true;
             let mut out = Vec::new();
             self.store.complete(self.now, completion, &mut out);
-            self.act(out)?;
+            self.perform_actions(out)?;
         }
-        Ok(any)
+        Ok(progressed)
     }
 
-    /// Lets time pass without an append.
+    /// Advances time without an append.
     pub(super) fn tick(&mut self) -> Result<(), Stop> {
         self.now = self.now.plus(Duration::from_millis(1100));
         let mut out = Vec::new();
         self.store.tick(self.now, &mut out);
-        self.act(out)
+        self.perform_actions(out)
     }
 
-    fn act(&mut self, actions: Vec<Action>) -> Result<(), Stop> {
+    fn perform_actions(&mut self, actions: Vec<Action>) -> Result<(), Stop> {
         for action in actions {
             match action {
                 Action::Disk(job) => self.disk.submit(job),
@@ -288,42 +287,38 @@ impl World {
                     self.foreign_seen = foreign;
                 }
                 Action::StartFailed(error) => {
-                    let excused = self.model.values().any(|copy| copy.may_fail);
-                    ensure(excused, "START", || format!("no fault was ordered, and {error}"))?;
+                    let faulty = self.model.values().any(|replica| replica.may_fail);
+                    ensure(faulty, "START", || format!("startup failed without an injected fault: {error}"))?;
                     return Err(Stop::Crash);
                 }
-                Action::Notice(notice) => self.notice(&notice),
-                Action::Reply(id, reply) => self.reply(id, reply)?,
+                Action::LogEvent(log_event) => self.on_log_event(&log_event),
+                Action::Reply(id, reply) => self.on_reply(id, reply)?,
             }
         }
         Ok(())
     }
 
-    fn notice(&mut self, notice: &Notice) {
-        self.say(|| format!("   {notice:?}"));
+    fn on_log_event(&mut self, log_event: &LogEvent) {
+        self.log(|| format!("   {log_event:?}"));
     }
 
-    fn reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Stop> {
-        self.say(|| format!("   {id:?} -> {}", brief_reply(&reply)));
+    fn on_reply(&mut self, id: RequestId, reply: Reply) -> Result<(), Stop> {
+        self.log(|| format!("   {id:?} -> {}", describe_reply(&reply)));
         self.summary.replies += 1;
         self.summary.trace = self.summary.trace.rotate_left(5) ^ digest(&reply) ^ id.0;
-        let asked = self.asked.remove(&id);
-        let asked = asked.ok_or_else(|| Violation::new("INV-5", format!("a second answer to {id:?}")))?;
-        self.judge(&asked, &reply)?;
-        self.answered.insert(id, reply);
+        let pending = self.pending.remove(&id);
+        let pending = pending.ok_or_else(|| Violation::new("INV-5", format!("duplicate reply to {id:?}")))?;
+        self.check_reply(&pending, &reply)?;
+        self.replies.insert(id, reply);
         Ok(())
     }
 }
 
 fn digest(reply: &Reply) -> u64 {
-    u64::from(crc(format!("{reply:?}").as_bytes()))
+    crate::outcome::digest_values(reply)
 }
 
-fn crc(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
-}
-
-fn brief(request: &Request) -> String {
+fn describe_request(request: &Request) -> String {
     let segment = request.segment().seq.0;
     match request {
         Request::Append { epoch, batches, .. } => {
@@ -340,28 +335,18 @@ fn brief(request: &Request) -> String {
         Request::Fence { epoch, .. } => format!("s{segment} Fence epoch {epoch}"),
         Request::Seal { end, .. } => format!("s{segment} Seal at {end}"),
         Request::Rebuilt { .. } => format!("s{segment} Rebuilt"),
-        Request::Latch { .. } => format!("s{segment} Latch"),
+        Request::Quarantine { .. } => format!("s{segment} Quarantine"),
         Request::Verify { .. } => format!("s{segment} Verify"),
         Request::Delete { .. } => format!("s{segment} Delete"),
         Request::Inspect { .. } => format!("s{segment} Inspect"),
     }
 }
 
-fn brief_reply(reply: &Reply) -> String {
+fn describe_reply(reply: &Reply) -> String {
     match reply {
         Reply::Read(batches) => {
             format!("Read({} batches from {})", batches.len(), batches[0].header.base_offset)
         }
-        Reply::Created
-        | Reply::Appended { .. }
-        | Reply::Sought(_)
-        | Reply::Fenced(_)
-        | Reply::Rebuilt(_)
-        | Reply::Sealed(_)
-        | Reply::Latched
-        | Reply::Verified(_)
-        | Reply::Deleted
-        | Reply::Inspected(_)
-        | Reply::Failed(_) => format!("{reply:?}"),
+        _ => format!("{reply:?}"),
     }
 }

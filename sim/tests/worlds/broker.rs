@@ -1,12 +1,12 @@
-//! The node under seeds: a fast set on every build, the checker checked, and one seed in two processes.
+//! Tests of the `broker` world: fixed seeds, mutant detection and determinism.
 
-use broker::planted::Bug;
+use broker::mutants::Mutant;
 use malachi_sim::broker::{self as world, Options};
 
 use crate::common::seeds;
 
 #[test]
-fn two_thousand_seeds_keep_every_promise() {
+fn invariants_hold_for_2000_seeds() {
     let mut total = world::Summary::default();
     for seed in 0..2000 {
         match world::run(seed, Options::default()) {
@@ -14,89 +14,90 @@ fn two_thousand_seeds_keep_every_promise() {
             Err(failure) => panic!("{failure}"),
         }
     }
-    // So much happens in them that their silence means something.
-    assert!(total.lives > 3000 && total.acknowledged > 30_000, "{total:?}");
+    // Require enough activity for a pass to be meaningful.
+    assert!(total.boots > 3000 && total.acknowledged > 30_000, "{total:?}");
     assert!(total.delivered > 250_000 && total.commits > 40_000, "{total:?}");
-    assert!(total.changes > 3000 && total.unrelated > 5, "{total:?}");
+    assert!(total.range_changes > 3000 && total.unblocked_produces > 5, "{total:?}");
     assert!(total.orphans > 50, "{total:?}");
-    // And processes ended in the middle of what is promised to survive it.
-    let cuts = total.cuts;
-    assert!(cuts.in_birth > 100 && cuts.in_roll > 100, "{cuts:?}");
-    assert!(cuts.in_split > 100 && cuts.in_handover > 20, "{cuts:?}");
+    // Require crashes during each operation that must be crash safe.
+    let crashes = total.crash_points;
+    assert!(crashes.in_topic_creation > 100 && crashes.in_roll > 100, "{crashes:?}");
+    assert!(crashes.in_split > 100 && crashes.in_handover > 20, "{crashes:?}");
 }
 
-/// Seed 5792: a creation found the volume full, and was cleared away but for its mark. Seed 1928: the same, because the
-/// removal of the mark was a job of its own, which ran last.
+/// In seed 5792, a replica creation hit a full volume and the cleanup left its marker file behind. Seed 1928
+/// did the same, because removing the marker was a separate job that ran last.
 #[test]
-fn a_copy_that_never_was_is_not_told_as_lost() {
+fn failed_replica_creation_is_not_reported_as_data_loss() {
     for seed in [5792, 1928] {
         world::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
-/// Runs seeds with a bug put in until one fails; gives how many it took.
-fn seeds_until_found(bug: Bug, most: u64) -> u64 {
-    seeds::until_found(bug, most, |seed| {
-        world::run(seed, Options { bug: Some(bug), verbose: false }).is_err()
+/// Runs seeds with the mutant enabled until one fails, and returns how many ran.
+fn seeds_until_detected(mutant: Mutant, limit: u64) -> u64 {
+    seeds::until_detected(mutant, limit, |seed| {
+        world::run(seed, Options { mutant: Some(mutant), verbose: false }).is_err()
     })
 }
 
 #[test]
-fn every_planted_bug_is_found() {
-    // Several times what it took when the figures were written down, so that a change which makes the checker
-    // blind is seen, and one that merely reshuffles the seeds is not.
-    for (bug, most) in [
-        (Bug::AckEarly, 20),
-        (Bug::ReadUncommitted, 60),
-        (Bug::ResumeSegment, 20),
-        (Bug::SealShort, 20),
-        (Bug::LoseCommit, 20),
-        (Bug::SkipAtBoundary, 20),
-        (Bug::AnswerTwice, 20),
-        (Bug::AnswerOldest, 6000),
-        (Bug::PersistEarly, 60),
-        (Bug::ForgetWake, 100),
-        (Bug::ErrorIsEnd, 150),
-        (Bug::IgnoreFailure, 5000),
-        (Bug::CountLate, 200),
-        (Bug::SplitEarly, 2000),
-        (Bug::ForgetWaiting, 150),
-        (Bug::MergeOneSide, 100),
-        (Bug::ReadSiblings, 100),
-        (Bug::MergedUnfiltered, 300),
-        (Bug::KeylessElsewhere, 100),
-        (Bug::LeaveEarly, 100),
-        (Bug::IgnoreCredit, 250),
-        (Bug::CommitForOthers, 700),
-        (Bug::DeafToChildren, 150),
-        (Bug::ForgetFailedPart, 100),
-        (Bug::LeaveOwnerless, 500),
-        (Bug::TimeGoesBack, 250),
-        (Bug::KeepOrphans, 300),
-        (Bug::ComeBack, 2000),
-        (Bug::HoldAll, 5000),
-        (Bug::PushAhead, 300),
-        (Bug::KeepStreams, 300),
+fn every_mutant_is_detected() {
+    // Each limit is several times the measured seed count, so a weakened checker fails the test but a change
+    // that only reshuffles seeds does not.
+    for (mutant, limit) in [
+        (Mutant::AckEarly, 20),
+        (Mutant::ReadUncommitted, 60),
+        (Mutant::ResumeSegment, 20),
+        (Mutant::SealShort, 20),
+        (Mutant::LoseCommit, 20),
+        (Mutant::SkipAtBoundary, 20),
+        (Mutant::ReplyTwice, 20),
+        (Mutant::CompleteOldest, 6000),
+        (Mutant::PersistEarly, 60),
+        (Mutant::ForgetWake, 100),
+        (Mutant::ErrorIsEnd, 150),
+        (Mutant::IgnoreFailure, 5000),
+        (Mutant::CountLate, 200),
+        (Mutant::SplitEarly, 2000),
+        (Mutant::ForgetWaiting, 150),
+        (Mutant::MergeOneSide, 100),
+        (Mutant::ReadSiblings, 100),
+        (Mutant::MergedUnfiltered, 300),
+        (Mutant::KeylessWrongSpan, 100),
+        (Mutant::LeaveEarly, 100),
+        (Mutant::IgnoreCredit, 250),
+        (Mutant::CommitForOthers, 700),
+        (Mutant::MissChildWake, 150),
+        (Mutant::IgnoreFailedSubBatch, 100),
+        (Mutant::LeaveOwnerless, 500),
+        (Mutant::TimeGoesBack, 250),
+        (Mutant::KeepOrphans, 300),
+        (Mutant::RejoinAfterLeave, 2000),
+        (Mutant::BlockAllRanges, 5000),
+        (Mutant::PushAhead, 300),
+        (Mutant::KeepStreams, 300),
     ] {
-        let taken = seeds_until_found(bug, most);
-        assert!(taken <= most);
+        let taken = seeds_until_detected(mutant, limit);
+        assert!(taken <= limit);
     }
-    // One seed in thousands shows this one: `make bugs` goes all the way, this begins near where it was found.
-    let bug = Bug::LeaveStreaming;
-    seeds::until_found_in(bug, 5900..20_000, |seed| {
-        world::run(seed, Options { bug: Some(bug), verbose: false }).is_err()
+    // Only one seed in thousands detects this mutant, so start near a known one. `make mutants` runs the full
+    // search.
+    let mutant = Mutant::LeaveStreaming;
+    seeds::until_detected_in(mutant, 5900..20_000, |seed| {
+        world::run(seed, Options { mutant: Some(mutant), verbose: false }).is_err()
     });
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
-    seeds::one_trace_in_two_processes("broker", 40, 30);
+fn trace_is_deterministic_across_processes() {
+    seeds::assert_deterministic("broker", 40, 30);
 }
 
 #[test]
-fn a_failure_says_how_to_replay_it() {
-    let seed = seeds_until_found(Bug::SealShort, 20) - 1;
-    let options = Options { bug: Some(Bug::SealShort), verbose: false };
-    let told = || world::run(seed, options).expect_err("it was found").to_string();
-    seeds::says_how_to_replay("broker", seed, told);
+fn failure_includes_replay_command() {
+    let seed = seeds_until_detected(Mutant::SealShort, 20) - 1;
+    let options = Options { mutant: Some(Mutant::SealShort), verbose: false };
+    let message = || world::run(seed, options).expect_err("this seed detects the mutant").to_string();
+    seeds::assert_replayable("broker", seed, message);
 }

@@ -1,12 +1,12 @@
-//! Groups in whole clusters under seeds: a fast set on every build, the checker checked, and one seed in two processes.
+//! Tests of the `groups` world: fixed seeds, mutant detection and determinism.
 
-use broker::planted::Bug;
+use broker::mutants::Mutant;
 use malachi_sim::cluster::{Options, Summary, records};
 
 use crate::common::seeds;
 
 #[test]
-fn six_seeds_give_every_group_everything() {
+fn every_group_receives_every_record() {
     let mut total = Summary::default();
     for seed in 0..6 {
         match records::run_groups(seed, Options::default()) {
@@ -14,14 +14,14 @@ fn six_seeds_give_every_group_everything() {
             Err(failure) => panic!("{failure}"),
         }
     }
-    // So much happens in them that their silence means something.
-    assert!(total.given > 4000 && total.given_again > 50 && total.commits > 400, "{total:?}");
-    assert!(total.pushes > 200 && total.left > 20 && total.consumers_failed > 15, "{total:?}");
+    // Require enough activity for a pass to be meaningful.
+    assert!(total.delivered > 4000 && total.redelivered > 50 && total.commits > 400, "{total:?}");
+    assert!(total.pushes > 200 && total.members_left > 20 && total.consumer_errors > 15, "{total:?}");
 }
 
-/// What each of them found is in docs/simulation.md.
+/// Each of these seeds once exposed a bug.
 #[test]
-fn seeds_that_found_bugs_of_the_product_stay_clean() {
+fn regression_seeds_pass() {
     for seed in [
         6, 25, 105, 126, 145, 2012, 3172, 30_076, 51_006, 150_033, 150_049, 2_000_860, 3_001_120, 3_003_208,
         21_002_982, 33_010_109,
@@ -31,13 +31,13 @@ fn seeds_that_found_bugs_of_the_product_stay_clean() {
 }
 
 #[test]
-fn a_segment_that_is_begun_unlisted_is_noticed_before_it_takes_a_record() {
-    let options = Options { bug: Some(Bug::OpenUnlisted), ..Options::default() };
-    let failure = records::run_groups(33_010_109, options).expect_err("the bug is in");
+fn opening_an_unlisted_segment_is_detected_before_any_write() {
+    let options = Options { mutant: Some(Mutant::OpenDeleted), ..Options::default() };
+    let failure = records::run_groups(33_010_109, options).expect_err("this seed detects the mutant");
     assert!(failure.violation.detail.ends_with("its primary counts 1"), "{failure}");
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
-    seeds::one_trace_in_two_processes("groups", 3, 1);
+fn trace_is_deterministic_across_processes() {
+    seeds::assert_deterministic("groups", 3, 1);
 }

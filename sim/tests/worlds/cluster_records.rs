@@ -1,13 +1,13 @@
-//! Records in whole clusters under seeds: a fast set on every build, the checker checked, and one seed in two processes.
+//! Tests of the `records` world: fixed seeds, scenarios, mutant detection and determinism.
 
-use broker::planted::Bug;
-use malachi_sim::cluster::least::least;
+use broker::mutants::Mutant;
+use malachi_sim::cluster::shrink::shrink;
 use malachi_sim::cluster::{Options, Summary, records};
 
 use crate::common::seeds;
 
 #[test]
-fn twelve_seeds_lose_no_record() {
+fn no_record_is_lost_in_12_seeds() {
     let mut total = Summary::default();
     for seed in 5..17 {
         match records::run(seed, Options::default()) {
@@ -15,15 +15,15 @@ fn twelve_seeds_lose_no_record() {
             Err(failure) => panic!("{failure}"),
         }
     }
-    // So much happens in them that their silence means something.
+    // Require enough activity for a pass to be meaningful.
     assert!(total.records_acknowledged > 5000 && total.records_read > 25_000, "{total:?}");
     assert!(total.records_unknown > 100 && total.audits > 400, "{total:?}");
-    assert!(total.damaged > 1 && total.cuts > 15 && total.partitions > 15, "{total:?}");
+    assert!(total.damaged > 1 && total.power_losses > 15 && total.partitions > 15, "{total:?}");
 }
 
-/// What each of them found is in docs/simulation.md.
+/// Each of these seeds once exposed a bug.
 #[test]
-fn seeds_that_found_bugs_of_the_product_stay_clean() {
+fn regression_seeds_pass() {
     for seed in [
         0, 3, 4, 12, 34, 51, 71, 114, 175, 3128, 20005, 100_147, 120_039, 130_072, 140_049, 9_000_524,
         14_001_293, 21_002_234,
@@ -33,124 +33,128 @@ fn seeds_that_found_bugs_of_the_product_stay_clean() {
 }
 
 #[test]
-fn while_one_copy_lags_and_another_is_gone_nothing_acknowledged_is_lost() {
+fn acked_records_survive_lagging_and_deleted_replicas() {
     for seed in 0..20 {
-        let told = records::stories::one_lags_one_is_deleted(seed, Options::default());
-        told.unwrap_or_else(|failure| panic!("{failure}"));
+        let result = records::scenarios::lagging_and_deleted_replicas(seed, Options::default());
+        result.unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
 #[test]
-fn while_one_copy_lags_and_another_is_made_anew_nothing_acknowledged_is_lost() {
+fn acked_records_survive_lagging_and_rebuilding_replicas() {
     for seed in 0..6 {
-        let told = records::stories::one_lags_one_is_made_anew(seed, Options::default());
-        told.unwrap_or_else(|failure| panic!("{failure}"));
+        let result = records::scenarios::lagging_and_rebuilding_replicas(seed, Options::default());
+        result.unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
 #[test]
-fn a_copy_that_is_being_made_anew_is_no_answer() {
-    let options = Options { bug: Some(Bug::CountRebuilding), ..Options::default() };
-    let told = |seed| records::stories::one_lags_one_is_made_anew(seed, options).err();
-    let fails = |seed| told(seed).is_some_and(|failure| failure.violation.invariant != "STORY");
-    seeds::until_found(Bug::CountRebuilding, 6, fails);
+fn counting_a_rebuilding_replica_is_detected() {
+    let options = Options { mutant: Some(Mutant::CountRebuilding), ..Options::default() };
+    let failure_of = |seed| records::scenarios::lagging_and_rebuilding_replicas(seed, options).err();
+    let fails = |seed| failure_of(seed).is_some_and(|failure| failure.violation.invariant != "SCENARIO");
+    seeds::until_detected(Mutant::CountRebuilding, 6, fails);
 }
 
 #[test]
-fn while_one_copy_lags_and_another_is_rotten_nothing_acknowledged_is_lost() {
+fn acked_records_survive_lagging_and_corrupt_replicas() {
     for seed in 0..6 {
-        let told = records::stories::one_lags_one_is_rotten(seed, Options::default());
-        told.unwrap_or_else(|failure| panic!("{failure}"));
+        let result = records::scenarios::lagging_and_corrupt_replicas(seed, Options::default());
+        result.unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
 #[test]
-fn a_copy_that_is_out_of_service_is_no_answer() {
-    let options = Options { bug: Some(Bug::CountLatched), ..Options::default() };
-    let told = |seed| records::stories::one_lags_one_is_rotten(seed, options).err();
-    let fails = |seed| told(seed).is_some_and(|failure| failure.violation.invariant != "STORY");
-    seeds::until_found(Bug::CountLatched, 6, fails);
+fn counting_a_quarantined_replica_is_detected() {
+    let options = Options { mutant: Some(Mutant::CountQuarantined), ..Options::default() };
+    let failure_of = |seed| records::scenarios::lagging_and_corrupt_replicas(seed, options).err();
+    let fails = |seed| failure_of(seed).is_some_and(|failure| failure.violation.invariant != "SCENARIO");
+    seeds::until_detected(Mutant::CountQuarantined, 6, fails);
 }
 
 #[test]
-fn a_primary_that_was_cut_off_does_not_begin_again_what_ended() {
+fn stale_primary_does_not_reopen_a_sealed_segment() {
     // In these seeds the next segment is prepared, so that it is open and empty for a while.
     for seed in (1..24).step_by(4) {
-        let told = records::stories::one_comes_back_to_what_ended_empty(seed, Options::default());
-        told.unwrap_or_else(|failure| panic!("{failure}"));
+        let result = records::scenarios::stale_primary_of_empty_segment(seed, Options::default());
+        result.unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
 #[test]
-fn a_copy_that_is_made_again_behind_its_end_loses_records() {
-    let options = Options { bug: Some(Bug::CreateEnded), ..Options::default() };
-    let told = |seed| records::stories::one_comes_back_to_what_ended_empty(seed, options).err();
-    let fails = |seed| told(4 * seed + 1).is_some_and(|failure| failure.violation.invariant != "STORY");
-    seeds::until_found(Bug::CreateEnded, 6, fails);
+fn recreating_a_sealed_segment_is_detected() {
+    let options = Options { mutant: Some(Mutant::RecreateSealed), ..Options::default() };
+    let failure_of = |seed| records::scenarios::stale_primary_of_empty_segment(seed, options).err();
+    let fails =
+        |seed| failure_of(4 * seed + 1).is_some_and(|failure| failure.violation.invariant != "SCENARIO");
+    seeds::until_detected(Mutant::RecreateSealed, 6, fails);
 }
 
 #[test]
-fn a_copy_of_a_topic_that_its_node_has_not_heard_of_stays() {
+fn replica_of_unknown_topic_is_kept() {
     for seed in 0..6 {
-        let told = records::stories::one_is_given_what_it_has_not_heard_of(seed, Options::default());
-        told.unwrap_or_else(|failure| panic!("{failure}"));
+        let result = records::scenarios::replica_of_unknown_topic(seed, Options::default());
+        result.unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
 #[test]
-fn tables_that_may_be_old_are_no_ground_to_remove_copies() {
-    let options = Options { bug: Some(Bug::SweepCached), ..Options::default() };
-    let told = |seed| records::stories::one_is_given_what_it_has_not_heard_of(seed, options).err();
-    let fails = |seed| told(seed).is_some_and(|failure| failure.violation.invariant != "STORY");
-    seeds::until_found(Bug::SweepCached, 6, fails);
+fn orphan_collection_on_stale_metadata_is_detected() {
+    let options = Options { mutant: Some(Mutant::SweepCached), ..Options::default() };
+    let failure_of = |seed| records::scenarios::replica_of_unknown_topic(seed, options).err();
+    let fails = |seed| failure_of(seed).is_some_and(|failure| failure.violation.invariant != "SCENARIO");
+    seeds::until_detected(Mutant::SweepCached, 6, fails);
 }
 
 #[test]
-fn a_copy_that_cannot_be_made_where_it_was_is_made_elsewhere() {
-    let story = records::stories::one_has_no_room_for_what_it_lost;
+fn repair_moves_replica_off_a_full_volume() {
+    let scenario = records::scenarios::repair_on_full_volume;
     for seed in 0..3 {
-        story(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+        scenario(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
-    let told = story(0, Options { bug: Some(Bug::KeepFailing), ..Options::default() });
-    assert!(told.is_err_and(|failure| failure.to_string().contains("stays with two copies")));
+    let result = scenario(0, Options { mutant: Some(Mutant::KeepFailing), ..Options::default() });
+    let message = result.expect_err("this seed detects the mutant").to_string();
+    assert!(message.contains("still has only two replicas"), "{message}");
+    assert!(message.ends_with("make sim WORLD=scenario SEED=0 SCENARIO=repair-on-full-volume"), "{message}");
 }
 
 #[test]
-fn every_planted_bug_of_replication_is_found() {
-    // Several times what it took when the figures were written down.
-    for (bug, seeds) in [
-        (Bug::AckUnreplicated, 5..15),
-        (Bug::CountPrimaryTwice, 5..15),
-        (Bug::ResumeSegment, 5..15),
-        (Bug::SealShortest, 0..15),
-        (Bug::TrimBelowSeal, 0..15),
-        (Bug::ReadPastCommitted, 0..60),
-        (Bug::DeleteBeforeCommit, 0..60),
-        (Bug::NeverSpread, 0..120),
-        (Bug::ForgetProducers, 3..30),
-        (Bug::AcceptForgotten, 3..30),
-        (Bug::ForgetParents, 0..60),
-        (Bug::EchoEarly, 0..60),
-        (Bug::EchoSealed, 0..60),
-        (Bug::Overtake, 0..60),
+fn every_replication_mutant_is_detected() {
+    // Each limit is several times the measured seed count.
+    for (mutant, seeds) in [
+        (Mutant::AckUnreplicated, 5..15),
+        (Mutant::CountPrimaryTwice, 5..15),
+        (Mutant::ResumeSegment, 5..15),
+        (Mutant::SealShortest, 0..15),
+        (Mutant::TrimBelowSeal, 0..15),
+        (Mutant::ReadPastCommitted, 0..60),
+        (Mutant::DeleteBeforeCommit, 0..60),
+        (Mutant::NeverSpread, 0..120),
+        (Mutant::ForgetProducers, 3..30),
+        (Mutant::AcceptForgotten, 3..30),
+        (Mutant::ForgetParents, 0..60),
+        (Mutant::AckDuplicateEarly, 0..60),
+        (Mutant::AckSealedDuplicate, 0..60),
+        (Mutant::AppendOutOfOrder, 0..60),
     ] {
-        let options = Options { bug: Some(bug), ..Options::default() };
-        seeds::until_found_in(bug, seeds, |seed| records::run(seed, options).is_err());
+        let options = Options { mutant: Some(mutant), ..Options::default() };
+        seeds::until_detected_in(mutant, seeds, |seed| records::run(seed, options).is_err());
     }
 }
 
 #[test]
-fn the_least_of_a_failing_seed_fails_the_same_way() {
-    let options = Options { bug: Some(Bug::AckUnreplicated), ..Options::default() };
-    let whole = records::run(5, options).expect_err("it was found");
-    let (part, failure) = least(5, options, records::run).expect("it fails");
-    assert_eq!(failure.violation.invariant, whole.violation.invariant);
-    assert!(part.to_string().contains("--without plots"), "{part}");
-    let again = records::run(5, Options { part, ..options }).expect_err("it is replayed by its part");
-    assert_eq!(again.to_string(), failure.to_string());
+fn shrunk_run_violates_the_same_invariant() {
+    let options = Options { mutant: Some(Mutant::AckUnreplicated), ..Options::default() };
+    let original = records::run(5, options).expect_err("this seed detects the mutant");
+    let (scope, failure) = shrink(5, options, records::run).expect("the seed fails");
+    assert_eq!(failure.violation.invariant, original.violation.invariant);
+    assert!(scope.to_string().contains("--without targeted"), "{scope}");
+    let replayed =
+        records::run(5, Options { scope, ..options }).expect_err("the shrunk scope reproduces the failure");
+    assert_eq!(replayed.to_string(), failure.to_string());
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
-    seeds::one_trace_in_two_processes("records", 5, 2);
+fn trace_is_deterministic_across_processes() {
+    seeds::assert_deterministic("records", 5, 2);
 }

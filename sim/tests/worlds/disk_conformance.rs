@@ -1,8 +1,8 @@
-//! The simulated disk against the contract, with a process end and with a power loss between two openings.
+//! Runs the `Disk` conformance suite on the simulated disk, reopening it after a kill and after a power loss.
 
 use malachi_sim::disk::{Faults, SimDisk};
 
-mod process_end {
+mod process_kill {
     use super::{Faults, SimDisk};
 
     storage::disk_conformance!(SimDisk::new(1, Faults::none()), |mut disk: SimDisk| {
@@ -26,31 +26,31 @@ mod many_schedules {
 
     use malachi_sim::disk::{Faults, SimDisk};
     use storage::disk::conformance::{
-        Lab, a_failed_file_in_shared_syncs, jobs_complete_in_order, later_writes_win,
-        only_chores_are_overtaken, reading_jobs_beside_writing_jobs, shared_syncs_over_several_files,
+        Fixture, failure_in_group_commit_is_isolated, jobs_complete_in_order, later_writes_win,
+        only_metadata_jobs_are_bypassed, reads_run_concurrently_with_writes, shared_syncs_over_several_files,
     };
     use storage::disk::{Disk, FileId, Job, JobId, Step};
 
-    fn over_seeds(case: fn(&mut Lab<SimDisk>)) {
+    fn over_seeds(case: fn(&mut Fixture<SimDisk>)) {
         for seed in 0..50 {
-            case(&mut Lab::new(SimDisk::new(seed, Faults::none()), |disk| disk));
+            case(&mut Fixture::new(SimDisk::new(seed, Faults::none()), |disk| disk));
         }
     }
 
     #[test]
-    fn of_ordered_jobs() {
+    fn ordered_jobs() {
         over_seeds(jobs_complete_in_order);
         over_seeds(later_writes_win);
     }
 
     #[test]
-    fn of_chores() {
-        over_seeds(only_chores_are_overtaken);
+    fn metadata_jobs() {
+        over_seeds(only_metadata_jobs_are_bypassed);
     }
 
-    /// Else no world would ever meet it.
+    /// Otherwise no simulation would exercise bypassing.
     #[test]
-    fn in_some_of_them_a_chore_is_overtaken() {
+    fn some_schedule_bypasses_a_metadata_job() {
         let first_completed = |seed| {
             let mut disk = SimDisk::new(seed, Faults::none());
             disk.submit(Job { id: JobId(0), steps: vec![Step::SyncDir(None)] });
@@ -61,13 +61,13 @@ mod many_schedules {
     }
 
     #[test]
-    fn of_shared_syncs() {
-        over_seeds(a_failed_file_in_shared_syncs);
+    fn shared_syncs() {
+        over_seeds(failure_in_group_commit_is_isolated);
         over_seeds(shared_syncs_over_several_files);
     }
 
     #[test]
-    fn of_readers() {
-        over_seeds(reading_jobs_beside_writing_jobs);
+    fn concurrent_readers() {
+        over_seeds(reads_run_concurrently_with_writes);
     }
 }

@@ -1,36 +1,39 @@
-//! Failing, full, read-only, rotten and lying disks.
+//! Fault injection in the simulated disk: I/O errors, full and read-only volumes, corruption and contract
+//! violations.
 
-use malachi_sim::disk::{Chance, Class, Faults, Found, Injection, Lies, NODE_BYTES, Side, SimDisk};
+use malachi_sim::disk::{
+    Chance, ContractViolations, EntryKind, Faults, INODE_BYTES, Injection, Layer, SimDisk, StepClass,
+};
 use storage::disk::{ErrorKind, FileId, Output, Step};
 
-use crate::common::{Run, below, name, top, write};
+use crate::common::{DiskHarness, name, path_in, root_path, write};
 
-fn healthy(seed: u64) -> Run {
-    Run::new(SimDisk::new(seed, Faults::none()))
+fn healthy(seed: u64) -> DiskHarness {
+    DiskHarness::new(SimDisk::new(seed, Faults::none()))
 }
 
-impl Run {
+impl DiskHarness {
     #[track_caller]
-    fn fails(&mut self, kind: ErrorKind, step: usize, steps: Vec<Step>) {
+    fn assert_fails(&mut self, kind: ErrorKind, step: usize, steps: Vec<Step>) {
         let error = self.run(steps).expect_err("the job cannot succeed");
         assert_eq!((error.kind, error.step), (kind, step), "{error}");
     }
 
     #[track_caller]
     fn length(&self, path: &str) -> usize {
-        self.disk.bytes(path, Side::View).expect("the file is there").len()
+        self.disk.bytes(path, Layer::Cached).expect("the file is there").len()
     }
 }
 
-/// Four jobs that the schedule may put under one sync, the sync failing: each hears of it.
+/// The scheduler may put all four jobs under the one fsync that fails.
 #[test]
-fn a_failed_sync_fails_every_job_it_was_for() {
+fn failed_sync_fails_every_job_that_shares_it() {
     let mut shared = 0;
     for seed in 0..100 {
         let mut run = healthy(seed);
-        let file = run.create(&top("f"), b"");
-        run.done(vec![Step::SyncDir(None)]);
-        run.disk.inject(Injection::next(Class::Sync, ErrorKind::Io));
+        let file = run.create(&root_path("f"), b"");
+        run.run_ok(vec![Step::SyncDir(None)]);
+        run.disk.inject(Injection::next(StepClass::Sync, ErrorKind::Io));
         let ids: Vec<_> =
             (0..4).map(|at| run.submit(vec![write(file, at, b"x"), Step::Sync(file)])).collect();
         let mut kinds = Vec::new();
@@ -46,45 +49,45 @@ fn a_failed_sync_fails_every_job_it_was_for() {
     assert!((1..100).contains(&shared), "some seeds share one sync among all four, some do not: {shared}");
 }
 
-/// Fsync that failed: the pages are gone, and neither another try nor another id makes them durable.
+/// A failed fsync drops the dirty pages. Neither a retry nor another handle can make them durable.
 #[test]
-fn a_failed_sync_is_never_retried_into_success() {
-    let (mut lost, mut kept, mut cache_lied) = (0, 0, 0);
+fn failed_sync_cannot_be_retried() {
+    let (mut lost, mut kept, mut cache_diverged) = (0, 0, 0);
     for seed in 0..200 {
         let mut run = healthy(seed);
-        let file = run.create(&top("f"), b"old");
-        let other = run.open(&top("f"));
-        run.done(vec![Step::Sync(file), Step::SyncDir(None), write(file, 0, b"new")]);
-        run.disk.inject(Injection::next(Class::Sync, ErrorKind::Io));
-        run.fails(ErrorKind::Io, 0, vec![Step::Sync(file)]);
-        run.fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
-        run.fails(ErrorKind::Poisoned, 0, vec![write(file, 0, b"NEW")]);
-        run.fails(ErrorKind::Io, 0, vec![Step::Sync(other)]);
-        run.fails(ErrorKind::Poisoned, 0, vec![Step::Sync(other)]);
-        let seen = run.read(file);
-        run.done(vec![Step::Close(file)]);
-        let file = run.open(&top("f"));
-        let held = run.read(file);
-        assert_eq!(Some(&held[..]), run.disk.bytes("f", Side::Platter), "seed {seed}");
-        run.done(vec![Step::Sync(file)]);
+        let file = run.create(&root_path("f"), b"old");
+        let other = run.open(&root_path("f"));
+        run.run_ok(vec![Step::Sync(file), Step::SyncDir(None), write(file, 0, b"new")]);
+        run.disk.inject(Injection::next(StepClass::Sync, ErrorKind::Io));
+        run.assert_fails(ErrorKind::Io, 0, vec![Step::Sync(file)]);
+        run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
+        run.assert_fails(ErrorKind::Poisoned, 0, vec![write(file, 0, b"NEW")]);
+        run.assert_fails(ErrorKind::Io, 0, vec![Step::Sync(other)]);
+        run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::Sync(other)]);
+        let cached = run.read(file);
+        run.run_ok(vec![Step::Close(file)]);
+        let file = run.open(&root_path("f"));
+        let durable = run.read(file);
+        assert_eq!(Some(&durable[..]), run.disk.bytes("f", Layer::Durable), "seed {seed}");
+        run.run_ok(vec![Step::Sync(file)]);
         run.disk.crash();
-        assert_eq!(run.disk.bytes("f", Side::View), Some(&held[..]), "seed {seed}");
-        lost += usize::from(held == "old");
-        kept += usize::from(held == "new");
-        cache_lied += usize::from(seen != held);
+        assert_eq!(run.disk.bytes("f", Layer::Cached), Some(&durable[..]), "seed {seed}");
+        lost += usize::from(durable == "old");
+        kept += usize::from(durable == "new");
+        cache_diverged += usize::from(cached != durable);
     }
-    assert!(lost > 0 && kept > 0 && cache_lied > 0, "{lost} {kept} {cache_lied}");
+    assert!(lost > 0 && kept > 0 && cache_diverged > 0, "{lost} {kept} {cache_diverged}");
 }
 
 #[test]
-fn a_failed_write_has_done_any_part_of_its_work() {
+fn failed_write_may_apply_any_prefix() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..100 {
         let mut run = healthy(seed);
-        let file = run.create(&top("f"), b"");
-        run.disk.inject(Injection::next(Class::Write, ErrorKind::Io));
-        run.fails(ErrorKind::Io, 0, vec![write(file, 0, b"abcd"), Step::Sync(file)]);
-        run.fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
+        let file = run.create(&root_path("f"), b"");
+        run.disk.inject(Injection::next(StepClass::Write, ErrorKind::Io));
+        run.assert_fails(ErrorKind::Io, 0, vec![write(file, 0, b"abcd"), Step::Sync(file)]);
+        run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
         lengths.insert(run.length("f"));
         assert!(b"abcd".starts_with(&run.read(file)), "reading stays possible");
     }
@@ -94,192 +97,197 @@ fn a_failed_write_has_done_any_part_of_its_work() {
 #[test]
 fn a_failed_read_poisons_nothing() {
     let mut run = healthy(1);
-    let file = run.create(&top("f"), b"abc");
-    run.disk.inject(Injection { path: Some(top("f")), ..Injection::next(Class::Read, ErrorKind::Io) });
-    run.fails(ErrorKind::Io, 0, vec![Step::Read { file, at: 0, len: 3 }]);
+    let file = run.create(&root_path("f"), b"abc");
+    run.disk
+        .inject(Injection { path: Some(root_path("f")), ..Injection::next(StepClass::Read, ErrorKind::Io) });
+    run.assert_fails(ErrorKind::Io, 0, vec![Step::Read { file, at: 0, len: 3 }]);
     assert_eq!(run.read(file), "abc");
-    run.done(vec![write(file, 0, b"A"), Step::Sync(file)]);
+    run.run_ok(vec![write(file, 0, b"A"), Step::Sync(file)]);
 }
 
 #[test]
-fn an_injection_waits_for_its_step() {
+fn injection_fires_only_on_the_matching_step() {
     let mut run = healthy(1);
-    let (a, b) = (run.create(&top("a"), b""), run.create(&top("b"), b""));
-    let injection =
-        Injection { path: Some(top("b")), skip: 1, ..Injection::next(Class::Sync, ErrorKind::Full) };
+    let (a, b) = (run.create(&root_path("a"), b""), run.create(&root_path("b"), b""));
+    let injection = Injection {
+        path: Some(root_path("b")),
+        skip: 1,
+        ..Injection::next(StepClass::Sync, ErrorKind::Full)
+    };
     run.disk.inject(injection);
-    run.done(vec![Step::Sync(a), Step::Sync(b), Step::Sync(a)]);
-    run.fails(ErrorKind::Full, 1, vec![Step::Sync(a), Step::Sync(b)]);
-    let b = run.open(&top("b"));
-    run.done(vec![Step::Sync(b)]);
-    run.disk.inject(Injection { times: u32::MAX, ..Injection::next(Class::SyncDir, ErrorKind::Io) });
-    run.fails(ErrorKind::Io, 0, vec![Step::SyncDir(None)]);
+    run.run_ok(vec![Step::Sync(a), Step::Sync(b), Step::Sync(a)]);
+    run.assert_fails(ErrorKind::Full, 1, vec![Step::Sync(a), Step::Sync(b)]);
+    let b = run.open(&root_path("b"));
+    run.run_ok(vec![Step::Sync(b)]);
+    run.disk.inject(Injection { times: u32::MAX, ..Injection::next(StepClass::SyncDir, ErrorKind::Io) });
+    run.assert_fails(ErrorKind::Io, 0, vec![Step::SyncDir(None)]);
     run.disk.clear_injections();
-    run.fails(ErrorKind::Poisoned, 0, vec![Step::SyncDir(None)]);
+    run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::SyncDir(None)]);
     run.disk.kill();
-    run.done(vec![Step::SyncDir(None)]);
+    run.run_ok(vec![Step::SyncDir(None)]);
 }
 
-/// A full volume takes what fits, refuses the rest, and works again once something was removed.
+/// A write to a nearly full volume stores what fits and then fails.
 #[test]
-fn a_full_volume_is_full_until_something_goes() {
+fn full_volume_recovers_after_a_removal() {
     let mut run = healthy(1);
-    run.disk.faults_mut().capacity_bytes = Some(3 * NODE_BYTES + 1000);
-    let (a, b) = (run.create(&top("a"), &[1; 600]), run.create(&top("b"), b""));
-    run.done(vec![Step::Sync(a), Step::Sync(b), Step::SyncDir(None)]);
-    run.fails(ErrorKind::Full, 0, vec![write(b, 0, &[2; 500]), Step::Sync(b)]);
+    run.disk.faults_mut().capacity_bytes = Some(3 * INODE_BYTES + 1000);
+    let (a, b) = (run.create(&root_path("a"), &[1; 600]), run.create(&root_path("b"), b""));
+    run.run_ok(vec![Step::Sync(a), Step::Sync(b), Step::SyncDir(None)]);
+    run.assert_fails(ErrorKind::Full, 0, vec![write(b, 0, &[2; 500]), Step::Sync(b)]);
     assert_eq!(run.length("b"), 400, "what fits is written");
-    run.done(vec![write(a, 0, &[3; 600]), Step::Sync(a)]);
-    run.fails(ErrorKind::Poisoned, 0, vec![Step::Sync(b)]);
-    run.fails(ErrorKind::Full, 0, vec![Step::Create { file: FileId(900), path: top("c") }]);
-    run.fails(ErrorKind::Full, 0, vec![Step::CreateDir(name("d"))]);
-    run.done(vec![Step::Close(a), Step::Remove(top("a")), Step::SyncDir(None), Step::Close(b)]);
-    let b = run.open(&top("b"));
-    run.done(vec![write(b, 0, &[2; 500]), Step::Sync(b)]);
+    run.run_ok(vec![write(a, 0, &[3; 600]), Step::Sync(a)]);
+    run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::Sync(b)]);
+    run.assert_fails(ErrorKind::Full, 0, vec![Step::Create { file: FileId(900), path: root_path("c") }]);
+    run.assert_fails(ErrorKind::Full, 0, vec![Step::CreateDir(name("d"))]);
+    run.run_ok(vec![Step::Close(a), Step::Remove(root_path("a")), Step::SyncDir(None), Step::Close(b)]);
+    let b = run.open(&root_path("b"));
+    run.run_ok(vec![write(b, 0, &[2; 500]), Step::Sync(b)]);
     assert_eq!(run.length("b"), 500);
 }
 
 #[test]
 fn a_read_only_volume_can_be_read() {
     let mut run = healthy(1);
-    let file = run.create(&top("f"), b"abc");
-    run.done(vec![Step::Sync(file), Step::SyncDir(None)]);
+    let file = run.create(&root_path("f"), b"abc");
+    run.run_ok(vec![Step::Sync(file), Step::SyncDir(None)]);
     run.disk.set_read_only(true);
-    run.fails(ErrorKind::ReadOnly, 0, vec![write(file, 0, b"x")]);
-    run.fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
+    run.assert_fails(ErrorKind::ReadOnly, 0, vec![write(file, 0, b"x")]);
+    run.assert_fails(ErrorKind::Poisoned, 0, vec![Step::Sync(file)]);
     for step in [
         Step::CreateDir(name("d")),
-        Step::Create { file: FileId(900), path: top("g") },
-        Step::Rename { from: top("f"), to: top("g") },
-        Step::Remove(top("f")),
+        Step::Create { file: FileId(900), path: root_path("g") },
+        Step::Rename { from: root_path("f"), to: root_path("g") },
+        Step::Remove(root_path("f")),
     ] {
-        run.fails(ErrorKind::ReadOnly, 0, vec![step]);
+        run.assert_fails(ErrorKind::ReadOnly, 0, vec![step]);
     }
-    let file = run.open(&top("f"));
+    let file = run.open(&root_path("f"));
     assert_eq!(run.read(file), "abc");
     run.disk.set_read_only(false);
-    run.done(vec![write(file, 0, b"x"), Step::Sync(file)]);
+    run.run_ok(vec![write(file, 0, b"x"), Step::Sync(file)]);
 }
 
-/// Every random fault strikes sometimes, and never a step of another class.
 #[test]
-fn random_faults_strike_their_own_steps() {
+fn random_faults_hit_only_their_step_class() {
     let often = Chance::one_in(4);
     let steps = |file| {
         [
-            (Class::Read, Step::Read { file, at: 0, len: 3 }),
-            (Class::Write, write(file, 0, b"x")),
-            (Class::Write, Step::Truncate { file, len: 2 }),
-            (Class::Sync, Step::Sync(file)),
-            (Class::Name, Step::CreateDir(name("d"))),
-            (Class::List, Step::List(None)),
+            (StepClass::Read, Step::Read { file, at: 0, len: 3 }),
+            (StepClass::Write, write(file, 0, b"x")),
+            (StepClass::Write, Step::Truncate { file, len: 2 }),
+            (StepClass::Sync, Step::Sync(file)),
+            (StepClass::Namespace, Step::CreateDir(name("d"))),
+            (StepClass::List, Step::List(None)),
         ]
     };
-    for class in [Class::Read, Class::Write, Class::Sync, Class::Name] {
-        let mut struck = 0;
+    for class in [StepClass::Read, StepClass::Write, StepClass::Sync, StepClass::Namespace] {
+        let mut failures = 0;
         for seed in 0..100 {
-            for (of, step) in steps(FileId(101)) {
+            for (step_class, step) in steps(FileId(101)) {
                 let mut run = healthy(seed);
-                run.create(&top("f"), b"abc");
+                run.create(&root_path("f"), b"abc");
                 let faults = run.disk.faults_mut();
                 match class {
-                    Class::Read => faults.read_error = often,
-                    Class::Write => faults.write_error = often,
-                    Class::Sync => faults.sync_error = often,
-                    Class::SyncDir | Class::Open | Class::Name | Class::List => faults.name_error = often,
+                    StepClass::Read => faults.read_error = often,
+                    StepClass::Write => faults.write_error = often,
+                    StepClass::Sync => faults.sync_error = often,
+                    StepClass::SyncDir | StepClass::Open | StepClass::Namespace | StepClass::List => {
+                        faults.namespace_error = often
+                    }
                 }
                 let failed = run.run(vec![step]).is_err();
-                let expected = of == class || (of, class) == (Class::List, Class::Name);
-                assert!(!failed || expected, "{of:?} failed by a fault of {class:?}");
-                struck += usize::from(failed);
+                let expected =
+                    step_class == class || (step_class, class) == (StepClass::List, StepClass::Namespace);
+                assert!(!failed || expected, "{step_class:?} failed due to a {class:?} fault");
+                failures += usize::from(failed);
             }
         }
-        assert!(struck > 5, "{class:?} struck {struck} times");
+        assert!(failures > 5, "{class:?} failed {failures} times");
     }
 }
 
 #[test]
-fn damage_changes_what_it_says_and_stays() {
+fn out_of_band_damage_is_exact_and_durable() {
     let mut run = healthy(1);
-    run.done(vec![Step::CreateDir(name("d")), Step::SyncDir(None)]);
-    let file = run.create(&below("d", "f"), &[0; 100]);
-    run.done(vec![Step::Sync(file), Step::SyncDir(Some(name("d")))]);
-    assert!(run.disk.flip_bit(&below("d", "f"), 7, 3));
-    assert!(!run.disk.flip_bit(&below("d", "f"), 100, 0), "past the end");
-    assert!(!run.disk.flip_bit(&top("f"), 0, 0), "no such file");
+    run.run_ok(vec![Step::CreateDir(name("d")), Step::SyncDir(None)]);
+    let file = run.create(&path_in("d", "f"), &[0; 100]);
+    run.run_ok(vec![Step::Sync(file), Step::SyncDir(Some(name("d")))]);
+    assert!(run.disk.flip_bit(&path_in("d", "f"), 7, 3));
+    assert!(!run.disk.flip_bit(&path_in("d", "f"), 100, 0), "past the end");
+    assert!(!run.disk.flip_bit(&root_path("f"), 0, 0), "no such file");
     assert_eq!(run.read(file)[7], 8);
     let flip = run.disk.flip_random_durable(|path| path.ends_with("/f")).expect("one file has bytes");
     assert_eq!(flip.path, "d/f");
     assert_eq!(run.disk.flip_random_durable(|path| path == "g"), None);
-    assert!(run.disk.cut_file("d/f", 50));
-    assert!(run.disk.plant_file("d/Foreign Name", b"?".to_vec()));
-    assert!(!run.disk.plant_file("missing/f", Vec::new()));
-    run.disk.plant_dir("lost+found");
+    assert!(run.disk.truncate_file("d/f", 50));
+    assert!(run.disk.put_file("d/Foreign Name", b"?".to_vec()));
+    assert!(!run.disk.put_file("missing/f", Vec::new()));
+    run.disk.put_dir("lost+found");
     run.disk.crash();
     assert_eq!(run.length("d/f"), 50);
     assert_eq!(run.names(), "d d/Foreign Name d/f lost+found");
-    run.disk.uproot("d");
+    run.disk.remove_all("d");
     assert_eq!(
-        run.disk.list(Side::Platter).into_iter().collect::<Vec<_>>(),
-        [("lost+found".into(), Found::Dir)]
+        run.disk.list(Layer::Durable).into_iter().collect::<Vec<_>>(),
+        [("lost+found".into(), EntryKind::Dir)]
     );
     run.disk.wipe();
     assert_eq!(run.names(), "");
-    run.create(&top("f"), b"works");
+    run.create(&root_path("f"), b"works");
 }
 
-/// Bytes in the cache that are newer than the platter's overwrite rot below them.
 #[test]
-fn a_newer_write_heals_rot() {
+fn newer_write_overwrites_corruption() {
     let mut run = healthy(1);
-    let file = run.create(&top("f"), b"old");
-    run.done(vec![Step::Sync(file), Step::SyncDir(None), write(file, 0, b"new")]);
-    assert!(run.disk.flip_bit(&top("f"), 1, 0));
+    let file = run.create(&root_path("f"), b"old");
+    run.run_ok(vec![Step::Sync(file), Step::SyncDir(None), write(file, 0, b"new")]);
+    assert!(run.disk.flip_bit(&root_path("f"), 1, 0));
     assert_eq!(run.read(file), "new");
-    run.done(vec![Step::Sync(file)]);
-    assert_eq!(run.disk.bytes("f", Side::Platter), Some(&b"new"[..]));
+    run.run_ok(vec![Step::Sync(file)]);
+    assert_eq!(run.disk.bytes("f", Layer::Durable), Some(&b"new"[..]));
 }
 
-/// The switches that break the contract do break it, so that a checker can be checked with them.
+/// The violations must really break the contract, or they could not test the checkers.
 #[test]
-fn lies_lose_what_was_synced() {
-    let lose = |lies: Lies| {
+fn contract_violations_lose_synced_data() {
+    let loses_data = |violations: ContractViolations| {
         (0..50).any(|seed| {
             let mut run = healthy(seed);
-            *run.disk.lies_mut() = lies;
-            let file = run.create(&top("f"), b"synced");
-            run.done(vec![Step::Sync(file), Step::SyncDir(None)]);
+            *run.disk.contract_violations_mut() = violations;
+            let file = run.create(&root_path("f"), b"synced");
+            run.run_ok(vec![Step::Sync(file), Step::SyncDir(None)]);
             run.disk.crash();
-            run.disk.bytes("f", Side::View) != Some(&b"synced"[..])
+            run.disk.bytes("f", Layer::Cached) != Some(&b"synced"[..])
         })
     };
-    assert!(!lose(Lies::default()));
-    assert!(lose(Lies { ignore_sync: true, ..Lies::default() }));
-    assert!(lose(Lies { ignore_sync_dir: true, ..Lies::default() }));
+    assert!(!loses_data(ContractViolations::default()));
+    assert!(loses_data(ContractViolations { ignore_sync: true, ..ContractViolations::default() }));
+    assert!(loses_data(ContractViolations { ignore_sync_dir: true, ..ContractViolations::default() }));
 }
 
-/// Linux as it is: after a failed sync the cache of a file opened again may show what the platter lacks.
+/// On Linux, a file reopened after a failed fsync may still show data that is not on disk.
 #[test]
-fn a_stale_reopening_shows_the_cache() {
-    let lied = (0..50).any(|seed| {
+fn stale_reopen_reads_cached_data() {
+    let diverged = (0..50).any(|seed| {
         let mut run = healthy(seed);
-        run.disk.lies_mut().stale_reopen = true;
-        let file = run.create(&top("f"), b"new");
-        run.done(vec![Step::SyncDir(None)]);
-        run.disk.inject(Injection::next(Class::Sync, ErrorKind::Io));
-        run.fails(ErrorKind::Io, 0, vec![Step::Sync(file)]);
-        let file = run.open(&top("f"));
+        run.disk.contract_violations_mut().stale_reopen = true;
+        let file = run.create(&root_path("f"), b"new");
+        run.run_ok(vec![Step::SyncDir(None)]);
+        run.disk.inject(Injection::next(StepClass::Sync, ErrorKind::Io));
+        run.assert_fails(ErrorKind::Io, 0, vec![Step::Sync(file)]);
+        let file = run.open(&root_path("f"));
         assert_eq!(run.run(vec![Step::Sync(file)]), Ok(Output::Done));
-        Some(&run.read(file)[..]) != run.disk.bytes("f", Side::Platter)
+        Some(&run.read(file)[..]) != run.disk.bytes("f", Layer::Durable)
     });
-    assert!(lied);
+    assert!(diverged);
 }
 
 #[test]
-fn counts_tell_what_was_done() {
+fn counters_track_operations() {
     let mut run = healthy(1);
-    let file = run.create(&top("f"), b"abc");
-    run.done(vec![Step::Zero { file, at: 3, len: 7 }, Step::Sync(file), Step::SyncDir(None)]);
+    let file = run.create(&root_path("f"), b"abc");
+    run.run_ok(vec![Step::Zero { file, at: 3, len: 7 }, Step::Sync(file), Step::SyncDir(None)]);
     run.read(file);
     run.disk.crash();
     let counts = run.disk.counts();

@@ -1,13 +1,12 @@
-//! Membership under seeds: a fast set on every build, the checker checked, one seed in two processes, and how good
-//! failure detection is.
+//! Tests of the `membership` world: fixed seeds, mutant detection, determinism and failure detector accuracy.
 
 use malachi_sim::membership::{self as world, Options, loss};
-use membership::planted::Bug;
+use membership::mutants::Mutant;
 
 use crate::common::seeds;
 
 #[test]
-fn three_hundred_seeds_keep_every_promise() {
+fn invariants_hold_for_300_seeds() {
     let mut total = world::Summary::default();
     for seed in 0..300 {
         match world::run(seed, Options::default()) {
@@ -15,57 +14,57 @@ fn three_hundred_seeds_keep_every_promise() {
             Err(failure) => panic!("{failure}"),
         }
     }
-    // So much happens in them that their silence means something.
-    assert!(total.lives > 2500 && total.packets > 200_000 && total.attacks > 30_000, "{total:?}");
+    // Require enough activity for a pass to be meaningful.
+    assert!(total.boots > 2500 && total.packets > 200_000 && total.attacks > 30_000, "{total:?}");
     assert!(total.changes > 50_000 && total.renewals > 300, "{total:?}");
-    // Far less than the minute they are given.
-    assert!(total.healing < 40_000_000, "{total:?}");
+    // Well below the one-minute limit of the heal phase.
+    assert!(total.heal_micros < 40_000_000, "{total:?}");
 }
 
-/// Runs seeds with a bug put in until one fails; gives how many it took.
-fn seeds_until_found(bug: Bug, most: u64) -> u64 {
-    seeds::until_found(bug, most, |seed| {
-        world::run(seed, Options { bug: Some(bug), verbose: false }).is_err()
+/// Runs seeds with the mutant enabled until one fails, and returns how many ran.
+fn seeds_until_detected(mutant: Mutant, limit: u64) -> u64 {
+    seeds::until_detected(mutant, limit, |seed| {
+        world::run(seed, Options { mutant: Some(mutant), verbose: false }).is_err()
     })
 }
 
 #[test]
-fn every_planted_bug_is_found() {
-    // Several times what it took when the figures were written down, so that a change which makes the checker
-    // blind is seen, and one that merely reshuffles the seeds is not.
-    for (bug, most) in [
-        (Bug::TakeAnyKey, 20),
-        (Bug::TakeReplays, 20),
-        (Bug::TakeEarlier, 1000),
-        (Bug::AskOnce, 50),
-        (Bug::StayDead, 50),
-        (Bug::LeaveDead, 200),
+fn every_mutant_is_detected() {
+    // Each limit is several times the measured seed count, so a weakened checker fails the test but a change
+    // that only reshuffles seeds does not.
+    for (mutant, limit) in [
+        (Mutant::AcceptAnyKey, 20),
+        (Mutant::AcceptReplays, 20),
+        (Mutant::AcceptStaleIncarnation, 1000),
+        (Mutant::ContactSeedsOnce, 50),
+        (Mutant::NeverRejoin, 50),
+        (Mutant::NeverContactDead, 200),
     ] {
-        let taken = seeds_until_found(bug, most);
-        assert!(taken <= most);
+        let taken = seeds_until_detected(mutant, limit);
+        assert!(taken <= limit);
     }
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
-    seeds::one_trace_in_two_processes("membership", 40, 20);
+fn trace_is_deterministic_across_processes() {
+    seeds::assert_deterministic("membership", 40, 20);
 }
 
 #[test]
-fn a_failure_says_how_to_replay_it() {
-    let seed = seeds_until_found(Bug::TakeAnyKey, 20) - 1;
-    let options = Options { bug: Some(Bug::TakeAnyKey), verbose: false };
-    let told = || world::run(seed, options).expect_err("it was found").to_string();
-    seeds::says_how_to_replay("membership", seed, told);
+fn failure_includes_replay_command() {
+    let seed = seeds_until_detected(Mutant::AcceptAnyKey, 20) - 1;
+    let options = Options { mutant: Some(Mutant::AcceptAnyKey), verbose: false };
+    let message = || world::run(seed, options).expect_err("this seed detects the mutant").to_string();
+    seeds::assert_replayable("membership", seed, message);
 }
 
 #[test]
-fn at_one_lost_packet_in_ten_nobody_who_lives_is_taken_for_dead() {
+fn no_false_positives_at_ten_percent_packet_loss() {
     for seed in 0..3 {
-        let figures = loss::measure(seed, loss::Setup { seconds: 120, ..loss::Setup::usual() });
-        assert_eq!(figures.false_deaths, 0, "{figures:?}");
-        assert!(figures.suspicions > 50, "many are suspected: {figures:?}");
-        assert!(figures.noticed < 20.0 && figures.known < 20.0, "{figures:?}");
-        assert!(figures.joined < 30.0 && figures.bytes_per_second < 6000.0, "{figures:?}");
+        let stats = loss::measure(seed, loss::Setup { seconds: 120, ..loss::Setup::standard() });
+        assert_eq!(stats.false_deaths, 0, "{stats:?}");
+        assert!(stats.suspicions > 50, "packet loss causes many suspicions: {stats:?}");
+        assert!(stats.first_detection < 20.0 && stats.last_detection < 20.0, "{stats:?}");
+        assert!(stats.joined < 30.0 && stats.bytes_per_second < 6000.0, "{stats:?}");
     }
 }

@@ -1,10 +1,10 @@
-//! The Raft log in the simulator: a fixed batch of seeds, the same seed twice, and the checker checked.
+//! Tests of the `raft-log` world: fixed seeds, mutant detection and determinism.
 
 use malachi_sim::raft_log::{Failure, Options, run};
-use storage::raft_log::Planted;
+use storage::raft_log::Mutants;
 
 #[track_caller]
-fn seeds(range: std::ops::Range<u64>, options: Options) {
+fn run_seeds(range: std::ops::Range<u64>, options: Options) {
     let (mut damaged, mut flips) = (0, 0);
     for seed in range {
         match run(seed, options) {
@@ -15,41 +15,41 @@ fn seeds(range: std::ops::Range<u64>, options: Options) {
             Err(failure) => panic!("{failure}"),
         }
     }
-    assert_eq!(flips > 0, options.rot);
-    assert_eq!(damaged > 0, options.rot, "some bits rot where it matters");
+    assert_eq!(flips > 0, options.bit_flips);
+    assert_eq!(damaged > 0, options.bit_flips, "some bit flips must hit live data");
 }
 
 #[test]
-fn nothing_promised_is_broken_by_power_and_device_failures() {
-    seeds(0..400, Options { rot: false, ..Options::default() });
+fn invariants_hold_under_power_loss_and_disk_errors() {
+    run_seeds(0..400, Options { bit_flips: false, ..Options::default() });
 }
 
 #[test]
-fn nothing_promised_is_broken_by_rot() {
-    seeds(0..400, Options::default());
+fn invariants_hold_under_corruption() {
+    run_seeds(0..400, Options::default());
 }
 
 #[test]
-fn the_same_seed_does_the_same() {
+fn runs_are_deterministic() {
     for seed in 0..20 {
         assert_eq!(run(seed, Options::default()), run(seed, Options::default()));
     }
 }
 
-fn first_failure(planted: Planted, rot: bool) -> Option<Failure> {
-    let options = Options { planted, rot, ..Options::default() };
+fn first_failure(mutants: Mutants, corruption: bool) -> Option<Failure> {
+    let options = Options { mutants, bit_flips: corruption, ..Options::default() };
     (0..2000).find_map(|seed| run(seed, options).err())
 }
 
 #[test]
-fn old_bugs_put_back_are_found() {
-    let none = Planted::default();
-    for (planted, rot) in [
-        (Planted { skip_sync: true, ..none }, false),
-        (Planted { skip_snapshot_dir_sync: true, ..none }, false),
-        (Planted { skip_zeroing: true, ..none }, false),
-        (Planted { truncate_at_first_bad: true, ..none }, true),
+fn every_mutant_is_detected() {
+    let none = Mutants::default();
+    for (mutant, corruption) in [
+        (Mutants { skip_sync: true, ..none }, false),
+        (Mutants { skip_snapshot_dir_sync: true, ..none }, false),
+        (Mutants { skip_zeroing: true, ..none }, false),
+        (Mutants { truncate_at_first_bad: true, ..none }, true),
     ] {
-        assert!(first_failure(planted, rot).is_some(), "{planted:?} goes unnoticed");
+        assert!(first_failure(mutant, corruption).is_some(), "{mutant:?} was not detected");
     }
 }

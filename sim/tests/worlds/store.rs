@@ -1,12 +1,12 @@
-//! The store under seeds: a fast set on every build, the checker checked, and one seed in two processes.
+//! The store world: a quick set of seeds, mutation tests and a determinism check.
 
 use malachi_sim::store::{self, Options};
-use storage::planted::Bug;
+use storage::mutants::Mutant;
 
 use crate::common::seeds;
 
 #[test]
-fn five_hundred_seeds_keep_every_promise() {
+fn five_hundred_seeds_hold_all_invariants() {
     let mut cycles = 0;
     for seed in 0..500 {
         match store::run(seed, Options::default()) {
@@ -14,43 +14,43 @@ fn five_hundred_seeds_keep_every_promise() {
             Err(failure) => panic!("{failure}"),
         }
     }
-    assert!(cycles > 4000, "the seeds crash often enough to mean something: {cycles}");
+    assert!(cycles > 4000, "too few crashes: {cycles}");
 }
 
-/// Runs seeds with a bug put in until one fails; gives how many it took.
-fn seeds_until_found(bug: Bug, most: u64) -> u64 {
-    seeds::until_found(bug, most, |seed| {
-        store::run(seed, Options { bug: Some(bug), verbose: false }).is_err()
+/// Returns the number of seeds needed to detect `mutant`.
+fn seeds_until_found(mutant: Mutant, max_seeds: u64) -> u64 {
+    seeds::until_detected(mutant, max_seeds, |seed| {
+        store::run(seed, Options { mutant: Some(mutant), verbose: false }).is_err()
     })
 }
 
 #[test]
-fn planted_bugs_are_found() {
-    // A few times what it took when the figure was written down, so that a change which makes the checker blind
-    // is seen, and one that merely reshuffles the seeds is not. The one that takes thousands of seeds is run by
-    // `make bugs`, and one has only its story.
-    for (bug, most) in [
-        (Bug::SkipSync, 20),
-        (Bug::SkipDirSync, 20),
-        (Bug::TrustIndex, 200),
-        (Bug::TruncateRot, 60),
-        (Bug::ForgetFence, 40),
-        (Bug::AppendPastFence, 20),
-        (Bug::KeepNonce, 40),
-        (Bug::KeepTornTail, 6000),
-        (Bug::AdoptUnsyncedNames, 1000),
-        (Bug::ForgetFailedRename, 20_000),
-        (Bug::TrustTimeIndex, 3000),
-        (Bug::SkipReplay, 100),
-        (Bug::ReuseJournalEarly, 15_000),
-        (Bug::DoubtJournal, 4000),
+fn mutants_are_detected() {
+    // Each budget is a few times the measured number of seeds, so that a weaker checker fails this test but a
+    // reshuffle of the seeds does not. `make mutants` runs the slowest mutant, and one is detected only by its
+    // scenario.
+    for (mutant, max_seeds) in [
+        (Mutant::SkipSync, 20),
+        (Mutant::SkipDirSync, 20),
+        (Mutant::TrustIndex, 200),
+        (Mutant::TruncateCorruption, 60),
+        (Mutant::ForgetFence, 40),
+        (Mutant::AppendPastFence, 20),
+        (Mutant::KeepNonce, 40),
+        (Mutant::KeepTornTail, 6000),
+        (Mutant::AdoptUnsyncedNames, 1000),
+        (Mutant::ForgetFailedRename, 20_000),
+        (Mutant::TrustTimeIndex, 3000),
+        (Mutant::SkipReplay, 100),
+        (Mutant::ReuseJournalEarly, 15_000),
+        (Mutant::IgnoreJournalWatermark, 4000),
     ] {
-        let taken = seeds_until_found(bug, most);
-        assert!(taken <= most);
+        let taken = seeds_until_found(mutant, max_seeds);
+        assert!(taken <= max_seeds);
     }
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
-    seeds::one_trace_in_two_processes("store", 40, 30);
+fn trace_is_identical_across_processes() {
+    seeds::assert_deterministic("store", 40, 30);
 }

@@ -1,13 +1,13 @@
-//! Stories about one store, each a few lines: the bugs that seeds have found, told without the seed, and the
-//! classification of every cut and every flipped bit (P-30).
+//! Single-store scenarios: minimal reproductions of bugs found by seeds, and the classification of every
+//! truncation and bit flip (P-30).
 
-use malachi_sim::disk::{Faults, NameLoss, Side, SimDisk};
-use malachi_sim::store::single::Single;
+use malachi_sim::disk::{DirEntryLoss, Faults, Layer, SimDisk};
+use malachi_sim::store::harness::StoreHarness;
 use storage::disk::{Name, Path};
 use storage::format::meta::META_BYTES;
-use storage::planted::Bug;
+use storage::mutants::Mutant;
 use storage::segment::layout;
-use storage::store::{Config, DamageClass, Error, FailReason, Notice, Reply, Request, State};
+use storage::store::{Config, DamageClass, Error, FailReason, LogEvent, Reply, Request, State};
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 fn segment(seq: u64) -> SegmentId {
@@ -18,16 +18,16 @@ fn config() -> Config {
     Config { preallocate_bytes: (0, 0), recycled_bytes_min: 10, recycled_files_max: 2, ..Config::default() }
 }
 
-fn fresh(seed: u64) -> Single {
-    Single::start(SimDisk::new(seed, Faults::none()), &config())
+fn fresh(seed: u64) -> StoreHarness {
+    StoreHarness::start(SimDisk::new(seed, Faults::none()), &config())
 }
 
 fn log_of(segment: SegmentId) -> String {
     layout::log(segment, Offset::ZERO).to_string()
 }
 
-/// A copy with these payloads acknowledged, its end recorded, on a disk at rest.
-fn at_rest(payloads: &[&[u8]], sealed: bool) -> SimDisk {
+/// A powered-off disk with one replica whose `payloads` are acknowledged and whose end is recorded.
+fn disk_with_replica(payloads: &[&[u8]], sealed: bool) -> SimDisk {
     let mut store = fresh(1);
     store.create(segment(0));
     for payload in payloads {
@@ -50,29 +50,32 @@ const PAYLOADS: [&[u8]; 3] = [b"first", b"the second batch", b"3"];
 const ENDS: [usize; 4] = [0, 77, 165, 238];
 
 #[test]
-fn an_unchanged_copy_recovers_unchanged() {
+fn an_unchanged_replica_recovers_unchanged() {
     for sealed in [false, true] {
-        let mut store = Single::start(at_rest(&PAYLOADS, sealed), &config());
+        let mut store = StoreHarness::start(disk_with_replica(&PAYLOADS, sealed), &config());
         let (payloads, error) = store.read_all(segment(0));
         assert_eq!(payloads, PAYLOADS);
         assert_eq!(error, Error::EndOfData { end: Offset(3) });
-        // The index was not synced and may be gone; nothing else is worth telling.
-        let told =
-            store.notices.iter().filter(|notice| !matches!(notice, Notice::IndexRebuilt { .. })).count();
-        assert_eq!(told, 0, "{:?}", store.notices);
+        // The unsynced index may need a rebuild. Nothing else should be logged.
+        let logged = store
+            .log_events
+            .iter()
+            .filter(|log_event| !matches!(log_event, LogEvent::IndexRebuilt { .. }))
+            .count();
+        assert_eq!(logged, 0, "{:?}", store.log_events);
     }
 }
 
 #[test]
-fn every_flipped_bit_of_a_log_is_rot_and_everything_before_it_is_kept() {
+fn every_bit_flip_in_a_log_is_detected_and_earlier_frames_survive() {
     for sealed in [false, true] {
-        let disk = at_rest(&PAYLOADS, sealed);
+        let disk = disk_with_replica(&PAYLOADS, sealed);
         for bit in 0..ENDS[3] * 8 {
             let mut disk = disk.clone();
             let path = layout::log(segment(0), Offset::ZERO);
             assert!(disk.flip_bit(&path, bit as u64 / 8, (bit % 8) as u8));
-            let before = disk.bytes(&path.to_string(), Side::Platter).map(<[u8]>::to_vec);
-            let mut store = Single::start(disk, &config());
+            let before = disk.bytes(&path.to_string(), Layer::Durable).map(<[u8]>::to_vec);
+            let mut store = StoreHarness::start(disk, &config());
             let (payloads, error) = store.read_all(segment(0));
             let intact = ENDS.iter().filter(|end| **end > 0 && **end <= bit / 8).count();
             assert_eq!(payloads, PAYLOADS[..intact], "bit {bit}, sealed {sealed}");
@@ -82,12 +85,12 @@ fn every_flipped_bit_of_a_log_is_rot_and_everything_before_it_is_kept() {
                 (ENDS[intact] as u64, Offset(intact as u64)),
                 "bit {bit}"
             );
-            // Out of service, durably, and with every byte as it was.
+            // The replica is durably quarantined and its log is unchanged.
             let mut store = store.after_power_loss();
-            assert!(matches!(store.inspect(segment(0)).unwrap().state, State::Latched(_)), "bit {bit}");
-            assert!(matches!(store.append(segment(0), b"more"), Err(Error::Latched(_))), "bit {bit}");
+            assert!(matches!(store.inspect(segment(0)).unwrap().state, State::Quarantined(_)), "bit {bit}");
+            assert!(matches!(store.append(segment(0), b"more"), Err(Error::Quarantined(_))), "bit {bit}");
             assert_eq!(
-                store.disk.bytes(&path.to_string(), Side::Platter).map(<[u8]>::to_vec),
+                store.disk.bytes(&path.to_string(), Layer::Durable).map(<[u8]>::to_vec),
                 before,
                 "bit {bit}"
             );
@@ -96,35 +99,35 @@ fn every_flipped_bit_of_a_log_is_rot_and_everything_before_it_is_kept() {
 }
 
 #[test]
-fn a_log_cut_at_any_length_below_its_recorded_end_is_damage_and_never_the_end() {
+fn truncation_below_the_recorded_end_is_damage() {
     for sealed in [false, true] {
-        let disk = at_rest(&PAYLOADS, sealed);
+        let disk = disk_with_replica(&PAYLOADS, sealed);
         for len in 0..ENDS[3] {
             let mut disk = disk.clone();
-            assert!(disk.cut_file(&log_of(segment(0)), len));
-            let mut store = Single::start(disk, &config());
+            assert!(disk.truncate_file(&log_of(segment(0)), len));
+            let mut store = StoreHarness::start(disk, &config());
             let (payloads, error) = store.read_all(segment(0));
             let intact = ENDS.iter().filter(|end| **end > 0 && **end <= len).count();
             assert_eq!(payloads, PAYLOADS[..intact], "cut at {len}, sealed {sealed}");
             let Error::Damaged(damage) = error else { panic!("cut at {len}, sealed {sealed}: {error}") };
-            assert_eq!(damage.class, DamageClass::Short, "cut at {len}, sealed {sealed}");
+            assert_eq!(damage.class, DamageClass::Truncated, "cut at {len}, sealed {sealed}");
         }
     }
 }
 
 #[test]
-fn a_tail_nobody_testifies_for_is_torn_at_every_length_and_appends_go_on() {
+fn unproven_tail_is_dropped_as_torn_at_every_length() {
     let mut store = fresh(3);
     store.create(segment(0));
     store.append(segment(0), PAYLOADS[0]).unwrap();
     store.append(segment(0), PAYLOADS[1]).unwrap();
     store.disk.kill();
     let disk = store.disk;
-    // The second frame testifies for the first; for the second itself nothing does.
+    // The second frame proves the first durable, but nothing proves the second.
     for len in ENDS[1]..ENDS[2] {
         let mut disk = disk.clone();
-        assert!(disk.cut_file(&log_of(segment(0)), len));
-        let mut store = Single::start(disk, &config());
+        assert!(disk.truncate_file(&log_of(segment(0)), len));
+        let mut store = StoreHarness::start(disk, &config());
         let extent = store.inspect(segment(0)).unwrap();
         assert_eq!((extent.end, extent.state), (Offset(1), State::Active), "cut at {len}");
         store.append(segment(0), b"another").unwrap();
@@ -134,26 +137,30 @@ fn a_tail_nobody_testifies_for_is_torn_at_every_length_and_appends_go_on() {
 }
 
 #[test]
-fn every_flipped_bit_of_copy_meta_takes_the_copy_out_and_leaves_its_bytes_alone() {
-    let disk = at_rest(&PAYLOADS, false);
+fn every_bit_flip_in_meta_disables_the_replica_and_preserves_its_log() {
+    let disk = disk_with_replica(&PAYLOADS, false);
     for bit in 0..META_BYTES as u64 * 8 {
         let mut disk = disk.clone();
         assert!(disk.flip_bit(&layout::meta(segment(0)), bit / 8, (bit % 8) as u8));
-        let log = disk.bytes(&log_of(segment(0)), Side::View).map(<[u8]>::to_vec);
-        let mut store = Single::start(disk, &config());
+        let log = disk.bytes(&log_of(segment(0)), Layer::Cached).map(<[u8]>::to_vec);
+        let mut store = StoreHarness::start(disk, &config());
         let Err(Error::Damaged(damage)) = store.inspect(segment(0)) else {
-            panic!("bit {bit} was not noticed")
+            panic!("bit {bit} was not detected")
         };
         assert_eq!(damage.class, DamageClass::Meta);
         assert!(
             matches!(store.create(segment(0)), Reply::Failed(_)),
-            "never taken for an empty copy, bit {bit}"
+            "must not be treated as an empty replica, bit {bit}"
         );
         let removal = store.call(Request::Delete { segment: segment(0) });
-        assert!(matches!(removal, Reply::Failed(_)), "never touched without an identity, bit {bit}");
-        assert_eq!(store.disk.bytes(&log_of(segment(0)), Side::View).map(<[u8]>::to_vec), log, "bit {bit}");
+        assert!(matches!(removal, Reply::Failed(_)), "must not be deleted without valid metadata, bit {bit}");
+        assert_eq!(
+            store.disk.bytes(&log_of(segment(0)), Layer::Cached).map(<[u8]>::to_vec),
+            log,
+            "bit {bit}"
+        );
         assert!(
-            store.notices.iter().any(|notice| matches!(notice, Notice::MetaUnreadable { .. })),
+            store.log_events.iter().any(|log_event| matches!(log_event, LogEvent::MetaUnreadable { .. })),
             "bit {bit}"
         );
     }
@@ -163,23 +170,23 @@ fn every_flipped_bit_of_copy_meta_takes_the_copy_out_and_leaves_its_bytes_alone(
 fn a_directory_without_identity_is_reported_and_left_alone() {
     let mut disk = SimDisk::new(5, Faults::none());
     let dir = segment(4).to_string();
-    disk.plant_dir(&dir);
-    disk.plant_file(&format!("{dir}/00000000000000000000.log"), b"a backup somebody made".to_vec());
-    let mut store = Single::start(disk, &config());
+    disk.put_dir(&dir);
+    disk.put_file(&format!("{dir}/00000000000000000000.log"), b"a backup somebody made".to_vec());
+    let mut store = StoreHarness::start(disk, &config());
     assert_eq!(store.foreign, std::slice::from_ref(&dir));
     assert!(matches!(store.create(segment(4)), Reply::Failed(Error::Exists)));
     assert!(matches!(store.call(Request::Delete { segment: segment(4) }), Reply::Deleted));
-    let left = store.disk.bytes(&format!("{dir}/00000000000000000000.log"), Side::View);
+    let left = store.disk.bytes(&format!("{dir}/00000000000000000000.log"), Layer::Cached);
     assert_eq!(left, Some(&b"a backup somebody made"[..]));
 }
 
 #[test]
-fn a_copy_meta_of_another_segment_explains_nothing() {
-    let mut disk = at_rest(&PAYLOADS, false);
-    let meta = disk.bytes(&layout::meta(segment(0)).to_string(), Side::View).unwrap().to_vec();
-    disk.plant_dir(segment(7).as_dir());
-    disk.plant_file(&layout::meta(segment(7)).to_string(), meta);
-    let store = Single::start(disk, &config());
+fn meta_of_another_segment_makes_the_directory_foreign() {
+    let mut disk = disk_with_replica(&PAYLOADS, false);
+    let meta = disk.bytes(&layout::meta(segment(0)).to_string(), Layer::Cached).unwrap().to_vec();
+    disk.put_dir(segment(7).as_dir());
+    disk.put_file(&layout::meta(segment(7)).to_string(), meta);
+    let store = StoreHarness::start(disk, &config());
     assert_eq!(store.foreign, [segment(7).as_dir()]);
 }
 
@@ -194,10 +201,10 @@ fn a_fence_outlives_power_loss() {
     assert_eq!(store.append(segment(0), b"late"), Err(Error::Fenced { epoch: Epoch(5) }));
 }
 
-/// First run of the simulator: a killed process had renamed `copy.meta` into place and not yet synced the
-/// directory; the next one believed it, and lost the copy's very name at the power loss that followed.
+/// Regression: a process was killed after renaming `copy.meta` into place but before the directory fsync. The
+/// next process trusted the entry, and a later power loss removed the replica.
 #[test]
-fn names_a_killed_process_left_in_the_cache_are_made_durable_before_they_are_believed() {
+fn startup_syncs_dir_entries_left_by_a_killed_process() {
     for seed in 0..200 {
         let mut store = fresh(seed);
         store.send(Request::Create {
@@ -217,49 +224,50 @@ fn names_a_killed_process_left_in_the_cache_are_made_durable_before_they_are_bel
     }
 }
 
-/// Seed 5002784: the log of a copy whose creation was cut short was made anew, and its name could not be synced; the
-/// next request found it there and believed the name.
+/// Regression (seed 5002784): recovery recreated the log of a partly created replica, and the directory fsync
+/// failed. The next request found the file and assumed that it was durable.
 #[test]
-fn a_log_made_anew_is_not_believed_before_its_name_is_durable() {
+fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
     for seed in 0..50 {
         let mut store = fresh(seed);
         store.create(segment(0));
         store.disk.crash();
         let mut disk = store.disk;
-        disk.uproot(&log_of(segment(0)));
-        let mut store = Single::start(disk, &config());
+        disk.remove_all(&log_of(segment(0)));
+        let mut store = StoreHarness::start(disk, &config());
         store.disk.inject(malachi_sim::disk::Injection {
-            class: malachi_sim::disk::Class::SyncDir,
+            class: malachi_sim::disk::StepClass::SyncDir,
             path: None,
             skip: 0,
             times: 1,
             kind: storage::disk::ErrorKind::Io,
         });
         assert!(matches!(store.inspect(segment(0)), Err(Error::Storage(_))), "seed {seed}");
-        // A directory whose sync failed is not believed again by the process that saw it.
+        // A failed directory fsync poisons the directory until the process restarts.
         assert!(matches!(store.inspect(segment(0)), Err(Error::Storage(_))), "seed {seed}");
         let mut store = store.after_kill();
-        store.inspect(segment(0)).expect("the next process can make the name durable");
+        store.inspect(segment(0)).expect("the next process can fsync the directory");
         store.append(segment(0), b"acknowledged").expect("a healthy disk");
         let (payloads, _) = store.after_power_loss().read_all(segment(0));
         assert_eq!(payloads, [&b"acknowledged"[..]], "seed {seed}");
     }
 }
 
-/// Seed 477: a fence on a damaged copy recorded the shorter end, and the damage became the end of data.
+/// Regression (seed 477): fencing a damaged replica recorded the shorter end, so the damage looked like the
+/// end of the data.
 #[test]
-fn a_fence_on_a_damaged_copy_keeps_the_evidence() {
+fn a_fence_on_a_damaged_replica_keeps_the_evidence() {
     assert!(matches!(fenced_on_damage(None), Error::Damaged(_)));
-    // With the bug put back the story ends otherwise, so this test can fail.
-    assert!(!matches!(fenced_on_damage(Some(Bug::LowerEvidence)), Error::Damaged(_)));
+    // The mutant changes the outcome, which shows that this test can fail.
+    assert!(!matches!(fenced_on_damage(Some(Mutant::LowerSyncedWatermark)), Error::Damaged(_)));
 }
 
-/// What a reader is told at the damage, after a fence and a power loss.
-fn fenced_on_damage(bug: Option<Bug>) -> Error {
-    // In the last frame, for which only `copy.meta` testifies.
-    let mut disk = at_rest(&PAYLOADS, false);
+/// The error that a reader gets at the damage, after a fence and a power loss.
+fn fenced_on_damage(mutant: Option<Mutant>) -> Error {
+    // Corrupt the last frame, which only `copy.meta` proves durable.
+    let mut disk = disk_with_replica(&PAYLOADS, false);
     disk.flip_bit(&layout::log(segment(0), Offset::ZERO), ENDS[2] as u64 + 3, 0);
-    let mut store = Single::start(disk, &Config { bug, ..config() });
+    let mut store = StoreHarness::start(disk, &Config { mutant, ..config() });
     let (_, error) = store.read_all(segment(0));
     assert!(matches!(error, Error::Damaged(_)));
     store.call(Request::Fence { segment: segment(0), epoch: Epoch(2) });
@@ -269,50 +277,51 @@ fn fenced_on_damage(bug: Option<Bug>) -> Error {
     error
 }
 
-/// Seed 206321: a latched copy is only read, so a tail that only the page cache holds is not made durable; a
-/// fence recorded it as durable all the same, and its loss looked like rot.
+/// Regression (seed 206321): a quarantined replica is read-only, so recovery does not fsync its cached tail.
+/// A fence still recorded that tail as durable, and its later loss looked like corruption.
 #[test]
-fn a_latched_copy_never_vouches_for_a_tail_it_did_not_sync() {
+fn quarantined_replica_never_records_an_unsynced_tail() {
     for seed in 0..200 {
         let mut store = fresh(seed);
         store.create(segment(0));
         store.append(segment(0), b"acknowledged").unwrap();
-        // Written, and killed before the sync: the page cache knows it, the platter may not.
+        // Kill between the write and the fsync, so the frame may exist only in the page cache.
         let in_flight = store.append_request(segment(0), b"in the cache");
         store.send(in_flight);
         let mut store = store.after_kill();
-        store.call(Request::Latch { segment: segment(0), reason: FailReason::Eio });
+        store.call(Request::Quarantine { segment: segment(0), reason: FailReason::Eio });
         store.call(Request::Fence { segment: segment(0), epoch: Epoch(3) });
         let mut store = store.after_power_loss();
         let (payloads, error) = store.read_all(segment(0));
         assert_eq!(payloads[0], b"acknowledged"[..], "seed {seed}");
-        // It does not know where its data ends, and says so; it does not invent damage.
-        assert!(matches!(error, Error::Latched(_)), "seed {seed}: {error}");
+        // The replica reports that it is quarantined, since its end is unknown. It must not report damage.
+        assert!(matches!(error, Error::Quarantined(_)), "seed {seed}: {error}");
     }
 }
 
-/// Seed 7060: on a full volume there was no directory to put the file aside in, and the removal took the failed
-/// rename for "already gone".
+/// Regression (seed 7060): on a full volume the recycle directory could not be created, and the deletion
+/// mistook the failed rename for an already deleted file.
 #[test]
-fn a_removal_on_a_full_volume_removes() {
+fn delete_succeeds_on_a_full_volume() {
     let mut store = fresh(9);
     store.create(segment(0));
     store.append(segment(0), &[7; 500]).unwrap();
     store.disk.faults_mut().capacity_bytes = Some(0);
     let reply = store.call(Request::Delete { segment: segment(0) });
     assert!(matches!(reply, Reply::Deleted), "{reply:?}");
-    assert_eq!(store.disk.bytes(&log_of(segment(0)), Side::View), None);
+    assert_eq!(store.disk.bytes(&log_of(segment(0)), Layer::Cached), None);
     let mut store = store.after_power_loss();
     assert_eq!(store.inspect(segment(0)), Err(Error::NoSuchSegment));
 }
 
-/// Seed 4417: a crash inside the rename left one file under two names, and two copies wrote to it.
+/// Regression (seed 4417): a crash during a rename left one file with two names, and two replicas wrote to
+/// it.
 #[test]
-fn files_put_aside_by_an_earlier_life_are_not_used_again() {
-    let mut disk = at_rest(&PAYLOADS, false);
-    disk.plant_dir("recycle");
-    disk.plant_file("recycle/00000000000000000001.log", vec![0xAA; 1000]);
-    let mut store = Single::start(disk, &config());
+fn recycled_files_of_an_earlier_boot_are_not_reused() {
+    let mut disk = disk_with_replica(&PAYLOADS, false);
+    disk.put_dir("recycle");
+    disk.put_file("recycle/00000000000000000001.log", vec![0xAA; 1000]);
+    let mut store = StoreHarness::start(disk, &config());
     let create = Request::Create {
         segment: segment(1),
         base: Offset::ZERO,
@@ -321,14 +330,14 @@ fn files_put_aside_by_an_earlier_life_are_not_used_again() {
         rebuilding: false,
     };
     assert!(matches!(store.call(create), Reply::Created));
-    assert_eq!(store.disk.bytes("recycle/00000000000000000001.log", Side::View), None);
-    assert_eq!(store.disk.bytes(&log_of(segment(1)), Side::View).map(<[u8]>::len), Some(0));
+    assert_eq!(store.disk.bytes("recycle/00000000000000000001.log", Layer::Cached), None);
+    assert_eq!(store.disk.bytes(&log_of(segment(1)), Layer::Cached).map(<[u8]>::len), Some(0));
 }
 
 #[test]
-fn a_recycled_file_shows_nothing_of_its_former_lives() {
+fn recycled_file_exposes_no_old_frames() {
     let mut store = fresh(10);
-    for life in 0..3u8 {
+    for round in 0..3u8 {
         let create = Request::Create {
             segment: segment(0),
             base: Offset::ZERO,
@@ -337,35 +346,35 @@ fn a_recycled_file_shows_nothing_of_its_former_lives() {
             rebuilding: false,
         };
         assert!(matches!(store.call(create), Reply::Created));
-        // The same sizes each time, so that every old frame lies exactly where a new one is due.
-        for _ in 0..=life {
-            store.append(segment(0), &[life; 100]).unwrap();
+        // Use the same sizes each round, so that old frames line up with new frame boundaries.
+        for _ in 0..=round {
+            store.append(segment(0), &[round; 100]).unwrap();
         }
         store = store.after_power_loss();
         let (payloads, _) = store.read_all(segment(0));
-        assert_eq!(payloads, vec![vec![life; 100]; usize::from(life) + 1]);
-        if life < 2 {
+        assert_eq!(payloads, vec![vec![round; 100]; usize::from(round) + 1]);
+        if round < 2 {
             assert!(matches!(store.call(Request::Delete { segment: segment(0) }), Reply::Deleted));
         }
     }
 }
 
 #[test]
-fn a_failed_sync_stops_the_copy_and_what_was_acknowledged_can_be_sealed_and_read() {
+fn failed_sync_quarantines_the_replica_and_keeps_acked_records() {
     let mut store = fresh(11);
     store.create(segment(0));
     store.create(segment(1));
     store.append(segment(0), b"kept").unwrap();
     let path = Path { dir: Name::new(segment(0).as_dir()), name: layout::log(segment(0), Offset::ZERO).name };
     store.disk.inject(malachi_sim::disk::Injection {
-        class: malachi_sim::disk::Class::Sync,
+        class: malachi_sim::disk::StepClass::Sync,
         path: Some(path),
         skip: 0,
         times: 1,
         kind: storage::disk::ErrorKind::Io,
     });
     assert!(matches!(store.append(segment(0), b"lost"), Err(Error::Storage(_))));
-    assert!(matches!(store.append(segment(0), b"never retried"), Err(Error::Latched(FailReason::Eio))));
+    assert!(matches!(store.append(segment(0), b"never retried"), Err(Error::Quarantined(FailReason::Eio))));
     store.append(segment(1), b"undisturbed").unwrap();
     let reply = store.call(Request::Seal { segment: segment(0), end: Offset(1), at: WallTime(1) });
     assert!(matches!(reply, Reply::Sealed(_)), "{reply:?}");
@@ -375,10 +384,13 @@ fn a_failed_sync_stops_the_copy_and_what_was_acknowledged_can_be_sealed_and_read
 }
 
 #[test]
-fn renames_that_survive_in_order_or_not_lose_nothing() {
-    for names in [NameLoss::Independent, NameLoss::Prefix] {
+fn reordered_dir_changes_lose_no_data() {
+    for dir_entry_loss in [DirEntryLoss::Independent, DirEntryLoss::Prefix] {
         for seed in 0..100 {
-            let mut store = Single::start(SimDisk::new(seed, Faults { names, ..Faults::none() }), &config());
+            let mut store = StoreHarness::start(
+                SimDisk::new(seed, Faults { dir_entry_loss, ..Faults::none() }),
+                &config(),
+            );
             store.create(segment(0));
             store.append(segment(0), b"one").unwrap();
             store.send(Request::Fence { segment: segment(0), epoch: Epoch(9) });
@@ -401,10 +413,10 @@ impl AsDir for SegmentId {
 }
 
 #[test]
-fn a_log_that_is_missing_is_damage_to_who_verifies_and_a_failure_to_who_reads() {
-    let mut disk = at_rest(&PAYLOADS, true);
-    disk.uproot(&log_of(segment(0)));
-    let mut store = Single::start(disk, &config());
+fn missing_log_is_damage_for_verify_and_a_storage_error_for_read() {
+    let mut disk = disk_with_replica(&PAYLOADS, true);
+    disk.remove_all(&log_of(segment(0)));
+    let mut store = StoreHarness::start(disk, &config());
     let verified = store.call(Request::Verify { segment: segment(0) });
     assert!(matches!(verified, Reply::Failed(Error::Damaged(_))), "{verified:?}");
     let (_, error) = store.read_all(segment(0));
@@ -412,12 +424,12 @@ fn a_log_that_is_missing_is_damage_to_who_verifies_and_a_failure_to_who_reads() 
 }
 
 #[test]
-fn a_verification_writes_a_copy_meta_anew_that_rotted_or_went_while_the_node_ran() {
-    for is_gone in [false, true] {
-        let mut store = Single::start(at_rest(&PAYLOADS, true), &config());
+fn verify_rewrites_corrupt_or_missing_meta() {
+    for is_missing in [false, true] {
+        let mut store = StoreHarness::start(disk_with_replica(&PAYLOADS, true), &config());
         let meta = layout::meta(segment(0));
-        if is_gone {
-            store.disk.uproot(&meta.to_string());
+        if is_missing {
+            store.disk.remove_all(&meta.to_string());
         } else {
             assert!(store.disk.flip_bit(&meta, 50, 0));
         }
@@ -425,8 +437,9 @@ fn a_verification_writes_a_copy_meta_anew_that_rotted_or_went_while_the_node_ran
             let reply = store.call(Request::Verify { segment: segment(0) });
             assert!(matches!(reply, Reply::Verified(report) if report.damage.is_none()), "{reply:?}");
         }
-        let told = store.notices.iter().filter(|notice| matches!(notice, Notice::MetaRewritten { .. }));
-        assert_eq!(told.count(), 1);
+        let logged =
+            store.log_events.iter().filter(|log_event| matches!(log_event, LogEvent::MetaRewritten { .. }));
+        assert_eq!(logged.count(), 1);
         assert_eq!(store.after_power_loss().read_all(segment(0)).0, PAYLOADS);
     }
 }

@@ -1,7 +1,7 @@
-//! Servers as processes of ours: made, reached, and gone without a trace.
+//! Starts, connects to and cleans up server processes.
 //!
-//! - Each runs on a directory and ports of its own, and both are removed with it.
-//! - Each is a process group of its own, so that what it starts ends with it, and nothing else does.
+//! Each server has its own directory, ports and process group, so stopping it kills its children and nothing
+//! else.
 
 mod removal;
 mod servers;
@@ -18,30 +18,30 @@ use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 pub(crate) use servers::Server;
-pub(crate) use syncs::Counting;
+pub(crate) use syncs::SyncCounter;
 
 use crate::load::Target;
 use crate::session::{Role, Session};
 use crate::socket::Socket;
 
-/// Longest wait for a server to serve.
-const START_MAX: Duration = Duration::from_secs(120);
-/// Pause between tries to reach it.
+/// How long a server may take to become ready.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Delay between connection attempts.
 const RETRY: Duration = Duration::from_millis(20);
-/// Of a server's output, when it fails.
-const SHOWN_BYTES: usize = 600;
+/// How much server output to include in a startup error.
+const OUTPUT_TAIL_BYTES: usize = 600;
 
-/// Where a server lives. Of the ports the first is the clients'.
+/// A server's directory and ports. The first port is for clients.
 #[derive(Clone, Debug)]
-struct Place {
+struct Layout {
     dir: PathBuf,
     ports: [u16; 3],
 }
 
-impl Place {
+impl Layout {
     fn new(dir: PathBuf) -> anyhow::Result<Self> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-        // Held until all are known, so that they differ.
+        // Keep all listeners open so that the ports are distinct.
         let listeners = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let mut ports = [0; 3];
         for (port, listener) in ports.iter_mut().zip(&listeners) {
@@ -51,7 +51,7 @@ impl Place {
         Ok(Self { dir, ports })
     }
 
-    fn at(&self, name: &str) -> String {
+    fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()
     }
 }
@@ -65,7 +65,7 @@ struct Launch {
 }
 
 impl Launch {
-    fn spawn(&self, output: &Path) -> anyhow::Result<Group> {
+    fn spawn(&self, output: &Path) -> anyhow::Result<ProcessGroup> {
         let output = File::options().create(true).append(true).open(output)?;
         let child = Command::new(&self.program)
             .args(&self.arguments)
@@ -76,15 +76,15 @@ impl Launch {
             .process_group(0)
             .spawn()
             .with_context(|| self.program.display().to_string())?;
-        Ok(Group(child))
+        Ok(ProcessGroup(child))
     }
 }
 
-/// A process and what it started; ends with it.
+/// A process and its children, killed on drop.
 #[derive(Debug)]
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(id) = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw) {
             // It may have ended by itself; either way it is reaped below.
@@ -94,26 +94,25 @@ impl Drop for Group {
     }
 }
 
-/// A server that serves, and the log on it.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningServer {
     server: Server,
-    place: Place,
-    /// The server last: what it needs was there before it, and ends after it.
-    groups: Vec<Group>,
+    layout: Layout,
+    /// The server comes last: its dependencies start before it and stop after it.
+    groups: Vec<ProcessGroup>,
 }
 
-impl Running {
-    /// Starts it on an empty directory, waits until it serves, and makes the log.
+impl RunningServer {
+    /// Starts the server on an empty directory, waits until it is ready, and creates the first log.
     pub(crate) async fn start(server: Server, dir: PathBuf) -> anyhow::Result<Self> {
-        let place = Place::new(dir)?;
-        let mut running = Self { server, place, groups: Vec::new() };
-        let launches = server.launches(&running.place)?;
+        let layout = Layout::new(dir)?;
+        let mut running = Self { server, layout, groups: Vec::new() };
+        let launches = server.launches(&running.layout)?;
         for launch in launches {
             running.groups.push(launch.spawn(&running.output())?);
         }
         let ready = running.wait().await;
-        ready.with_context(|| format!("{} does not serve: {}", server.name(), running.last_words()))?;
+        ready.with_context(|| format!("{} failed to start: {}", server.name(), running.output_tail()))?;
         Ok(running)
     }
 
@@ -121,45 +120,43 @@ impl Running {
         self.server
     }
 
-    /// Begins to count how often it syncs.
-    pub(crate) async fn count_syncs(&self) -> anyhow::Result<Counting> {
-        let process = self.groups.last().context("it was started")?;
-        Counting::start(process.0.id(), self.place.dir.join("syncs")).await
+    pub(crate) async fn count_syncs(&self) -> anyhow::Result<SyncCounter> {
+        let process = self.groups.last().context("server process is missing")?;
+        SyncCounter::start(process.0.id(), self.layout.dir.join("syncs")).await
     }
 
     fn output(&self) -> PathBuf {
-        self.place.dir.join("output")
+        self.layout.dir.join("output")
     }
 
     async fn wait(&mut self) -> anyhow::Result<()> {
         let begin = Instant::now();
         loop {
-            let error = match Socket::open(self.address(), self.session(Role::Make, 0)).await {
+            let error = match Socket::open(self.address(), self.session(Role::Create, 0)).await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
-            let ended = self.groups.last_mut().and_then(|group| group.0.try_wait().transpose());
-            if let Some(status) = ended {
-                bail!("it ended with {}", status?);
+            let exited = self.groups.last_mut().and_then(|group| group.0.try_wait().transpose());
+            if let Some(status) = exited {
+                bail!("the server exited with {}", status?);
             }
-            if begin.elapsed() > START_MAX {
+            if begin.elapsed() > START_TIMEOUT {
                 return Err(error);
             }
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    /// The end of what it said.
-    fn last_words(&self) -> String {
+    fn output_tail(&self) -> String {
         let text = std::fs::read(self.output()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text[text.len().saturating_sub(SHOWN_BYTES)..]);
+        let text = String::from_utf8_lossy(&text[text.len().saturating_sub(OUTPUT_TAIL_BYTES)..]);
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 }
 
-impl Target for Running {
+impl Target for RunningServer {
     fn address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.place.ports[0]).into()
+        (Ipv4Addr::LOCALHOST, self.layout.ports[0]).into()
     }
 
     fn session(&self, role: Role, number: u64) -> Box<dyn Session> {
@@ -167,11 +164,11 @@ impl Target for Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningServer {
     fn drop(&mut self) {
         while let Some(group) = self.groups.pop() {
             drop(group);
         }
-        removal::remove(&self.place.dir);
+        removal::remove(&self.layout.dir);
     }
 }

@@ -1,12 +1,12 @@
-//! Removing what a server left. A thousand logs are thousands of files, and each may wait for the disk.
+//! Removes server data in parallel. A thousand logs leave thousands of files, and each unlink may block on
+//! the disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Removals that wait at the same time.
 const THREADS: usize = 32;
 
-/// Removes a directory and all in it, as far as it can. Follows no link.
+/// Removes a directory tree, ignoring errors. Does not follow symlinks.
 pub(super) fn remove(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -15,8 +15,8 @@ pub(super) fn remove(dir: &Path) {
         dirs.iter().for_each(|dir| remove(dir));
     } else {
         std::thread::scope(|scope| {
-            for share in dirs.chunks(dirs.len().div_ceil(THREADS)) {
-                scope.spawn(|| share.iter().for_each(|dir| drop(fs::remove_dir_all(dir))));
+            for chunk in dirs.chunks(dirs.len().div_ceil(THREADS)) {
+                scope.spawn(|| chunk.iter().for_each(|dir| drop(fs::remove_dir_all(dir))));
             }
         });
     }
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_is_removed_but_what_a_link_leads_to() {
+    fn removal_does_not_follow_symlinks() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         (0..=THREADS).for_each(|log| fs::create_dir_all(dir.path().join(format!("logs/{log}"))).unwrap());
         fs::create_dir(other.path().join("kept")).unwrap();

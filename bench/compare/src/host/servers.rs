@@ -1,4 +1,4 @@
-//! The servers: how each is started, what it is set to, and who speaks to it.
+//! The launch command, settings and protocol driver of each server.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,12 +6,12 @@ use std::sync::OnceLock;
 
 use anyhow::Context as _;
 
-use super::{Launch, Place};
+use super::{Launch, Layout};
 use crate::session::{Amqp, Echo, Malachi, Nats, Queue, Redis, Role, Session};
 
-/// Where programs are that no shell looks for: Debian's servers, and RabbitMQ's without the script that changes the user.
-const FURTHER_PATHS: [&str; 3] = ["/usr/sbin", "/usr/local/sbin", "/usr/lib/rabbitmq/bin"];
-/// Where RabbitMQ's versions lie beside each other.
+/// Directories searched after `PATH`: Debian's servers, and RabbitMQ without its user-switching wrapper.
+const EXTRA_PATHS: [&str; 3] = ["/usr/sbin", "/usr/local/sbin", "/usr/lib/rabbitmq/bin"];
+/// Contains one directory per installed RabbitMQ version.
 const RABBITMQ_VERSIONS: &str = "/usr/lib/rabbitmq/lib";
 
 static MALACHI: OnceLock<PathBuf> = OnceLock::new();
@@ -20,7 +20,7 @@ static MALACHI: OnceLock<PathBuf> = OnceLock::new();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Server {
     Malachi,
-    /// The same again: how far two runs of one thing lie apart.
+    /// A second run of Malachi, to measure noise.
     MalachiAgain,
     RedisAlways,
     RabbitQuorum,
@@ -43,12 +43,12 @@ impl Server {
         Self::Echo,
     ];
 
-    /// Says which of Malachi's programs is measured.
+    /// Sets the Malachi binary to measure.
     pub(crate) fn set_malachi(program: PathBuf) {
         MALACHI.get_or_init(|| program);
     }
 
-    /// As tables and the flag call it.
+    /// The name used in the report and by `--server`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Malachi => "malachi",
@@ -62,26 +62,29 @@ impl Server {
         }
     }
 
-    /// What was set, besides ports and directories, as the documentation tells it.
+    /// Describes the settings, other than ports and directories, for the report.
     pub(crate) fn settings(self) -> &'static str {
         match self {
             Self::Malachi | Self::MalachiAgain => {
-                "`MALACHI_CONFIG_ENV=dev`, limits on logins and connections of one address lifted; one topic of one range; requests bear stamps and checksums, as the client's own do"
+                "`MALACHI_CONFIG_ENV=dev`, per-address login and connection limits raised; one topic \
+                 with one range; idempotent produce with checksums, as in the standard client"
             }
             Self::RedisAlways => {
-                "`appendonly yes`, `appendfsync always`, `save \"\"`, `auto-aof-rewrite-percentage 0`; one stream, `XADD` and `XRANGE`, a batch is so many commands in one piece"
+                "`appendonly yes`, `appendfsync always`, `save \"\"`, `auto-aof-rewrite-percentage 0`; \
+                 one stream, `XADD` and `XRANGE`; a batch is a pipeline of commands"
             }
-            Self::RedisEverySecond => "the same with `appendfsync everysec`",
+            Self::RedisEverySecond => "as redis always, but with `appendfsync everysec`",
             Self::RabbitQuorum => {
-                "as shipped, without plugins; one durable queue of type `quorum` (of one member), AMQP 0-9-1, persistent, publisher confirms; reading takes the records out and settles them"
+                "defaults, no plugins; one durable single-member `quorum` queue, AMQP 0-9-1, persistent, \
+                 publisher confirms; reads acknowledge and remove the records"
             }
             Self::RabbitStream => {
-                "the same with a queue of type `stream`, by AMQP 0-9-1 too, not by the protocol of the stream plugin"
+                "as the quorum queue, but of type `stream`; AMQP 0-9-1, not the stream protocol"
             }
             Self::Nats => {
-                "`jetstream` on, as shipped; one stream, storage `file`; an acknowledgement of each record by its reply subject; read by a push consumer without acknowledgements, with flow control"
+                "defaults; one `file` stream, an ack per record; flow-controlled push consumer, no acks"
             }
-            Self::Echo => "stores nothing and answers each batch by one byte",
+            Self::Echo => "stores nothing and replies to each batch with one byte",
         }
     }
 
@@ -93,27 +96,27 @@ impl Server {
         }
     }
 
-    /// Whether what was read once is gone.
-    pub(crate) fn is_read_once(self) -> bool {
+    /// Whether reading a record removes it.
+    pub(crate) fn has_destructive_reads(self) -> bool {
         self == Self::RabbitQuorum
     }
 
-    /// Its program, when it is installed.
+    /// The server binary, if installed.
     pub(crate) fn program(self) -> Option<PathBuf> {
         match self {
             Self::Malachi | Self::MalachiAgain => MALACHI.get().filter(|path| path.is_file()).cloned(),
             Self::RedisAlways | Self::RedisEverySecond => find("redis-server"),
             Self::RabbitQuorum | Self::RabbitStream => {
-                // The one among the usual places would change the user.
-                let own = Path::new(FURTHER_PATHS[2]).join("rabbitmq-server");
-                (own.is_file() && find("epmd").is_some()).then_some(own)
+                // The wrapper on `PATH` would switch user.
+                let script = Path::new(EXTRA_PATHS[2]).join("rabbitmq-server");
+                (script.is_file() && find("epmd").is_some()).then_some(script)
             }
             Self::Nats => find("nats-server"),
             Self::Echo => std::env::current_exe().ok(),
         }
     }
 
-    /// What it says its version is; empty when it is not installed.
+    /// The server version, or an empty string if it is not installed.
     pub(crate) fn version(self) -> String {
         let Some(program) = self.program() else { return String::new() };
         match self {
@@ -125,9 +128,9 @@ impl Server {
                 versions.collect::<Vec<_>>().join(", ")
             }
             Self::Malachi | Self::MalachiAgain => {
-                format!("{}, commit {}", said(&program, "--version"), commit())
+                format!("{}, commit {}", query_version(&program, "--version"), commit())
             }
-            Self::RedisAlways | Self::RedisEverySecond | Self::Nats => said(&program, "--version"),
+            Self::RedisAlways | Self::RedisEverySecond | Self::Nats => query_version(&program, "--version"),
             Self::Echo => String::new(),
         }
     }
@@ -143,40 +146,40 @@ impl Server {
         }
     }
 
-    /// The processes it consists of, the server itself last.
-    pub(super) fn launches(self, place: &Place) -> anyhow::Result<Vec<Launch>> {
+    /// The processes to start, with the server last.
+    pub(super) fn launches(self, layout: &Layout) -> anyhow::Result<Vec<Launch>> {
         let program = self.program().context("not installed")?;
-        let port = place.ports[0].to_string();
+        let port = layout.ports[0].to_string();
         let launch = |arguments: &[&str], env| {
             let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
             vec![Launch { program: program.clone(), arguments, env }]
         };
         Ok(match self {
-            Self::Malachi | Self::MalachiAgain => launch(&["server"], malachi_env(place)),
-            Self::RedisAlways => launch(&redis_words(&port, &place.at(""), "always"), Vec::new()),
-            Self::RedisEverySecond => launch(&redis_words(&port, &place.at(""), "everysec"), Vec::new()),
-            Self::RabbitQuorum | Self::RabbitStream => rabbit(program, place)?,
+            Self::Malachi | Self::MalachiAgain => launch(&["server"], malachi_env(layout)),
+            Self::RedisAlways => launch(&redis_args(&port, &layout.path(""), "always"), Vec::new()),
+            Self::RedisEverySecond => launch(&redis_args(&port, &layout.path(""), "everysec"), Vec::new()),
+            Self::RabbitQuorum | Self::RabbitStream => rabbit(program, layout)?,
             Self::Nats => {
-                launch(&["-a", "127.0.0.1", "-p", &port, "-js", "-sd", &place.at("data")], Vec::new())
+                launch(&["-a", "127.0.0.1", "-p", &port, "-js", "-sd", &layout.path("data")], Vec::new())
             }
             Self::Echo => launch(&["--echo", &port], Vec::new()),
         })
     }
 }
 
-fn malachi_env(place: &Place) -> Vec<(&'static str, String)> {
+fn malachi_env(layout: &Layout) -> Vec<(&'static str, String)> {
     vec![
         ("MALACHI_CONFIG_ENV", "dev".to_owned()),
-        ("MALACHI_TCP_PORT", place.ports[0].to_string()),
-        ("MALACHI_DASHBOARD_PORT", place.ports[1].to_string()),
-        ("MALACHI_LOG_DATA_DIR", place.at("log")),
-        ("MALACHI_RA_DATA_DIR", place.at("raft")),
+        ("MALACHI_TCP_PORT", layout.ports[0].to_string()),
+        ("MALACHI_DASHBOARD_PORT", layout.ports[1].to_string()),
+        ("MALACHI_LOG_DATA_DIR", layout.path("log")),
+        ("MALACHI_RA_DATA_DIR", layout.path("raft")),
         ("MALACHI_MAX_CONN_PER_IP", "5000".to_owned()),
         ("MALACHI_AUTH_RATE_LIMIT", "100000".to_owned()),
     ]
 }
 
-fn redis_words<'a>(port: &'a str, dir: &'a str, syncs: &'a str) -> [&'a str; 14] {
+fn redis_args<'a>(port: &'a str, dir: &'a str, syncs: &'a str) -> [&'a str; 14] {
     [
         "--bind",
         "127.0.0.1",
@@ -195,56 +198,56 @@ fn redis_words<'a>(port: &'a str, dir: &'a str, syncs: &'a str) -> [&'a str; 14]
     ]
 }
 
-/// Erlang's nodes find each other by a small server. One of our own is started, or the first node would leave one behind.
-fn rabbit(program: PathBuf, place: &Place) -> anyhow::Result<Vec<Launch>> {
-    let [port, names_port, nodes_port] = place.ports;
-    std::fs::write(place.at("rabbitmq.conf"), format!("listeners.tcp.1 = 127.0.0.1:{port}\n"))?;
-    std::fs::write(place.at("plugins"), "[].\n")?;
-    let names = Launch {
+/// Starts a private `epmd` before RabbitMQ, which would otherwise leave an `epmd` daemon running.
+fn rabbit(program: PathBuf, layout: &Layout) -> anyhow::Result<Vec<Launch>> {
+    let [port, epmd_port, dist_port] = layout.ports;
+    std::fs::write(layout.path("rabbitmq.conf"), format!("listeners.tcp.1 = 127.0.0.1:{port}\n"))?;
+    std::fs::write(layout.path("plugins"), "[].\n")?;
+    let epmd = Launch {
         program: find("epmd").context("not installed")?,
-        arguments: ["-port", &names_port.to_string(), "-address", "127.0.0.1"].map(str::to_owned).to_vec(),
+        arguments: ["-port", &epmd_port.to_string(), "-address", "127.0.0.1"].map(str::to_owned).to_vec(),
         env: Vec::new(),
     };
     let env = vec![
-        ("HOME", place.at("")),
+        ("HOME", layout.path("")),
         ("LANG", "C.UTF-8".to_owned()),
-        ("ERL_EPMD_PORT", names_port.to_string()),
+        ("ERL_EPMD_PORT", epmd_port.to_string()),
         ("ERL_EPMD_ADDRESS", "127.0.0.1".to_owned()),
         ("RABBITMQ_NODENAME", "compare@localhost".to_owned()),
-        ("RABBITMQ_DIST_PORT", nodes_port.to_string()),
+        ("RABBITMQ_DIST_PORT", dist_port.to_string()),
         ("RABBITMQ_CONF_ENV_FILE", "/dev/null".to_owned()),
-        ("RABBITMQ_CONFIG_FILE", place.at("rabbitmq")),
-        ("RABBITMQ_ENABLED_PLUGINS_FILE", place.at("plugins")),
-        ("RABBITMQ_MNESIA_BASE", place.at("mnesia")),
-        ("RABBITMQ_LOG_BASE", place.at("log")),
-        // Lets the script become the server, instead of staying in front of it.
+        ("RABBITMQ_CONFIG_FILE", layout.path("rabbitmq")),
+        ("RABBITMQ_ENABLED_PLUGINS_FILE", layout.path("plugins")),
+        ("RABBITMQ_MNESIA_BASE", layout.path("mnesia")),
+        ("RABBITMQ_LOG_BASE", layout.path("log")),
+        // Makes the script exec the server instead of running it as a child.
         ("RABBITMQ_ALLOW_INPUT", "1".to_owned()),
     ];
-    Ok(vec![names, Launch { program, arguments: vec!["-noinput".to_owned()], env }])
+    Ok(vec![epmd, Launch { program, arguments: vec!["-noinput".to_owned()], env }])
 }
 
-/// A program of that name.
+/// Searches `PATH` and [`EXTRA_PATHS`] for a program.
 pub(super) fn find(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let usual = std::env::split_paths(&path);
-    usual.chain(FURTHER_PATHS.map(PathBuf::from)).map(|dir| dir.join(name)).find(|path| path.is_file())
+    let search_path = std::env::split_paths(&path);
+    search_path.chain(EXTRA_PATHS.map(PathBuf::from)).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-/// The version in the first line that a program says.
-fn said(program: &Path, argument: &str) -> String {
+/// Runs a program and parses the version from its output.
+fn query_version(program: &Path, argument: &str) -> String {
     let output = Command::new(program).arg(argument).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    version_in(&text).to_owned()
+    parse_version(&text).to_owned()
 }
 
-/// The first word with a point between digits, without what stands in front of them.
-fn version_in(text: &str) -> &str {
+/// Returns the first dotted number, without any non-digit prefix.
+fn parse_version(text: &str) -> &str {
     let words = text.split([' ', '\n', '=']);
     let words = words.map(|word| word.trim_start_matches(|byte: char| !byte.is_ascii_digit()));
     words.into_iter().find(|word| word.contains('.')).unwrap_or_default()
 }
 
-/// What is checked out, where one can tell.
+/// The current git commit, or "unknown".
 fn commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty"]).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
@@ -256,15 +259,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found_in_what_programs_say() {
-        assert_eq!(version_in("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0"), "7.0.15");
-        assert_eq!(version_in("nats-server: v2.9.10\n"), "2.9.10");
-        assert_eq!(version_in("malachi 0.1.0\n"), "0.1.0");
-        assert_eq!(version_in("nothing\n"), "");
+    fn versions_are_parsed_from_output() {
+        assert_eq!(parse_version("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0"), "7.0.15");
+        assert_eq!(parse_version("nats-server: v2.9.10\n"), "2.9.10");
+        assert_eq!(parse_version("malachi 0.1.0\n"), "0.1.0");
+        assert_eq!(parse_version("nothing\n"), "");
     }
 
     #[test]
-    fn each_has_a_name_of_its_own() {
+    fn server_names_are_unique() {
         let mut names = Server::ALL.map(Server::name).to_vec();
         names.sort_unstable();
         names.dedup();

@@ -1,8 +1,7 @@
-//! Counting the syncs of a server while it runs.
+//! Counts the fsync calls of a running server.
 //!
-//! The kernel counts: `perf stat` on the entries of these calls stops nobody, while a tracer that stops the server at
-//! each of them makes one of several threads sync many times as often as it does. Every call of everybody costs a
-//! little more meanwhile, so that what is counted is not timed.
+//! `perf stat` counts syscall entries without stopping the server; a tracer would greatly inflate the count
+//! of a multi-threaded server. Counting still slows every syscall slightly, so counted runs are not timed.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -15,73 +14,73 @@ use super::servers::find;
 
 /// Calls that make something durable.
 const CALLS: [&str; 6] = ["fsync", "fdatasync", "sync_file_range", "syncfs", "sync", "msync"];
-/// Milliseconds between two lines for each call. The first ones say that counting has begun.
+/// The `perf` reporting interval. The first report shows that counting has started.
 const INTERVAL_MS: &str = "100";
-/// Longest wait for it to begin or to end.
-const WAIT_MAX: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(5);
+/// Timeout for `perf` to start or exit.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A count that goes on.
+/// A running `perf stat` process.
 #[derive(Debug)]
-pub(crate) struct Counting {
+pub(crate) struct SyncCounter {
     child: Child,
-    list: PathBuf,
+    output: PathBuf,
 }
 
-impl Counting {
-    /// Counts the calls of all threads of that process, in a list that is there only while `self` is. Waits until it
-    /// counts.
-    pub(super) async fn start(process: u32, list: PathBuf) -> anyhow::Result<Self> {
+impl SyncCounter {
+    /// Attaches to all threads of `process` and waits until counting starts. The `output` file is removed on
+    /// drop.
+    pub(super) async fn start(process: u32, output: PathBuf) -> anyhow::Result<Self> {
         let events = CALLS.map(|call| format!("syscalls:sys_enter_{call}")).join(",");
         let child = Command::new(find("perf").context("perf is not installed")?)
             .args(["stat", "-x,", "-I", INTERVAL_MS, "-e", &events, "-p", &process.to_string(), "-o"])
-            .arg(&list)
+            .arg(&output)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        let mut counting = Self { child, list };
+        let mut counter = Self { child, output };
         let begin = Instant::now();
-        while counting.count()?.is_none() {
-            if let Some(status) = counting.child.try_wait()? {
+        while counter.count()?.is_none() {
+            if let Some(status) = counter.child.try_wait()? {
                 bail!("perf cannot count: {status}");
             }
-            ensure!(begin.elapsed() < WAIT_MAX, "perf does not begin to count");
-            tokio::time::sleep(PAUSE).await;
+            ensure!(begin.elapsed() < TIMEOUT, "timed out waiting for perf to start");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(counting)
+        Ok(counter)
     }
 
-    /// Ends; gives the calls since it began.
-    pub(crate) async fn end(mut self) -> anyhow::Result<u64> {
+    /// Stops `perf` and returns the total number of calls.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<u64> {
         let id = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        kill_process(id.context("a process without a number")?, Signal::INT)?;
+        kill_process(id.context("invalid process id")?, Signal::INT)?;
         let begin = Instant::now();
         while self.child.try_wait()?.is_none() {
-            ensure!(begin.elapsed() < WAIT_MAX, "perf does not end");
-            tokio::time::sleep(PAUSE).await;
+            ensure!(begin.elapsed() < TIMEOUT, "timed out waiting for perf to exit");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.count()?.context("perf counted nothing")
     }
 
     fn count(&self) -> anyhow::Result<Option<u64>> {
-        count(&std::fs::read_to_string(&self.list).unwrap_or_default())
+        count(&std::fs::read_to_string(&self.output).unwrap_or_default())
     }
 }
 
-impl Drop for Counting {
+impl Drop for SyncCounter {
     fn drop(&mut self) {
         let _ = self.child.kill();
         drop(self.child.wait());
-        drop(std::fs::remove_file(&self.list));
+        drop(std::fs::remove_file(&self.output));
     }
 }
 
-/// Calls in a list, a line for each interval and call; `None` before the first whole set of lines. What did not run in
-/// an interval was not counted in it, and made no call.
-fn count(list: &str) -> anyhow::Result<Option<u64>> {
+/// Sums `perf` output, which has one line per interval and syscall. Returns `None` until the first interval
+/// is complete. `<not counted>` means the process did not run and counts as zero.
+fn count(output: &str) -> anyhow::Result<Option<u64>> {
     let (mut calls, mut lines) = (0, 0);
-    for line in list.lines().filter(|line| !line.starts_with('#')) {
+    for line in output.lines().filter(|line| !line.starts_with('#')) {
         let Some((number, event)) = number_and_event(line) else { continue };
         ensure!(number != "<not supported>", "the kernel does not count {event}");
         calls += number.parse::<u64>().unwrap_or(0);
@@ -90,7 +89,7 @@ fn count(list: &str) -> anyhow::Result<Option<u64>> {
     Ok((lines >= CALLS.len()).then_some(calls))
 }
 
-/// Of a line `time,number,unit,event,...`.
+/// Parses a `time,number,unit,event,...` line.
 fn number_and_event(line: &str) -> Option<(&str, &str)> {
     let mut fields = line.split(',');
     let (number, event) = (fields.nth(1)?, fields.nth(1)?);
@@ -112,10 +111,10 @@ mod tests {
     #[test]
     fn the_calls_of_all_intervals_are_added() {
         let first = interval("0.100", ["3", "40", "0", "0", "0", "0"]);
-        let list = format!("# started on some day\n\n{first}");
-        assert_eq!(count(&list).unwrap(), Some(43));
+        let output = format!("# started on some day\n\n{first}");
+        assert_eq!(count(&output).unwrap(), Some(43));
         let missing = interval("0.200", ["<not counted>", "7", "0", "0", "0", "1"]);
-        assert_eq!(count(&(list.clone() + &missing)).unwrap(), Some(51));
+        assert_eq!(count(&(output.clone() + &missing)).unwrap(), Some(51));
         let unfinished: String = first.lines().take(5).collect::<Vec<_>>().join("\n");
         assert_eq!((count(&unfinished).unwrap(), count("").unwrap()), (None, None));
         let unknown = interval("0.100", ["<not supported>", "0", "0", "0", "0", "0"]);

@@ -1,11 +1,11 @@
 use super::*;
-use crate::logs::Unmade;
-use crate::plan::{Counted, Measured};
-use crate::raw::Raw;
+use crate::logs::CreateFailure;
+use crate::plan::{Measurement, SyncCount};
+use crate::raw::DiskBaseline;
 
-fn figures(records_per_s: f64) -> Figures {
+fn metrics(records_per_s: f64) -> Metrics {
     let latency = Latency { p50_ms: 1e3 / records_per_s, p99_ms: 1e4 / records_per_s, max_ms: 1.0 };
-    Figures { records_per_s, mb_per_s: records_per_s / 1e3, latency: Some(latency) }
+    Metrics { records_per_s, mb_per_s: records_per_s / 1e3, latency: Some(latency) }
 }
 
 fn machine() -> Machine {
@@ -19,41 +19,62 @@ fn machine() -> Machine {
     }
 }
 
-/// Three rounds of two servers, one that failed, one that is not there.
+/// Renders three rounds, including a failed server and one that is not installed.
 fn document() -> String {
-    let mut measured = Vec::new();
+    let mut measurements = Vec::new();
     for (round, malachi, other) in [(0, 10_000.0, 5_000.0), (1, 12_000.0, 18_000.0), (2, 8_000.0, 2_000.0)] {
         let rates = [(Server::Malachi, malachi), (Server::RedisAlways, other), (Server::Echo, 50_000.0)];
         for (server, rate) in rates {
-            measured.push(Measured { round, cell: Cell::Many, server, figures: Ok(figures(rate)) });
+            measurements.push(Measurement {
+                round,
+                workload: Workload::Many,
+                server,
+                metrics: Ok(metrics(rate)),
+            });
         }
-        let void =
-            if round == 1 { Err("reading back: void: 1 missing".to_owned()) } else { Ok(figures(1.0)) };
-        measured.push(Measured { round, cell: Cell::Many, server: Server::RabbitQuorum, figures: void });
-        measured.push(Measured {
+        let outcome = if round == 1 {
+            Err("reading back: verification failed: 1 missing".to_owned())
+        } else {
+            Ok(metrics(1.0))
+        };
+        measurements.push(Measurement {
             round,
-            cell: Cell::Tail,
-            server: Server::Malachi,
-            figures: Ok(figures(1e4)),
+            workload: Workload::Many,
+            server: Server::RabbitQuorum,
+            metrics: outcome,
         });
-        let read = Figures { latency: None, ..figures(1_234_567.0) };
-        measured.push(Measured { round, cell: Cell::CatchUp, server: Server::Malachi, figures: Ok(read) });
+        measurements.push(Measurement {
+            round,
+            workload: Workload::Tail,
+            server: Server::Malachi,
+            metrics: Ok(metrics(1e4)),
+        });
+        let read = Metrics { latency: None, ..metrics(1_234_567.0) };
+        measurements.push(Measurement {
+            round,
+            workload: Workload::CatchUp,
+            server: Server::Malachi,
+            metrics: Ok(read),
+        });
     }
-    // In whatever order they were.
-    measured.reverse();
-    let raw = [0.1, 0.3, 0.2].map(|sync_ms| Raw { sync_ms, sync_p99_ms: 1.0, mb_per_s: 900.0 }).to_vec();
-    let counted = vec![Counted { cell: Cell::Many, server: Server::RedisAlways, per_record: Ok(0.25) }];
-    let unmade = [((Cell::Spread, Server::RabbitStream), (0, Unmade::Slow { made: 80 }))].into();
-    let found = Found { raw, measured, counted, unmade };
+    // The report must not depend on measurement order.
+    measurements.reverse();
+    let raw =
+        [0.1, 0.3, 0.2].map(|sync_ms| DiskBaseline { sync_ms, sync_p99_ms: 1.0, mb_per_s: 900.0 }).to_vec();
+    let sync_counts =
+        vec![SyncCount { workload: Workload::Many, server: Server::RedisAlways, per_record: Ok(0.25) }];
+    let creation_failures =
+        [((Workload::Spread, Server::RabbitStream), (0, CreateFailure::Slow { created: 80 }))].into();
+    let results = Results { raw, measurements, sync_counts, creation_failures };
     let version = |server| (server, if server == Server::Nats { String::new() } else { "1.2".to_owned() });
     let servers: Vec<_> = Server::ALL.into_iter().map(version).collect();
     let report = Report {
         machine: &machine(),
-        found: &found,
+        results: &results,
         rounds: 3,
         seconds: [2.0, 0.5],
         seed: 7,
-        cells: &[Cell::Many, Cell::Spread, Cell::Tail, Cell::CatchUp],
+        workloads: &[Workload::Many, Workload::Spread, Workload::Tail, Workload::CatchUp],
         servers: &servers,
         minutes: 1.0,
     };
@@ -61,9 +82,9 @@ fn document() -> String {
 }
 
 #[test]
-fn figures_are_medians_and_ratios_are_of_rounds() {
+fn reports_medians_and_per_round_ratios() {
     let text = document();
-    for wanted in [
+    for expected in [
         "| 1,024 B written and synced, p50 | 0.20 ms | 0.10 to 0.30 |",
         "## P2: 64 connections",
         "| malachi | 10,000 | 8,000 to 12,000 | 10.0 | 0.10, 1.00, 1.00 | 1 |  |",
@@ -73,31 +94,34 @@ fn figures_are_medians_and_ratios_are_of_rounds() {
         "| echo | 50,000 | 50,000 to 50,000 |",
         "| malachi | 1,234,567 | 1,234,567 to 1,234,567 | 1,235 | 1 |",
     ] {
-        assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
+        assert!(text.contains(expected), "{expected}\nis not in\n{text}");
     }
     assert!(!text.contains("mean little"), "three rounds are enough");
     assert_eq!(text.matches("Durable:").count(), 4, "one in each load");
 }
 
 #[test]
-fn what_was_not_measured_says_why() {
+fn missing_results_show_a_reason() {
     let text = document();
     assert!(
-        text.contains("| rabbitmq quorum | void in round 2: reading back: void: 1 missing | | | | | |"),
+        text.contains(
+            "| rabbitmq quorum | invalid in round 2: reading back: verification failed: 1 missing | | | \
+             | | |"
+        ),
         "{text}"
     );
     assert!(text.contains("| nats jetstream | not installed | | | | | |"), "{text}");
-    assert!(text.contains("| nats jetstream | not installed | before a sync |"), "{text}");
+    assert!(text.contains("| nats jetstream | not installed | before fsync |"), "{text}");
     assert!(text.contains("| rabbitmq stream | created only 80 of the logs in 10 s (round 1, not"), "{text}");
     assert!(text.contains("| malachi again | not run | | | | | |"), "{text}");
 }
 
 #[test]
-fn tables_have_as_many_cells_in_each_row() {
+fn table_rows_have_equal_column_counts() {
     let text = document();
     for table in text.split("\n\n").filter(|block| block.starts_with('|')) {
         let cells: Vec<usize> = table.lines().map(|line| line.matches('|').count()).collect();
-        assert!(cells.windows(2).all(|two| two[0] == two[1]), "{table}");
+        assert!(cells.windows(2).all(|pair| pair[0] == pair[1]), "{table}");
     }
     assert!(text.split("\n\n").filter(|block| block.starts_with('|')).count() >= 6, "{text}");
 }

@@ -1,5 +1,5 @@
-//! A server that stores nothing: every batch is answered by one byte. What it does is what the sockets, this machine
-//! and the load itself allow.
+//! A server that stores nothing and replies to each batch with one byte. It shows the limit of the sockets,
+//! machine and load generator.
 
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,20 +11,20 @@ use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest batch.
 const BATCH_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
-/// Room made for one read.
+/// Buffer capacity reserved per read.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A connection to it.
+/// A connection to the echo server.
 #[derive(Debug)]
 pub(crate) struct Echo {
     buffers: Buffers,
     is_open: bool,
-    answers: u64,
+    acks: u64,
 }
 
 impl Echo {
     pub(crate) fn new(_role: Role) -> Self {
-        Self { buffers: Buffers::default(), is_open: false, answers: 0 }
+        Self { buffers: Buffers::default(), is_open: false, acks: 0 }
     }
 }
 
@@ -41,7 +41,7 @@ impl Session for Echo {
         self.is_open
     }
 
-    fn make(&mut self, _log: Log) {}
+    fn create_log(&mut self, _log: Log) {}
 
     fn append(&mut self, _log: Log, records: &Records) {
         let bytes = records.bytes * records.count as usize;
@@ -57,22 +57,22 @@ impl Session for Echo {
             self.is_open = true;
             count -= 1;
         }
-        (self.answers..self.answers + count).for_each(|batch| sink.acknowledged(batch));
-        self.answers += count;
+        (self.acks..self.acks + count).for_each(|batch| sink.on_ack(batch));
+        self.acks += count;
         Ok(())
     }
 }
 
-/// Answers whoever connects to the port, until the process ends.
+/// Serves connections on `port` until the process exits.
 pub(crate) async fn serve(port: u16) -> std::io::Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
-        tokio::spawn(answer(stream));
+        tokio::spawn(serve_connection(stream));
     }
 }
 
-async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
+async fn serve_connection(mut stream: TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut incoming = BytesMut::new();
     loop {
@@ -85,7 +85,7 @@ async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// Takes whole batches off the front; gives how many, `None` when one is too long.
+/// Consumes complete batches and returns their count, or `None` if one is too large.
 fn take_batches(incoming: &mut BytesMut) -> Option<usize> {
     let mut count = 0;
     while let Some((size, rest)) = incoming.split_first_chunk() {
@@ -105,7 +105,7 @@ fn take_batches(incoming: &mut BytesMut) -> Option<usize> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::testing::Kept;
+    use super::super::testing::RecordingSink;
     use super::*;
 
     #[test]
@@ -122,12 +122,12 @@ mod tests {
         assert_eq!((take_batches(&mut arrived), arrived.len()), (Some(1), 0));
         assert_eq!(take_batches(&mut BytesMut::from(&u32::MAX.to_be_bytes()[..])), None);
 
-        let mut kept = Kept::default();
+        let mut sink = RecordingSink::default();
         session.buffers().1.extend_from_slice(&[0; 2]);
-        session.receive(&mut kept).unwrap();
+        session.receive(&mut sink).unwrap();
         assert!(session.is_open());
         session.buffers().1.extend_from_slice(&[0; 1]);
-        session.receive(&mut kept).unwrap();
-        assert_eq!(kept.batches, [0, 1]);
+        session.receive(&mut sink).unwrap();
+        assert_eq!(sink.batches, [0, 1]);
     }
 }

@@ -1,51 +1,50 @@
-//! Malachi, by the client's own pure half: requests that bear stamps, and pages by cursor.
+//! Malachi driver, built on the client's sans-I/O layer: idempotent produce and cursor-based fetch.
 
 use std::collections::BTreeSet;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use client::link::{Link, Received};
-use client::{Batch, Fetch, Payload, ProduceBatch, ProduceOnce, Reason, Request, Response};
-use types::record::Walk;
-use types::{ProducerEpoch, ProducerId, Stamp, WallTime, limits};
+use client::{Batch, Fetch, Payload, ProduceBatch, ProduceIdempotent, Reason, Request, Response};
+use types::record::RecordScanner;
+use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
 
 use super::{Error, Role, Session, Sink};
 use crate::logs::Log;
 use crate::payload::Records;
 
-/// Who may do everything with a broker that was started for development.
+/// Admin credentials of a development broker.
 const USER: [&str; 2] = ["admin", "admin123"];
-/// Bytes of a record besides its value, at the most.
+/// Upper bound on per-record overhead.
 const RECORD_BYTES: usize = 64;
-/// How long a follower lets an empty page wait for records.
+/// Long-poll timeout of a tailing consumer.
 const WAIT_MS: u32 = 1000;
 
 /// A connection to Malachi.
 #[derive(Debug)]
 pub(crate) struct Malachi {
     role: Role,
-    link: Link<Ticket>,
+    link: Link<RequestTag>,
     is_open: bool,
-    /// Who it is, what time it was when it was told, and when that was.
+    /// The producer id, the broker's clock (ms) when it was issued, and the local time of receipt.
     producer: Option<(ProducerId, u64, Instant)>,
     batches: u64,
-    /// First sequences of the batches under way.
-    under_way: BTreeSet<u32>,
+    /// First sequence number of each in-flight batch.
+    in_flight: BTreeSet<u32>,
     value: BytesMut,
-    /// A page is on its way.
-    is_asked: bool,
-    /// Once it is there, reading begins anew.
-    begins_anew: bool,
-    /// The one that is read.
+    fetch_in_flight: bool,
+    /// Restart from the beginning when the in-flight fetch completes.
+    restart_pending: bool,
+    /// The log being read.
     log: Log,
     cursor: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Ticket {
+enum RequestTag {
     Login,
     Producer,
-    Made,
+    CreateTopic,
     Batch { number: u64, first: u32 },
     Page,
 }
@@ -66,77 +65,79 @@ impl Malachi {
             is_open: false,
             producer: None,
             batches: 0,
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             value: BytesMut::new(),
-            is_asked: false,
-            begins_anew: false,
+            fetch_in_flight: false,
+            restart_pending: false,
             log: Log::FIRST,
             cursor: None,
         }
     }
 
-    fn ask(&mut self) {
+    fn fetch_page(&mut self) {
         let (max, wait_ms) = match self.role {
             Role::Read(max) => (max, 0),
             Role::Follow(max) => (max, WAIT_MS),
-            Role::Make | Role::Append => return,
+            Role::Create | Role::Append => return,
         };
         let fetch =
             Fetch { topic: topic(self.log), cursor: self.cursor.clone(), max, wait_ms, ..Fetch::default() };
-        self.link.send(&Request::Fetch(fetch), Ticket::Page);
-        self.is_asked = true;
+        self.link.send(&Request::Fetch(fetch), RequestTag::Page);
+        self.fetch_in_flight = true;
     }
 
-    fn logged_in(&mut self) {
+    fn on_login(&mut self) {
         match self.role {
-            Role::Make => self.make(Log::FIRST),
+            Role::Create => self.create_log(Log::FIRST),
             Role::Append => {
-                self.link.send(&Request::NewProducer { topic: topic(Log::FIRST) }, Ticket::Producer)
+                self.link.send(&Request::NewProducer { topic: topic(Log::FIRST) }, RequestTag::Producer)
             }
             Role::Read(_) | Role::Follow(_) => self.is_open = true,
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, response: Response, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_response(&mut self, tag: RequestTag, response: Response, sink: &mut dyn Sink) -> Result<(), Error> {
         let payload = match response {
             Response::Ok(payload) => payload,
-            Response::Error(Reason::AlreadyExists) if matches!(ticket, Ticket::Made) => Payload::Empty,
+            Response::Error(Reason::AlreadyExists) if matches!(tag, RequestTag::CreateTopic) => {
+                Payload::Empty
+            }
             Response::Error(reason) => return Err(Error::Refused(reason.to_string())),
             Response::UnknownError(token) => {
                 return Err(Error::Refused(String::from_utf8_lossy(&token).into_owned()));
             }
         };
-        match (ticket, payload) {
-            (Ticket::Login, _) => self.logged_in(),
-            (Ticket::Producer, Payload::Producer { id, now_ms }) => {
+        match (tag, payload) {
+            (RequestTag::Login, _) => self.on_login(),
+            (RequestTag::Producer, Payload::Producer { id, now_ms }) => {
                 self.producer = Some((ProducerId(id), now_ms, Instant::now()));
                 self.is_open = true;
             }
-            (Ticket::Made, _) => self.is_open = true,
-            (Ticket::Batch { number, first }, Payload::Stored(_)) => {
-                self.under_way.remove(&first);
-                sink.acknowledged(number);
+            (RequestTag::CreateTopic, _) => self.is_open = true,
+            (RequestTag::Batch { number, first }, Payload::Stored(_)) => {
+                self.in_flight.remove(&first);
+                sink.on_ack(number);
             }
-            (Ticket::Page, Payload::Page(page)) => {
+            (RequestTag::Page, Payload::Page(page)) => {
                 self.cursor = Some(page.next_cursor);
-                self.is_asked = false;
-                // What is asked for now arrives while these are looked at.
-                if std::mem::take(&mut self.begins_anew) {
+                self.fetch_in_flight = false;
+                // Request the next page before processing this one.
+                if std::mem::take(&mut self.restart_pending) {
                     self.read(self.log);
                 } else {
-                    self.ask();
+                    self.fetch_page();
                 }
-                page.records.iter().try_for_each(|slice| take_in(slice, sink))?;
+                page.records.iter().try_for_each(|slice| deliver_records(slice, sink))?;
             }
-            _ => return Err(Error::Protocol("an answer of another kind")),
+            _ => return Err(Error::Protocol("unexpected response type")),
         }
         Ok(())
     }
 }
 
-fn take_in(slice: &[u8], sink: &mut dyn Sink) -> Result<(), Error> {
-    for span in Walk::new(slice) {
-        let span = span.map_err(|_| Error::Protocol("a record that is none"))?;
+fn deliver_records(slice: &[u8], sink: &mut dyn Sink) -> Result<(), Error> {
+    for span in RecordScanner::new(slice) {
+        let span = span.map_err(|_| Error::Protocol("malformed record"))?;
         let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
         sink.record(&slice[value..value + span.value_bytes]);
     }
@@ -155,16 +156,17 @@ impl Session for Malachi {
 
     fn open(&mut self) {
         let [username, password] = USER.map(text);
-        self.link.send(&Request::Auth { username, password }, Ticket::Login);
+        self.link.send(&Request::Auth { username, password }, RequestTag::Login);
     }
 
     fn is_open(&self) -> bool {
         self.is_open
     }
 
-    fn make(&mut self, log: Log) {
+    fn create_log(&mut self, log: Log) {
         self.is_open = false;
-        self.link.send(&Request::CreateTopic { topic: topic(log), keyspace_bits: 0 }, Ticket::Made);
+        self.link
+            .send(&Request::CreateTopic { topic: topic(log), keyspace_bits: 0 }, RequestTag::CreateTopic);
     }
 
     fn append(&mut self, log: Log, records: &Records) {
@@ -175,47 +177,48 @@ impl Session for Malachi {
             records.put(index, &mut self.value);
             batch.push_parts(None, &self.value, now);
         }
-        let (producer, told_ms, at) = self.producer.expect("only what is open appends");
-        let first = u32::try_from(records.first).expect("no run is so long that it numbers more");
-        self.under_way.insert(first);
-        let settled = self.under_way.first().copied().unwrap_or(first);
-        let born = told_ms.saturating_add(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX));
-        let stamp = Stamp {
+        let (producer, broker_ms, received_at) = self.producer.expect("the session is open");
+        let first = u32::try_from(records.first).expect("the sequence number fits in u32");
+        self.in_flight.insert(first);
+        let oldest_in_flight = self.in_flight.first().copied().unwrap_or(first);
+        let created_ms =
+            broker_ms.saturating_add(u64::try_from(received_at.elapsed().as_millis()).unwrap_or(u64::MAX));
+        let sequence = ProducerSequence {
             after: None,
             producer,
             epoch: ProducerEpoch(0),
             first,
-            settled,
-            born: WallTime(born.max(1)),
+            resolved_below: oldest_in_flight,
+            first_sent_at: WallTime(created_ms.max(1)),
         };
-        let batch = ProduceBatch::of(batch.into_produce(topic(log)));
-        let ticket = Ticket::Batch { number: self.batches, first };
-        self.link.send(&Request::ProduceOnce(ProduceOnce { stamp, batch }), ticket);
+        let batch = ProduceBatch::from_produce(batch.into_produce(topic(log)));
+        let tag = RequestTag::Batch { number: self.batches, first };
+        self.link.send(&Request::ProduceIdempotent(ProduceIdempotent { sequence, batch }), tag);
         self.batches += 1;
     }
 
     fn read(&mut self, log: Log) {
         self.log = log;
-        if self.is_asked {
-            self.begins_anew = true;
+        if self.fetch_in_flight {
+            self.restart_pending = true;
             return;
         }
         self.cursor = None;
-        self.ask();
+        self.fetch_page();
     }
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
         loop {
             match self.link.receive()? {
                 None => return Ok(()),
-                Some(Received::Answer(ticket, response)) => self.answer(ticket, response, sink)?,
+                Some(Received::Response(tag, response)) => self.on_response(tag, response, sink)?,
                 Some(
                     Received::Push(_)
-                    | Received::Ended(..)
+                    | Received::StreamEnded(..)
                     | Received::AckRefused(..)
-                    | Received::Streamed(..),
+                    | Received::StreamResponse(..),
                 ) => {
-                    return Err(Error::Protocol("a push, and no stream was asked for"));
+                    return Err(Error::Protocol("stream message without a subscription"));
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! One connection to a server as a pure machine, the same shape for all servers.
+//! Sans-I/O protocol drivers with a common interface.
 //!
-//! Owns what is said; [`crate::socket`] moves the bytes, in the same way for all of them, so that no driver is stronger
-//! than another. Sessions own their buffers: what the server sends is understood where it arrived.
+//! A session encodes and decodes messages, and [`crate::socket`] does the I/O identically for all servers.
+//! Sessions own their buffers and parse responses in place.
 
 mod amqp;
 mod echo;
@@ -24,57 +24,56 @@ use crate::payload::Records;
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Makes the first log while it opens, and others when it is told to.
-    Make,
-    /// Appends.
+    /// Creates the first log during the handshake, and others on request.
+    Create,
     Append,
-    /// Reads, so many records at a time or under way, 2 or more.
+    /// Reads with this page size or prefetch window, at least 2 records.
     Read(u32),
-    /// The same, and waits at the end of the log for more.
+    /// Like `Read`, but waits for new records at the end of the log.
     Follow(u32),
 }
 
-/// Why a connection is of no use any more.
+/// A fatal connection error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The server said no, in these words.
+    /// The server returned this error message.
     #[error("refused: {0}")]
     Refused(String),
-    /// Bytes that make no sense.
-    #[error("not understood: {0}")]
+    /// A malformed or unexpected response.
+    #[error("protocol error: {0}")]
     Protocol(&'static str),
-    /// Malachi's own client says it.
+    /// An error from the Malachi client.
     #[error("{0}")]
     Client(#[from] client::Error),
 }
 
-/// What comes from a server.
+/// Receives acknowledgements and records from a session.
 pub(crate) trait Sink: Send {
-    /// The batch of that number is acknowledged, every record of it. Batches count from 0 on each connection.
-    fn acknowledged(&mut self, batch: u64);
+    /// Called when every record of `batch` is acknowledged. Batches count from 0 on each connection.
+    fn on_ack(&mut self, batch: u64);
     /// The next record that was read.
     fn record(&mut self, value: &[u8]);
 }
 
-/// One connection. Methods put bytes behind what is to be sent; nothing waits.
+/// One connection. Methods append to the outgoing buffer and never block.
 pub(crate) trait Session: Send {
-    /// What is to be sent, and where what arrived is to be put.
+    /// Returns the outgoing and incoming buffers.
     fn buffers(&mut self) -> (&mut BytesMut, &mut BytesMut);
-    /// Begins; called once, before anything else.
+    /// Starts the handshake. Called once, before any other method.
     fn open(&mut self);
-    /// Whether it is ready for what its role is.
+    /// Whether the session is ready for its role.
     fn is_open(&self) -> bool;
-    /// Makes a log, and is not open until that is there.
-    fn make(&mut self, log: Log);
+    /// Creates a log. `is_open` returns `false` until the log exists.
+    fn create_log(&mut self, log: Log);
     /// Appends a batch.
     fn append(&mut self, log: Log, records: &Records);
-    /// Reads a log from its beginning; the same or another, when that was read to its end.
+    /// Reads a log from the start. May be called again once the previous log has been read to its end.
     fn read(&mut self, log: Log);
-    /// Takes in what has arrived. After an error the connection is given up.
+    /// Processes the incoming buffer. Errors are fatal to the connection.
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error>;
 }
 
-/// The bytes of a session that keeps them itself.
+/// I/O buffers for sessions that do not use a client library.
 #[derive(Debug, Default)]
 struct Buffers {
     outgoing: BytesMut,
@@ -91,15 +90,14 @@ impl Buffers {
 pub(crate) mod testing {
     use super::Sink;
 
-    /// Keeps what came.
     #[derive(Debug, Default)]
-    pub(crate) struct Kept {
+    pub(crate) struct RecordingSink {
         pub(crate) batches: Vec<u64>,
         pub(crate) values: Vec<Vec<u8>>,
     }
 
-    impl Sink for Kept {
-        fn acknowledged(&mut self, batch: u64) {
+    impl Sink for RecordingSink {
+        fn on_ack(&mut self, batch: u64) {
             self.batches.push(batch);
         }
 

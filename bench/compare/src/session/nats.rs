@@ -1,5 +1,5 @@
-//! NATS with JetStream, by its text protocol: published with a reply subject for each record's acknowledgement, read by
-//! a push consumer without acknowledgements and with flow control, as the clients' ordered consumers do.
+//! NATS JetStream driver. Each record is published with a reply subject for its acknowledgement. Reads use a
+//! push consumer with flow control and no acknowledgements, like the official ordered consumers.
 
 use bytes::{Buf, BytesMut};
 
@@ -10,70 +10,68 @@ use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest line.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Most bytes of a message: headers and a value, with room to spare.
+/// Maximum message size, including headers.
 const MESSAGE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
-/// Subscription to answers; those to records are numbered above it.
-const ANSWERS: u64 = 1;
+/// Subscription id for replies. Record subscriptions use higher ids.
+const REPLY_SID: u64 = 1;
 
 /// A connection to NATS.
 #[derive(Debug)]
 pub(crate) struct Nats {
     role: Role,
     buffers: Buffers,
-    /// Told apart from other connections' by this number.
+    /// Reply subject prefix, unique per connection.
     inbox: String,
     state: State,
     outstanding: Outstanding,
-    /// Times the log was read; the number of the subscription is that many above [`ANSWERS`].
-    readings: u64,
+    /// Number of reads started. The current subscription id is [`REPLY_SID`] plus this.
+    read_passes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The server speaks first.
-    Greeting,
-    /// The answer to our ping says that it took our greeting.
-    Greeted,
-    /// The stream is being made.
-    Making,
+    AwaitingInfo,
+    /// The `PONG` confirms that the server accepted `CONNECT_TIMEOUT`.
+    AwaitingPong,
+    CreatingStream,
     Open,
 }
 
 impl Nats {
-    /// `number` is another one for each connection to a server.
+    /// `number` must be unique per connection.
     pub(crate) fn new(role: Role, number: u64) -> Self {
         let (buffers, outstanding) = (Buffers::default(), Outstanding::default());
         let inbox = format!("_INBOX.{number}");
-        Self { role, buffers, inbox, state: State::Greeting, outstanding, readings: 0 }
+        Self { role, buffers, inbox, state: State::AwaitingInfo, outstanding, read_passes: 0 }
     }
 
-    fn say(&mut self, text: &str) {
+    fn send(&mut self, text: &str) {
         self.buffers.outgoing.extend_from_slice(text.as_bytes());
     }
 
     fn publish(&mut self, subject: &str, reply: &str, payload: &str) {
-        self.say(&format!("PUB {subject} {reply} {}\r\n{payload}\r\n", payload.len()));
+        self.send(&format!("PUB {subject} {reply} {}\r\n{payload}\r\n", payload.len()));
     }
 
-    /// The subscription that records come by.
+    /// The id of the current record subscription.
     fn records_sid(&self) -> u64 {
-        ANSWERS + self.readings
+        REPLY_SID + self.read_passes
     }
 
-    fn greeted(&mut self) {
+    fn on_connected(&mut self) {
         let inbox = self.inbox.clone();
-        self.say(&format!("SUB {inbox}.* {ANSWERS}\r\n"));
+        self.send(&format!("SUB {inbox}.* {REPLY_SID}\r\n"));
         self.state = State::Open;
-        if self.role == Role::Make {
-            self.make(Log::FIRST);
+        if self.role == Role::Create {
+            self.create_log(Log::FIRST);
         }
     }
 
-    /// Takes in the operation at the front; whether there was a whole one.
-    fn operation(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
+    /// Processes the next operation. Returns `false` if it is incomplete.
+    fn process_next(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
         let incoming = std::mem::take(&mut self.buffers.incoming);
-        let done = match Operation::split(&incoming) {
-            Ok(Some((operation, used))) => self.take_in(operation, sink).map(|()| Some(used)),
+        let done = match Operation::parse(&incoming) {
+            Ok(Some((operation, used))) => self.on_operation(operation, sink).map(|()| Some(used)),
             Ok(None) => Ok(None),
             Err(error) => Err(error),
         };
@@ -83,56 +81,56 @@ impl Nats {
         Ok(used.is_some())
     }
 
-    fn take_in(&mut self, operation: Operation<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_operation(&mut self, operation: Operation<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
         match operation {
-            Operation::Info if self.state == State::Greeting => {
-                self.say(
+            Operation::Info if self.state == State::AwaitingInfo => {
+                self.send(
                     "CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true,\"no_responders\":true,",
                 );
-                self.say(
+                self.send(
                     "\"protocol\":1,\"lang\":\"rust\",\"version\":\"0\",\"name\":\"compare\"}\r\nPING\r\n",
                 );
-                self.state = State::Greeted;
+                self.state = State::AwaitingPong;
             }
-            Operation::Pong if self.state == State::Greeted => self.greeted(),
+            Operation::Pong if self.state == State::AwaitingPong => self.on_connected(),
             Operation::Info | Operation::Pong | Operation::Ok => {}
-            Operation::Ping => self.say("PONG\r\n"),
+            Operation::Ping => self.send("PONG\r\n"),
             Operation::Error(text) => return Err(refused(text)),
-            Operation::Message(message) if message.sid == ANSWERS => self.answer(&message, sink)?,
+            Operation::Message(message) if message.sid == REPLY_SID => self.on_reply(&message, sink)?,
             Operation::Message(message) if message.sid == self.records_sid() => {
-                self.pushed(&message, sink);
+                self.on_push(&message, sink);
             }
-            // Of a reading before this one.
+            // A message for an earlier subscription.
             Operation::Message(_) => {}
         }
         Ok(())
     }
 
-    fn answer(&mut self, message: &Message<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
-        // A status instead of an answer: nobody listens.
+    fn on_reply(&mut self, message: &Message<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
+        // A status header means "no responders".
         if !message.headers.is_empty() {
             return Err(refused(message.headers));
         }
         if message.payload.windows(8).any(|part| part == b"\"error\":") {
             return Err(refused(message.payload));
         }
-        if self.state == State::Making {
+        if self.state == State::CreatingStream {
             self.state = State::Open;
         }
         if self.role == Role::Append {
             let record = message.subject.rsplit(|byte| *byte == b'.').next().and_then(number);
-            let record = record.ok_or(Error::Protocol("an acknowledgement of no record"))?;
-            self.outstanding.one(record).into_iter().for_each(|batch| sink.acknowledged(batch));
+            let record = record.ok_or(Error::Protocol("acknowledgement without a record number"))?;
+            self.outstanding.ack(record).into_iter().for_each(|batch| sink.on_ack(batch));
         }
         Ok(())
     }
 
-    fn pushed(&mut self, message: &Message<'_>, sink: &mut dyn Sink) {
+    fn on_push(&mut self, message: &Message<'_>, sink: &mut dyn Sink) {
         if message.headers.is_empty() {
             sink.record(message.payload);
         } else if let Some(reply) = message.reply {
-            // Flow control: more is sent once this was reached and answered.
-            self.say(&format!("PUB {} 0\r\n\r\n", String::from_utf8_lossy(reply)));
+            // Flow control: the server sends more after this reply.
+            self.send(&format!("PUB {} 0\r\n\r\n", String::from_utf8_lossy(reply)));
         }
     }
 }
@@ -148,8 +146,8 @@ impl Session for Nats {
         self.state == State::Open
     }
 
-    fn make(&mut self, log: Log) {
-        self.state = State::Making;
+    fn create_log(&mut self, log: Log) {
+        self.state = State::CreatingStream;
         let stream = format!(
             r#"{{"name":"{log}","subjects":["{log}"],"storage":"file","num_replicas":1,"retention":"limits","discard":"new"}}"#
         );
@@ -168,13 +166,13 @@ impl Session for Nats {
     }
 
     fn read(&mut self, log: Log) {
-        if self.readings > 0 {
-            self.say(&format!("UNSUB {}\r\n", self.records_sid()));
+        if self.read_passes > 0 {
+            self.send(&format!("UNSUB {}\r\n", self.records_sid()));
         }
-        self.readings += 1;
+        self.read_passes += 1;
         let (sid, inbox) = (self.records_sid(), self.inbox.clone());
         let deliver = format!("{inbox}.read.{sid}");
-        self.say(&format!("SUB {deliver} {sid}\r\n"));
+        self.send(&format!("SUB {deliver} {sid}\r\n"));
         let consumer = format!(
             r#"{{"stream_name":"{log}","config":{{"deliver_subject":"{deliver}","deliver_policy":"all","ack_policy":"none","replay_policy":"instant","flow_control":true,"idle_heartbeat":5000000000,"mem_storage":true}}}}"#
         );
@@ -182,7 +180,7 @@ impl Session for Nats {
     }
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
-        while self.operation(sink)? {}
+        while self.process_next(sink)? {}
         Ok(())
     }
 }
@@ -191,7 +189,7 @@ fn refused(text: &[u8]) -> Error {
     Error::Refused(String::from_utf8_lossy(text).trim().to_owned())
 }
 
-/// What the server says.
+/// A protocol message from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation<'a> {
     Info,
@@ -207,17 +205,17 @@ struct Message<'a> {
     subject: &'a [u8],
     sid: u64,
     reply: Option<&'a [u8]>,
-    /// Empty without any.
+    /// Empty if the message has no headers.
     headers: &'a [u8],
     payload: &'a [u8],
 }
 
 impl<'a> Operation<'a> {
-    /// The one at the front and how many bytes it takes; `None` when more bytes are needed.
-    fn split(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
+    /// Parses one operation and returns it with its length, or `None` if more bytes are needed.
+    fn parse(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
         let Some(end) = bytes.windows(2).take(LINE_BYTES_MAX).position(|two| two == b"\r\n") else {
             let too_long = bytes.len() > LINE_BYTES_MAX;
-            return if too_long { Err(Error::Protocol("a long line")) } else { Ok(None) };
+            return if too_long { Err(Error::Protocol("line too long")) } else { Ok(None) };
         };
         let (line, body) = (&bytes[..end], end + 2);
         let (word, rest) = line.split_at(line.iter().position(|byte| *byte == b' ').unwrap_or(end));
@@ -227,7 +225,7 @@ impl<'a> Operation<'a> {
             b"PONG" => Self::Pong,
             b"+OK" => Self::Ok,
             b"-ERR" => Self::Error(rest),
-            b"MSG" | b"HMSG" => return Message::split(rest, word == b"HMSG", bytes, body),
+            b"MSG" | b"HMSG" => return Message::parse(rest, word == b"HMSG", bytes, body),
             _ => return Err(Error::Protocol("an unknown operation")),
         };
         Ok(Some((operation, body)))
@@ -236,7 +234,7 @@ impl<'a> Operation<'a> {
 
 impl<'a> Message<'a> {
     /// `line` is what follows the operation's name; the body of the message begins at `body`.
-    fn split(
+    fn parse(
         line: &'a [u8],
         has_headers: bool,
         bytes: &'a [u8],
@@ -245,17 +243,18 @@ impl<'a> Message<'a> {
         let mut words = [&b""[..]; 5];
         let mut count = 0;
         for word in line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()) {
-            *words.get_mut(count).ok_or(Error::Protocol("a message of many words"))? = word;
+            *words.get_mut(count).ok_or(Error::Protocol("too many message fields"))? = word;
             count += 1;
         }
         // subject sid [reply] [bytes of headers] bytes
-        let (places, replied) = (3 + usize::from(has_headers), count == 4 + usize::from(has_headers));
-        if count != places && !replied {
-            return Err(Error::Protocol("a message of few words"));
+        let (required_fields, has_reply) =
+            (3 + usize::from(has_headers), count == 4 + usize::from(has_headers));
+        if count != required_fields && !has_reply {
+            return Err(Error::Protocol("too few message fields"));
         }
         let size = |word: &[u8]| {
             let size = number(word).and_then(|size| usize::try_from(size).ok());
-            size.filter(|size| *size <= MESSAGE_BYTES_MAX).ok_or(Error::Protocol("a message's size"))
+            size.filter(|size| *size <= MESSAGE_BYTES_MAX).ok_or(Error::Protocol("invalid message size"))
         };
         let total = size(words[count - 1])?;
         let headers = if has_headers { size(words[count - 2])? } else { 0 };
@@ -265,8 +264,8 @@ impl<'a> Message<'a> {
         let Some(content) = bytes.get(body..body + total + 2) else { return Ok(None) };
         let message = Self {
             subject: words[0],
-            sid: number(words[1]).ok_or(Error::Protocol("a subscription that is no number"))?,
-            reply: replied.then_some(words[2]),
+            sid: number(words[1]).ok_or(Error::Protocol("invalid subscription id"))?,
+            reply: has_reply.then_some(words[2]),
             headers: &content[..headers],
             payload: &content[headers..total],
         };
@@ -283,84 +282,87 @@ fn number(word: &[u8]) -> Option<u64> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::testing::Kept;
+    use super::super::testing::RecordingSink;
     use super::*;
 
-    fn opened(role: Role) -> Nats {
+    fn open_session(role: Role) -> Nats {
         let mut session = Nats::new(role, 9);
         session.open();
         assert!(feed(&mut session, b"INFO {\"headers\":true}\r\n").is_ok() && !session.is_open());
-        assert!(said(&mut session).ends_with("}\r\nPING\r\n"));
+        assert!(take_sent(&mut session).ends_with("}\r\nPING\r\n"));
         feed(&mut session, b"PONG\r\n").unwrap();
         session
     }
 
-    fn feed(session: &mut Nats, bytes: &[u8]) -> Result<Kept, Error> {
-        let mut kept = Kept::default();
+    fn feed(session: &mut Nats, bytes: &[u8]) -> Result<RecordingSink, Error> {
+        let mut sink = RecordingSink::default();
         session.buffers().1.extend_from_slice(bytes);
-        session.receive(&mut kept).map(|()| kept)
+        session.receive(&mut sink).map(|()| sink)
     }
 
-    fn said(session: &mut Nats) -> String {
+    fn take_sent(session: &mut Nats) -> String {
         String::from_utf8_lossy(&session.buffers.outgoing.split()).into_owned()
     }
 
     #[test]
-    fn the_stream_is_made_or_refused() {
-        let mut session = opened(Role::Make);
+    fn stream_creation_succeeds_or_is_refused() {
+        let mut session = open_session(Role::Create);
         assert!(!session.is_open());
-        assert!(said(&mut session).contains("\r\nPUB $JS.API.STREAM.CREATE.log _INBOX.9.made "));
+        assert!(take_sent(&mut session).contains("\r\nPUB $JS.API.STREAM.CREATE.log _INBOX.9.made "));
         feed(&mut session, b"MSG _INBOX.9.made 1 13\r\n{\"type\":\"ok\"}\r\n").unwrap();
         assert!(session.is_open());
-        let refused = feed(&mut opened(Role::Make), b"MSG _INBOX.9.made 1 12\r\n{\"error\":{}}\r\n");
+        let refused = feed(&mut open_session(Role::Create), b"MSG _INBOX.9.made 1 12\r\n{\"error\":{}}\r\n");
         assert_eq!(refused.unwrap_err().to_string(), "refused: {\"error\":{}}");
-        let nobody = feed(&mut opened(Role::Make), b"HMSG _INBOX.9.made 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n");
-        assert_eq!(nobody.unwrap_err().to_string(), "refused: NATS/1.0 503");
+        let no_responders =
+            feed(&mut open_session(Role::Create), b"HMSG _INBOX.9.made 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n");
+        assert_eq!(no_responders.unwrap_err().to_string(), "refused: NATS/1.0 503");
     }
 
     #[test]
     fn each_record_has_an_acknowledgement_of_its_own() {
-        let mut session = opened(Role::Append);
-        assert_eq!((session.is_open(), &*said(&mut session)), (true, "SUB _INBOX.9.* 1\r\n"));
+        let mut session = open_session(Role::Append);
+        assert_eq!((session.is_open(), &*take_sent(&mut session)), (true, "SUB _INBOX.9.* 1\r\n"));
         let records = Records { connection: 1, first: 7, count: 2, bytes: 100 };
         session.append(Log::FIRST, &records);
         session.append(Log::FIRST, &records);
         let sent = session.buffers.outgoing.split();
-        let mut wanted = BytesMut::from(&b"PUB log _INBOX.9.0 100\r\n"[..]);
-        records.put(0, &mut wanted);
-        wanted.extend_from_slice(b"\r\nPUB log _INBOX.9.1 100\r\n");
-        assert_eq!(sent[..wanted.len()], wanted);
+        let mut expected = BytesMut::from(&b"PUB log _INBOX.9.0 100\r\n"[..]);
+        records.put(0, &mut expected);
+        expected.extend_from_slice(b"\r\nPUB log _INBOX.9.1 100\r\n");
+        assert_eq!(sent[..expected.len()], expected);
         let acknowledgement = |n| format!("MSG _INBOX.9.{n} 1 20\r\n{{\"stream\":\"log\",\"q\"}}\r\n");
         let mut feed_one = |n| feed(&mut session, acknowledgement(n).as_bytes()).unwrap().batches;
         assert_eq!((feed_one(3), feed_one(0), feed_one(2), feed_one(1)), (vec![], vec![], vec![1], vec![0]));
     }
 
     #[test]
-    fn records_are_pushed_and_the_flow_is_answered() {
-        let mut session = opened(Role::Read(10));
-        said(&mut session);
+    fn pushes_are_delivered_with_flow_control() {
+        let mut session = open_session(Role::Read(10));
+        take_sent(&mut session);
         session.read(Log::FIRST);
-        assert!(said(&mut session).starts_with("SUB _INBOX.9.read.2 2\r\nPUB $JS.API.CONSUMER.CREATE.log "));
+        assert!(
+            take_sent(&mut session).starts_with("SUB _INBOX.9.read.2 2\r\nPUB $JS.API.CONSUMER.CREATE.log ")
+        );
         let pushed = b"MSG log 2 $JS.ACK.log.x.1 4\r\nok\r\n\r\nMSG log 2 $JS.ACK.log.x.2 0\r\n\r\nPING\r\n";
         let (head, tail) = pushed.split_at(33);
         assert!(feed(&mut session, head).unwrap().values.is_empty());
         assert_eq!(feed(&mut session, tail).unwrap().values, [&b"ok\r\n"[..], b""]);
         let flow = b"HMSG _INBOX.9.read.2 2 $JS.FC.x 16 16\r\nNATS/1.0 100\r\n\r\n\r\n";
         assert!(feed(&mut session, flow).unwrap().values.is_empty());
-        assert_eq!(said(&mut session), "PONG\r\nPUB $JS.FC.x 0\r\n\r\n");
+        assert_eq!(take_sent(&mut session), "PONG\r\nPUB $JS.FC.x 0\r\n\r\n");
         session.read(Log::FIRST);
-        assert!(said(&mut session).starts_with("UNSUB 2\r\nSUB _INBOX.9.read.3 3\r\n"));
-        assert!(feed(&mut session, pushed).unwrap().values.is_empty(), "of the reading before");
+        assert!(take_sent(&mut session).starts_with("UNSUB 2\r\nSUB _INBOX.9.read.3 3\r\n"));
+        assert!(feed(&mut session, pushed).unwrap().values.is_empty(), "the old subscription is ignored");
     }
 
     proptest! {
         #[test]
-        fn what_makes_no_sense_is_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut session = opened(Role::Append);
+        fn malformed_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let mut session = open_session(Role::Append);
             let _ = feed(&mut session, &[&bytes[..], b"\r\n"].concat());
-            let _ = feed(&mut opened(Role::Append), &[b"HMSG ", &bytes[..], b"\r\n"].concat());
+            let _ = feed(&mut open_session(Role::Append), &[b"HMSG ", &bytes[..], b"\r\n"].concat());
             for bad in ["MSG a 1 99999999\r\n", "HMSG a 1 5 4\r\n1234\r\n", "MSG a x 0\r\n\r\n", "MSG a\r\n", "MSG a b c d e f g\r\n"] {
-                prop_assert!(feed(&mut opened(Role::Append), bad.as_bytes()).is_err(), "{}", bad);
+                prop_assert!(feed(&mut open_session(Role::Append), bad.as_bytes()).is_err(), "{}", bad);
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Redis, by RESP2: a stream, appended to by `XADD`, read by `XRANGE` page by page, followed by `XREAD BLOCK`.
+//! Redis Streams driver over RESP2: appends with `XADD`, pages with `XRANGE` and tails with `XREAD BLOCK`.
 //!
-//! The records of a batch are so many commands in one piece, and it is done with the last reply.
+//! A batch is a pipeline of one command per record, and completes with the last reply.
 
 use bytes::{Buf, BytesMut};
 
@@ -11,7 +11,7 @@ use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// Longest line of a reply.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Longest string of a reply: a value with room to spare.
+/// Maximum bulk string size.
 const STRING_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// Tokens in front of the entries that `XREAD` gives: the list of streams, the one pair in it, its name.
 const XREAD_WRAPPING: u8 = 3;
@@ -28,20 +28,19 @@ pub(crate) struct Redis {
     page: Page,
 }
 
-/// What a reader has asked for.
+/// State of the current read.
 #[derive(Debug, Default)]
 struct Page {
     log: Log,
     /// Tokens still to come in front of the entries.
     wrapping: u8,
-    /// A reply is on its way, or its entries are.
-    is_asked: bool,
-    /// Entries still to come of the reply that has begun.
+    fetch_in_flight: bool,
+    /// Entries remaining in the current reply.
     entries: Option<i64>,
     /// The last entry seen.
     last: Option<Vec<u8>>,
-    /// Once the reply is there, it begins anew.
-    begins_anew: bool,
+    /// Restart from the beginning when the in-flight fetch completes.
+    restart_pending: bool,
 }
 
 impl Redis {
@@ -50,7 +49,7 @@ impl Redis {
         Self { role, buffers, is_open: false, outstanding, replies: 0, page }
     }
 
-    fn ask(&mut self) {
+    fn fetch_page(&mut self) {
         let (Role::Read(count) | Role::Follow(count)) = self.role else { return };
         let (log, count) = (self.page.log.to_string(), count.to_string());
         let (log, count) = (log.as_bytes(), count.as_bytes());
@@ -62,41 +61,41 @@ impl Redis {
             let start = last.map_or(b"-".to_vec(), |last| [b"(", last].concat());
             command(&[b"XRANGE", log, &start, b"+", b"COUNT", count], out);
         }
-        self.page.is_asked = true;
+        self.page.fetch_in_flight = true;
     }
 
-    /// Takes in the reply that is at the front; whether there was a whole one.
-    fn reply(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
+    /// Processes the next reply or entry. Returns `false` if it is incomplete.
+    fn process_next(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
         if let Some(entries @ 1..) = self.page.entries {
-            let Some((entry, used)) = Entry::split(&self.buffers.incoming)? else { return Ok(false) };
+            let Some((entry, used)) = Entry::parse(&self.buffers.incoming)? else { return Ok(false) };
             sink.record(entry.value);
             self.page.entries = Some(entries - 1);
             if entries == 1 {
                 self.page.last = Some(entry.id.to_vec());
-                self.page_ended();
+                self.on_page_end();
             }
             self.buffers.incoming.advance(used);
             return Ok(true);
         }
-        let Some((token, used)) = Token::split(&self.buffers.incoming)? else { return Ok(false) };
+        let Some((token, used)) = Token::parse(&self.buffers.incoming)? else { return Ok(false) };
         match token {
             Token::Error(text) => return Err(Error::Refused(String::from_utf8_lossy(text).into_owned())),
             Token::Simple(_) | Token::String(_) if !self.is_open => self.is_open = true,
             Token::Array(_) | Token::String(_) if self.page.wrapping > 0 => self.page.wrapping -= 1,
             Token::String(_) if self.role == Role::Append => {
-                let done = self.outstanding.one(self.replies);
+                let done = self.outstanding.ack(self.replies);
                 self.replies += 1;
-                done.into_iter().for_each(|batch| sink.acknowledged(batch));
+                done.into_iter().for_each(|batch| sink.on_ack(batch));
             }
-            Token::Array(count) if self.page.is_asked => {
+            Token::Array(count) if self.page.fetch_in_flight => {
                 self.page.entries = Some(count);
                 if count <= 0 {
-                    self.page.is_asked = false;
-                    self.start_over();
+                    self.page.fetch_in_flight = false;
+                    self.restart_if_pending();
                 }
             }
             Token::Simple(_) | Token::String(_) | Token::Array(_) | Token::Integer => {
-                return Err(Error::Protocol("a reply that was not asked for"));
+                return Err(Error::Protocol("unexpected reply"));
             }
         }
         self.buffers.incoming.advance(used);
@@ -104,19 +103,19 @@ impl Redis {
     }
 
     /// Asks for the next page.
-    fn page_ended(&mut self) {
-        self.page.is_asked = false;
-        if !self.start_over() {
-            self.ask();
+    fn on_page_end(&mut self) {
+        self.page.fetch_in_flight = false;
+        if !self.restart_if_pending() {
+            self.fetch_page();
         }
     }
 
-    fn start_over(&mut self) -> bool {
-        let begins = std::mem::take(&mut self.page.begins_anew);
-        if begins {
+    fn restart_if_pending(&mut self) -> bool {
+        let restart = std::mem::take(&mut self.page.restart_pending);
+        if restart {
             self.read(self.page.log);
         }
-        begins
+        restart
     }
 }
 
@@ -126,8 +125,8 @@ impl Session for Redis {
     }
 
     fn open(&mut self) {
-        if self.role == Role::Make {
-            self.make(Log::FIRST);
+        if self.role == Role::Create {
+            self.create_log(Log::FIRST);
         } else {
             command(&[b"PING"], &mut self.buffers.outgoing);
         }
@@ -137,7 +136,7 @@ impl Session for Redis {
         self.is_open
     }
 
-    fn make(&mut self, log: Log) {
+    fn create_log(&mut self, log: Log) {
         self.is_open = false;
         // An entry that is trimmed at once leaves an empty stream.
         let (out, log) = (&mut self.buffers.outgoing, log.to_string());
@@ -158,21 +157,21 @@ impl Session for Redis {
 
     fn read(&mut self, log: Log) {
         self.page.log = log;
-        if self.page.is_asked {
-            self.page.begins_anew = true;
+        if self.page.fetch_in_flight {
+            self.page.restart_pending = true;
             return;
         }
         self.page.last = None;
-        self.ask();
+        self.fetch_page();
     }
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
-        while self.reply(sink)? {}
+        while self.process_next(sink)? {}
         Ok(())
     }
 }
 
-/// Puts a command behind `out`.
+/// Appends a command to `out`.
 fn command(words: &[&[u8]], out: &mut BytesMut) {
     out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
     words.iter().for_each(|word| string(word, out));
@@ -184,7 +183,7 @@ fn string(word: &[u8], out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The smallest parts of replies. An array is only its length: its items follow.
+/// A RESP token. An array token holds only the length; its items follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token<'a> {
     Simple(&'a [u8]),
@@ -197,12 +196,12 @@ enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// The one at the front and how many bytes it takes; `None` when more bytes are needed.
-    fn split(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
+    /// Parses one token and returns it with its length, or `None` if more bytes are needed.
+    fn parse(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
         let Some(kind) = bytes.first() else { return Ok(None) };
         let Some(end) = bytes.windows(2).take(LINE_BYTES_MAX).position(|two| two == b"\r\n") else {
             let too_long = bytes.len() > LINE_BYTES_MAX;
-            return if too_long { Err(Error::Protocol("a long line")) } else { Ok(None) };
+            return if too_long { Err(Error::Protocol("line too long")) } else { Ok(None) };
         };
         let (line, used) = (&bytes[1..end.max(1)], end + 2);
         let token = match kind {
@@ -219,11 +218,11 @@ impl<'a> Token<'a> {
     fn string(bytes: &'a [u8], start: usize, len: i64) -> Result<Option<(Self, usize)>, Error> {
         let Ok(len) = usize::try_from(len) else { return Ok(Some((Self::String(b""), start))) };
         if len > STRING_BYTES_MAX {
-            return Err(Error::Protocol("a long string"));
+            return Err(Error::Protocol("string too long"));
         }
         match bytes.get(start..start + len + 2) {
             Some([string @ .., b'\r', b'\n']) => Ok(Some((Self::String(string), start + len + 2))),
-            Some(_) => Err(Error::Protocol("a string that does not end")),
+            Some(_) => Err(Error::Protocol("unterminated string")),
             None => Ok(None),
         }
     }
@@ -231,7 +230,7 @@ impl<'a> Token<'a> {
 
 fn number(line: &[u8]) -> Result<i64, Error> {
     let text = std::str::from_utf8(line).ok();
-    text.and_then(|text| text.parse().ok()).ok_or(Error::Protocol("a length that is no number"))
+    text.and_then(|text| text.parse().ok()).ok_or(Error::Protocol("invalid length"))
 }
 
 /// An entry of a stream with one field.
@@ -242,11 +241,11 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn split(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
+    fn parse(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
         let mut at = 0;
         let mut tokens = [Token::Integer; 5];
         for token in &mut tokens {
-            let Some((found, used)) = Token::split(&bytes[at..])? else { return Ok(None) };
+            let Some((found, used)) = Token::parse(&bytes[at..])? else { return Ok(None) };
             *token = found;
             at += used;
         }
@@ -258,7 +257,7 @@ impl<'a> Entry<'a> {
                 Token::String(b"v"),
                 Token::String(value),
             ] => Ok(Some((Self { id, value }, at))),
-            _ => Err(Error::Protocol("an entry of another shape")),
+            _ => Err(Error::Protocol("malformed stream entry")),
         }
     }
 }
@@ -268,10 +267,10 @@ impl<'a> Entry<'a> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::testing::Kept;
+    use super::super::testing::RecordingSink;
     use super::*;
 
-    fn opened(role: Role) -> Redis {
+    fn open_session(role: Role) -> Redis {
         let mut session = Redis::new(role);
         session.open();
         assert_eq!(&session.buffers.outgoing.split()[..], b"*1\r\n$4\r\nPING\r\n");
@@ -280,15 +279,15 @@ mod tests {
         session
     }
 
-    fn feed(session: &mut Redis, bytes: &[u8]) -> Result<Kept, Error> {
-        let mut kept = Kept::default();
+    fn feed(session: &mut Redis, bytes: &[u8]) -> Result<RecordingSink, Error> {
+        let mut sink = RecordingSink::default();
         session.buffers().1.extend_from_slice(bytes);
-        session.receive(&mut kept).map(|()| kept)
+        session.receive(&mut sink).map(|()| sink)
     }
 
     #[test]
     fn appends_are_commands_and_a_batch_ends_with_its_last_reply() {
-        let mut session = opened(Role::Append);
+        let mut session = open_session(Role::Append);
         let records = Records { connection: 1, first: 7, count: 2, bytes: 100 };
         session.append(Log::FIRST, &records);
         let sent = session.buffers.outgoing.split();
@@ -304,16 +303,16 @@ mod tests {
     }
 
     #[test]
-    fn reading_goes_on_behind_the_last_entry_and_begins_anew() {
-        let mut session = opened(Role::Read(2));
+    fn read_resumes_after_last_entry_and_restarts() {
+        let mut session = open_session(Role::Read(2));
         session.read(Log::FIRST);
-        let asked = |start: &str| {
+        let request = |start: &str| {
             format!(
                 "*6\r\n$6\r\nXRANGE\r\n$3\r\nlog\r\n${}\r\n{start}\r\n$1\r\n+\r\n$5\r\nCOUNT\r\n$1\r\n2\r\n",
                 start.len()
             )
         };
-        assert_eq!(session.buffers.outgoing.split(), asked("-"));
+        assert_eq!(session.buffers.outgoing.split(), request("-"));
         let entry = |id: &str, value: &str| {
             format!("*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\nv\r\n${}\r\n{value}\r\n", value.len())
         };
@@ -321,18 +320,18 @@ mod tests {
         let (head, tail) = page.split_at(40);
         assert_eq!(feed(&mut session, head.as_bytes()).unwrap().values, [b"one"]);
         assert_eq!(feed(&mut session, tail.as_bytes()).unwrap().values, [b"second"]);
-        assert_eq!(session.buffers.outgoing.split(), asked("(1-1"));
+        assert_eq!(session.buffers.outgoing.split(), request("(1-1"));
         session.read(Log::FIRST);
-        assert!(session.buffers.outgoing.is_empty(), "the page that was asked for comes first");
+        assert!(session.buffers.outgoing.is_empty(), "the in-flight fetch must complete first");
         feed(&mut session, b"*0\r\n").unwrap();
-        assert_eq!(session.buffers.outgoing.split(), asked("-"));
+        assert_eq!(session.buffers.outgoing.split(), request("-"));
         let other = "*1\r\n*2\r\n$3\r\n1-0\r\n*2\r\n$1\r\nw\r\n$1\r\nx\r\n";
         assert!(feed(&mut session, other.as_bytes()).is_err());
     }
 
     #[test]
-    fn a_follower_waits_behind_the_last_entry() {
-        let mut session = opened(Role::Follow(2));
+    fn tailing_read_blocks_after_last_entry() {
+        let mut session = open_session(Role::Follow(2));
         session.read(Log(7));
         assert!(session.buffers.outgoing.split().ends_with(b"log-7\r\n$1\r\n0\r\n"));
         let page = b"*1\r\n*2\r\n$5\r\nlog-7\r\n*1\r\n*2\r\n$3\r\n1-0\r\n*2\r\n$1\r\nv\r\n$1\r\nx\r\n";
@@ -343,13 +342,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_makes_no_sense_is_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn malformed_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             for role in [Role::Append, Role::Read(2)] {
-                let mut session = opened(role);
+                let mut session = open_session(role);
                 session.read(Log::FIRST);
                 let _ = feed(&mut session, &bytes);
             }
-            let mut session = opened(Role::Append);
+            let mut session = open_session(Role::Append);
             let _ = feed(&mut session, &[b"$", &bytes[..]].concat());
             let long = format!("${}\r\n", STRING_BYTES_MAX + 1);
             prop_assert!(feed(&mut session, long.as_bytes()).is_err());

@@ -1,13 +1,13 @@
-//! What groups bear: `make groups`.
+//! Consumer group benchmarks: `make bench NAME=groups`.
 //!
-//! First a group of eight on three nodes, of which one member is restarted every five seconds for `GROUPS_SECONDS` (600):
-//! in turn without a word, its connection simply gone, and by leaving. Tells how long records took from before they were
-//! sent until somebody was given them for the first time, and the longest that a member was given nothing. Every record
-//! must be given. Then one node with 1,000 groups on one topic, and with 1,000 members of one group; `GROUPS_SCALE`
-//! divides both. Tells what the broker holds, and what an append costs it with nobody, with the groups, and with the
-//! members waiting.
+//! The first runs a group of eight on three nodes for `GROUPS_SECONDS` (default 600) and restarts one member
+//! every five seconds, alternating between crashes and clean leaves. It reports end-to-end latency and the
+//! longest gap in a member's deliveries. Every record must be delivered.
 //!
-//! Whoever runs it must be allowed 5,000 open files (`ulimit -n`): the connections are its own too.
+//! The second runs one node with 1,000 groups on a topic, and then with 1,000 members in one group. It
+//! reports resource usage and the cost of an append. `GROUPS_SCALE` divides both counts.
+//!
+//! Needs a limit of at least 5,000 open files (`ulimit -n`).
 
 mod restarts;
 
@@ -19,22 +19,22 @@ use bytes::Bytes;
 use client::{Client, Error, Fetch, Record};
 
 use crate::broker::Broker;
-use crate::probe::{Probe, say};
+use crate::probe::{Probe, print_line};
 
-/// Appends whose cost is told.
+/// Number of appends to time.
 const APPENDS: u32 = 2_000;
-/// The same while each of them is waited for by everybody.
-const AWAITED: u32 = 30;
-/// Longest time until everybody waits.
-const WAIT_MAX: Duration = Duration::from_secs(120);
-/// Until what was asked last has come to the broker.
-const SETTLED: Duration = Duration::from_secs(2);
+/// Number of appends to time while every group is long-polling.
+const FAN_OUT_APPENDS: u32 = 30;
+/// How long to wait for all consumers to reach a given point.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for the last requests to reach the broker.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a long poll waits.
 const POLL_MS: u32 = 30_000;
-/// Ticks of processor time in a second, on every Linux there is.
-const TICKS: f64 = 100.0;
+/// The unit of CPU time in `/proc` (`USER_HZ`).
+const TICKS_PER_SECOND: f64 = 100.0;
 
-fn number(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
@@ -43,35 +43,36 @@ fn record(key: u64) -> Record {
     Record { key, value: Bytes::from_static(b"for a group"), timestamp: 0, headers: Vec::new() }
 }
 
-/// Processor time of the broker so far.
-fn spent(broker: &Broker) -> f64 {
+/// CPU time that the broker has used so far.
+fn cpu_seconds(broker: &Broker) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", broker.pid())).unwrap_or_default();
     let fields = stat.rsplit_once(')').map(|(_, fields)| fields).unwrap_or_default();
     let ticks = fields.split_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
-    ticks.sum::<f64>() / TICKS
+    ticks.sum::<f64>() / TICKS_PER_SECOND
 }
 
-/// Appends one record at a time; tells what each costs the broker.
-async fn append(broker: &Broker, client: &Client, topic: &str, what: &str, count: u32) -> Result<(), Error> {
-    let (before, began) = (spent(broker), Instant::now());
+/// Appends one record at a time and prints the cost per append.
+async fn append(broker: &Broker, client: &Client, topic: &str, label: &str, count: u32) -> Result<(), Error> {
+    let (before, started) = (cpu_seconds(broker), Instant::now());
     for key in 0..count {
         client.produce(topic, &[record(key.into())]).await?;
     }
-    let each = |seconds: f64| seconds * 1e6 / f64::from(count);
-    let (processor, took) = (each(spent(broker) - before), each(began.elapsed().as_secs_f64()));
-    say(&format!("  {what:<48} {processor:>9.0} us of processor, {took:>9.0} us for an append"));
+    let per_append = |seconds: f64| seconds * 1e6 / f64::from(count);
+    let (cpu, elapsed) =
+        (per_append(cpu_seconds(broker) - before), per_append(started.elapsed().as_secs_f64()));
+    print_line(&format!("  {label:<48} {cpu:>9.0} us CPU, {elapsed:>9.0} us per append"));
     Ok(())
 }
 
-/// A reader that waits, takes what comes, commits it, and waits again, as often as it may.
-async fn wait_again(
+/// Long-polls and commits in a loop.
+async fn consume_loop(
     client: Client,
     topic: &'static str,
     (group, member): (String, String),
-    seen: Arc<Seen>,
+    counters: Arc<Counters>,
 ) -> Result<(), Error> {
     loop {
-        seen.asked.fetch_add(1, Ordering::Relaxed);
+        counters.fetches.fetch_add(1, Ordering::Relaxed);
         let fetch = Fetch {
             topic: Some(Bytes::from_static(topic.as_bytes())),
             group: Some(group.clone().into()),
@@ -83,121 +84,130 @@ async fn wait_again(
         let page = client.fetch(fetch).await?;
         if page.count > 0 {
             client.commit(topic, group.as_bytes(), page.next_cursor).await?;
-            seen.committed.fetch_add(1, Ordering::Relaxed);
+            counters.committed.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// What readers have come to.
+/// Progress summed over all consumers.
 #[derive(Default)]
-struct Seen {
-    asked: AtomicU64,
+struct Counters {
+    fetches: AtomicU64,
     committed: AtomicU64,
 }
 
-async fn until(what: &AtomicU64, wanted: u64) -> Duration {
-    let began = Instant::now();
-    while what.load(Ordering::Relaxed) < wanted {
-        assert!(began.elapsed() < WAIT_MAX, "{} of {wanted}", what.load(Ordering::Relaxed));
+async fn wait_for_count(counter: &AtomicU64, target: u64) -> Duration {
+    let started = Instant::now();
+    while counter.load(Ordering::Relaxed) < target {
+        assert!(
+            started.elapsed() < WAIT_TIMEOUT,
+            "timed out at {} of {target}",
+            counter.load(Ordering::Relaxed)
+        );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    began.elapsed()
+    started.elapsed()
 }
 
-async fn many(program: &str, divisor: u64) -> Result<(), Error> {
-    let wanted = 1000 / divisor.max(1);
+async fn run_scale(program: &str, divisor: u64) -> Result<(), Error> {
+    let target = 1000 / divisor.max(1);
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    let mut probe = Probe::of(broker.pid());
+    let mut probe = Probe::new(broker.pid());
     client.create_topic("t", 16).await?;
     client.produce("t", &[record(0)]).await?;
-    probe.look("a topic with a record");
+    probe.report("a topic with a record");
     append(&broker, &client, "t", "without groups", APPENDS).await?;
-    probe.look(&format!("{APPENDS} records more"));
+    probe.report(&format!("{APPENDS} more records"));
     let end = client.seek_time("t", u64::MAX).await?;
-    for group in 0..wanted {
+    for group in 0..target {
         client.commit("t", format!("g{group}").as_bytes(), end.clone()).await?;
     }
-    probe.look(&format!("{wanted} groups that committed"));
-    append(&broker, &client, "t", &format!("{wanted} groups with positions"), APPENDS).await?;
+    probe.report(&format!("{target} groups that committed"));
+    append(&broker, &client, "t", &format!("{target} groups with positions"), APPENDS).await?;
     let end = client.seek_time("t", u64::MAX).await?;
-    for group in 0..wanted {
+    for group in 0..target {
         client.commit("t", format!("g{group}").as_bytes(), end.clone()).await?;
     }
-    probe.look("they are at the end");
+    probe.report("all groups committed to the end");
     let mut waiting = tokio::task::JoinSet::new();
-    let (seen, began) = (Arc::new(Seen::default()), Instant::now());
-    for group in 0..wanted {
+    let (counters, started) = (Arc::new(Counters::default()), Instant::now());
+    for group in 0..target {
         let client = broker.client().await?;
-        waiting.spawn(wait_again(client, "t", (format!("g{group}"), "m".to_owned()), Arc::clone(&seen)));
+        waiting.spawn(consume_loop(
+            client,
+            "t",
+            (format!("g{group}"), "m".to_owned()),
+            Arc::clone(&counters),
+        ));
     }
-    until(&seen.asked, wanted).await;
-    let took = began.elapsed();
-    tokio::time::sleep(SETTLED).await;
-    probe.look(&format!("a member of each waits, after {:.1} s", took.as_secs_f64()));
-    let (before, began) = (spent(&broker), Instant::now());
-    for turn in 1..=u64::from(AWAITED) {
-        client.produce("t", &[record(turn)]).await?;
-        until(&seen.committed, turn * wanted).await;
+    wait_for_count(&counters.fetches, target).await;
+    let elapsed = started.elapsed();
+    tokio::time::sleep(SETTLE_TIME).await;
+    probe.report(&format!("one member per group polling after {:.1} s", elapsed.as_secs_f64()));
+    let (before, started) = (cpu_seconds(&broker), Instant::now());
+    for round in 1..=u64::from(FAN_OUT_APPENDS) {
+        client.produce("t", &[record(round)]).await?;
+        wait_for_count(&counters.committed, round * target).await;
     }
-    let each = |seconds: f64| seconds * 1e3 / f64::from(AWAITED);
-    say(&format!(
-        "  {:<48} {:>9.1} ms of processor, {:>9.1} ms until each was given it and has committed",
-        "an append that all of them wait for",
-        each(spent(&broker) - before),
-        each(began.elapsed().as_secs_f64())
+    let per_append = |seconds: f64| seconds * 1e3 / f64::from(FAN_OUT_APPENDS);
+    print_line(&format!(
+        "  {:<48} {:>9.1} ms CPU, {:>9.1} ms until all groups have committed",
+        "one append delivered to every group",
+        per_append(cpu_seconds(&broker) - before),
+        per_append(started.elapsed().as_secs_f64())
     ));
     waiting.shutdown().await;
-    probe.look("they are gone");
+    probe.report("members disconnected");
 
     client.create_topic("wide", 16).await?;
     let mut active = std::collections::VecDeque::from([0]);
-    while (active.len() as u64) < wanted {
+    while (active.len() as u64) < target {
         let Some(range) = active.pop_front() else { break };
         let (left, right) = client.split_range("wide", range).await?;
         active.extend([left, right]);
     }
-    for part in (0..4000).map(record).collect::<Vec<_>>().chunks(1000) {
-        client.produce("wide", part).await?;
+    for chunk in (0..4000).map(record).collect::<Vec<_>>().chunks(1000) {
+        client.produce("wide", chunk).await?;
     }
     let end = client.seek_time("wide", u64::MAX).await?;
     client.commit("wide", b"team", end).await?;
-    probe.look(&format!("a topic of {} ranges", active.len()));
+    probe.report(&format!("a topic of {} ranges", active.len()));
     append(&broker, &client, "wide", "without members", APPENDS).await?;
     let end = client.seek_time("wide", u64::MAX).await?;
     client.commit("wide", b"team", end).await?;
-    let (seen, began) = (Arc::new(Seen::default()), Instant::now());
-    for member in 0..wanted {
+    let (counters, started) = (Arc::new(Counters::default()), Instant::now());
+    for member in 0..target {
         let client = broker.client().await?;
-        waiting.spawn(wait_again(
+        waiting.spawn(consume_loop(
             client,
             "wide",
             ("team".to_owned(), format!("m{member}")),
-            Arc::clone(&seen),
+            Arc::clone(&counters),
         ));
     }
-    until(&seen.asked, wanted).await;
-    let took = began.elapsed();
-    tokio::time::sleep(SETTLED).await;
-    probe.look(&format!("{wanted} members wait, after {:.1} s", took.as_secs_f64()));
-    append(&broker, &client, "wide", "each record waited for by one of them", APPENDS).await?;
-    let began = Instant::now();
+    wait_for_count(&counters.fetches, target).await;
+    let elapsed = started.elapsed();
+    tokio::time::sleep(SETTLE_TIME).await;
+    probe.report(&format!("{target} members polling after {:.1} s", elapsed.as_secs_f64()));
+    append(&broker, &client, "wide", "each record delivered to one member", APPENDS).await?;
+    let started = Instant::now();
     while client.group_lag("wide", b"team").await?.records > 0 {
-        assert!(began.elapsed() < WAIT_MAX, "not everything is committed");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "not everything is committed");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    probe.look("they were given them, and committed");
+    probe.report("all records delivered and committed");
     let group = client.describe_group("wide", b"team").await?;
     let idle = group.members.iter().filter(|member| member.ranges == 0).count();
-    say(&format!("  {} members, {idle} of them without a range", group.members.len()));
+    print_line(&format!("  {} members, {idle} of them without a range", group.members.len()));
     waiting.shutdown().await;
     Ok(())
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let seconds = number("GROUPS_SECONDS", 600);
+    let seconds = env_number("GROUPS_SECONDS", 600);
     if seconds > 0 {
         restarts::run(program, Duration::from_secs(seconds)).await?;
     }
-    many(program, number("GROUPS_SCALE", 1)).await
+    run_scale(program, env_number("GROUPS_SCALE", 1)).await
 }

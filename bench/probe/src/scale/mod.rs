@@ -1,11 +1,11 @@
-//! What a broker bears: `make scale`.
+//! A scale test of a single broker: `make bench NAME=scale`.
 //!
-//! Starts that program on ports and a directory of its own. Splits and merges a topic 1,000 times under load, makes a
-//! topic of 10,000 ranges, 10,000 topics of one range, 1,000 long polls and 1,000 idle streams, each of which must
-//! still be served; then kills the broker, starts it on what it left, and reads all of it. Prints what each step took
-//! and what the broker held after it. `SCALE` divides all the numbers.
+//! It runs 1,000 splits and merges under load, then creates a topic with 10,000 ranges, 10,000 single-range
+//! topics, 1,000 long polls and 1,000 idle streams, all of which must still be served. Finally it kills and
+//! restarts the broker and reads the records back.
 //!
-//! Whoever runs it must be allowed 5,000 open files (`ulimit -n`): the connections are its own too.
+//! Each step prints its duration and the broker's resource usage. `SCALE` divides all counts. Needs a limit
+//! of at least 5,000 open files (`ulimit -n`).
 
 mod churn;
 
@@ -15,11 +15,11 @@ use bytes::Bytes;
 use client::{Client, Error, Fetch, Record};
 
 use crate::broker::Broker;
-use crate::probe::{Probe, say};
+use crate::probe::{Probe, print_line};
 
 /// Connections that write to many topics.
 const WRITERS: usize = 8;
-/// How long the broker is watched doing nothing.
+/// How long the idle broker is measured.
 const IDLE: Duration = Duration::from_secs(10);
 
 pub(crate) fn record(key: u64, value: u64) -> Record {
@@ -27,7 +27,7 @@ pub(crate) fn record(key: u64, value: u64) -> Record {
     Record { key, value: Bytes::from(value.to_string()), timestamp: 0, headers: Vec::new() }
 }
 
-pub(crate) async fn wide(client: &Client, ranges: usize) -> Result<(), Error> {
+pub(crate) async fn create_wide_topic(client: &Client, ranges: usize) -> Result<(), Error> {
     client.create_topic("wide", 16).await?;
     let mut active = std::collections::VecDeque::from([0]);
     while active.len() < ranges {
@@ -38,16 +38,16 @@ pub(crate) async fn wide(client: &Client, ranges: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// One record for each of so many keys.
-async fn everywhere(client: &Client, keys: u64, value: u64) -> Result<(), Error> {
+/// Produces one record for each of `keys` keys.
+async fn produce_keys(client: &Client, keys: u64, value: u64) -> Result<(), Error> {
     let records: Vec<Record> = (0..keys).map(|key| record(key, value)).collect();
-    for part in records.chunks(1000) {
-        client.produce("wide", part).await?;
+    for chunk in records.chunks(1000) {
+        client.produce("wide", chunk).await?;
     }
     Ok(())
 }
 
-/// Records and pages from the beginning to the end of a topic.
+/// Reads an entire topic and returns the numbers of records and pages.
 async fn read_all(client: &Client, topic: &str) -> Result<(u64, u64), Error> {
     let topic = Some(Bytes::copy_from_slice(topic.as_bytes()));
     let (mut cursor, mut count, mut pages) = (None, 0, 0);
@@ -63,7 +63,7 @@ async fn read_all(client: &Client, topic: &str) -> Result<(u64, u64), Error> {
     }
 }
 
-async fn one_in_each(broker: &Broker, topics: usize) -> Result<(), Error> {
+async fn produce_to_each_topic(broker: &Broker, topics: usize) -> Result<(), Error> {
     let mut tasks = Vec::new();
     for index in 0..WRITERS {
         let client = broker.client().await?;
@@ -80,7 +80,7 @@ async fn one_in_each(broker: &Broker, topics: usize) -> Result<(), Error> {
     Ok(())
 }
 
-async fn wait_and_be_served(broker: &Broker, probe: &mut Probe, waiting: usize) -> Result<(), Error> {
+async fn measure_idle_consumers(broker: &Broker, probe: &mut Probe, waiting: usize) -> Result<(), Error> {
     let client = broker.client().await?;
     client.create_topic("quiet", 0).await?;
     let mut tasks = Vec::new();
@@ -92,7 +92,7 @@ async fn wait_and_be_served(broker: &Broker, probe: &mut Probe, waiting: usize) 
             Ok::<_, Error>(())
         }));
     }
-    probe.look(&format!("{waiting} long polls"));
+    probe.report(&format!("{waiting} long polls"));
     for n in 0..waiting {
         let client = broker.client().await?;
         tasks.push(tokio::spawn(async move {
@@ -100,14 +100,14 @@ async fn wait_and_be_served(broker: &Broker, probe: &mut Probe, waiting: usize) 
             stream.next().await.map(|_| ())
         }));
     }
-    probe.look(&format!("{waiting} idle streams"));
+    probe.report(&format!("{waiting} idle streams"));
     tokio::time::sleep(IDLE).await;
-    probe.look("nothing happens");
+    probe.report("idle");
     client.produce("quiet", &[record(1, 1)]).await?;
     for task in tasks {
         task.await.expect("no panic")?;
     }
-    probe.look("one record, and all of them have it");
+    probe.report("one record delivered to all consumers");
     Ok(())
 }
 
@@ -115,48 +115,48 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let divisor: usize = std::env::var("SCALE").ok().and_then(|scale| scale.parse().ok()).unwrap_or(1);
     let mut broker = Broker::new(program);
     let client = broker.start().await;
-    let mut probe = Probe::of(broker.pid());
-    probe.look("started");
+    let mut probe = Probe::new(broker.pid());
+    probe.report("started");
 
-    let told = churn::run(&broker, 1000 / divisor).await?;
-    probe.look(&format!("{} splits and merges under load", 1000 / divisor));
-    told.iter().for_each(|line| say(&format!("    {line}")));
+    let summary = churn::run(&broker, 1000 / divisor).await?;
+    probe.report(&format!("{} splits and merges under load", 1000 / divisor));
+    summary.iter().for_each(|line| print_line(&format!("    {line}")));
 
     let ranges = 10_000 / divisor;
-    wide(&client, ranges).await?;
-    probe.look(&format!("a topic of {ranges} ranges"));
+    create_wide_topic(&client, ranges).await?;
+    probe.report(&format!("a topic of {ranges} ranges"));
     let keys = 20_000 / divisor as u64;
-    everywhere(&client, keys, 1).await?;
-    probe.look(&format!("{keys} records all over it"));
-    everywhere(&client, keys, 2).await?;
-    probe.look("the same again");
+    produce_keys(&client, keys, 1).await?;
+    probe.report(&format!("{keys} records across all ranges"));
+    produce_keys(&client, keys, 2).await?;
+    probe.report("a second write to all ranges");
     let (count, pages) = read_all(&client, "wide").await?;
     assert_eq!(count, 2 * keys);
-    probe.look(&format!("{count} records read in {pages} pages"));
+    probe.report(&format!("{count} records read in {pages} pages"));
 
     let topics = 10_000 / divisor;
     for topic in 0..topics {
         client.create_topic(&format!("topic-{topic}"), 0).await?;
     }
-    probe.look(&format!("{topics} topics"));
-    one_in_each(&broker, topics).await?;
-    probe.look("a record in each");
+    probe.report(&format!("{topics} topics"));
+    produce_to_each_topic(&broker, topics).await?;
+    probe.report("one record per topic");
     tokio::time::sleep(IDLE).await;
-    probe.look("nothing happens");
+    probe.report("idle");
 
-    wait_and_be_served(&broker, &mut probe, 1000 / divisor).await?;
+    measure_idle_consumers(&broker, &mut probe, 1000 / divisor).await?;
 
     broker.kill();
-    let mut probe = Probe::of("");
+    let mut probe = Probe::new("");
     let client = broker.start().await;
-    probe.is_now(broker.pid());
-    probe.look("killed and started again");
+    probe.set_pid(broker.pid());
+    probe.report("killed and restarted");
     let (count, pages) = read_all(&client, "wide").await?;
     assert_eq!(count, 2 * keys);
-    probe.look(&format!("{count} records read in {pages} pages"));
-    everywhere(&client, keys, 3).await?;
-    probe.look(&format!("{keys} records all over it"));
+    probe.report(&format!("{count} records read in {pages} pages"));
+    produce_keys(&client, keys, 3).await?;
+    probe.report(&format!("{keys} records across all ranges"));
     tokio::time::sleep(IDLE).await;
-    probe.look("nothing happens");
+    probe.report("idle");
     Ok(())
 }

@@ -1,59 +1,57 @@
-//! Switches of the whole cluster: which there are, and putting one on.
+//! Cluster-wide feature flags: listing and enabling them.
 //!
-//! Owns what an administrator is told of them, and that this node ends when one is on that its build cannot honour. What
-//! a switch does is the business of whoever asks the tables for it.
-//!
-//! A switch goes on only while every node is there and says that it can honour it; the tables look once more when they
-//! take it. There is no way back.
+//! A flag can be enabled only while every node is alive and advertises support for it, and the state machine
+//! checks again when it applies the command. Flags cannot be disabled. A node stops if an enabled flag is
+//! unknown to its build.
 
 use bytes::Bytes;
-use metadata::cluster::{self as tables, Command, EnableFlag, FlagName, Seen};
+use metadata::cluster::{self as cluster_state, Command, EnableFlag, FlagName, NodeCapabilities};
 use types::NodeId;
 use wire::response::{Flag, FlagEnabled, Flags};
 use wire::{Reason, Str};
 
-use super::operator::fitting;
-use crate::action::{Reply, Stop};
-use crate::cluster;
-use crate::event::RequestId;
-use crate::liveness::Health;
+use super::operator::take_page;
+use crate::api::action::{Reply, StopReason};
+use crate::api::event::RequestId;
 use crate::node::Node;
+use crate::node::cluster_events;
+use crate::runtime::liveness::Health;
 
-/// Switches that this build can honour. None has been needed yet.
+/// Feature flags that this build supports. None has been needed yet.
 pub const FLAGS: &[&str] = &[];
 
-/// Bytes of an answer beside its list, with the longest reason.
-const ANSWER_BYTES: usize = 128;
+/// Size of a reply excluding its list, allowing for the longest reason string.
+const REPLY_OVERHEAD_BYTES: usize = 128;
 
 impl Node {
-    /// Those that this build can honour and those that are on.
+    /// Lists the flags that this build supports or that are enabled.
     pub(super) fn list_flags(&self) -> Result<Reply, Reason> {
-        let tables = self.core.meta.cluster();
-        let own = &self.core.config.own.flags;
-        let mut names: Vec<&str> = own.iter().map(|flag| &**flag).collect();
-        names.extend(tables.flags().map(FlagName::as_str));
+        let state = self.ctx.meta.cluster();
+        let supported = &self.ctx.config.identity.flags;
+        let mut names: Vec<&str> = supported.iter().map(|flag| &**flag).collect();
+        names.extend(state.flags().map(FlagName::as_str));
         names.sort_unstable();
         names.dedup();
         let flags = names.into_iter().map(|name| Flag {
             name: Bytes::copy_from_slice(name.as_bytes()),
-            known: own.iter().any(|flag| &**flag == name),
-            enabled: tables.is_enabled(name),
-            lacking: self.lacking(name),
+            known: supported.iter().any(|flag| &**flag == name),
+            enabled: state.is_enabled(name),
+            unsupported_by: self.nodes_blocking_flag(name),
         });
-        let room = self.core.config.frame_bytes_max.saturating_sub(ANSWER_BYTES);
-        let (flags, _) = fitting(flags, 0, room, Flag::encoded_len)?;
+        let budget = self.ctx.config.frame_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+        let (flags, _) = take_page(flags, 0, budget, Flag::encoded_len)?;
         Ok(Reply::Flags(Flags { flags }))
     }
 
-    /// Names of nodes that are not alive, as far as is known here, or cannot honour a switch.
-    fn lacking(&self, flag: &str) -> Vec<Bytes> {
-        let is_there = |id: NodeId| self.core.liveness.health(id) == Health::Alive;
-        let nodes = self.core.meta.cluster().nodes();
-        let lacks = nodes.filter(|(id, node)| !is_there(*id) || !node.flags.contains(flag));
-        lacks.map(|(_, node)| Bytes::copy_from_slice(node.name.as_str().as_bytes())).collect()
+    /// Names of the nodes that do not appear alive from here, or do not support `flag`.
+    fn nodes_blocking_flag(&self, flag: &str) -> Vec<Bytes> {
+        let is_alive = |id: NodeId| self.ctx.liveness.health(id) == Health::Alive;
+        let nodes = self.ctx.meta.cluster().nodes();
+        let blocking = nodes.filter(|(id, node)| !is_alive(*id) || !node.flags.contains(flag));
+        blocking.map(|(_, node)| Bytes::copy_from_slice(node.name.as_str().as_bytes())).collect()
     }
 
-    /// `None` when the answer comes with the decision.
+    /// Returns `None` if the reply is deferred until the proposal completes.
     pub(super) fn enable_flag(
         &mut self,
         id: RequestId,
@@ -62,43 +60,49 @@ impl Node {
     ) -> Result<Option<Reply>, Reason> {
         let flag = flag.clone().unwrap_or_default();
         let name = FlagName::new(&flag).map_err(|_| Reason::InvalidFlag)?;
-        let is_on = self.core.meta.cluster().is_enabled(name.as_str());
-        let lacking = if is_on { Vec::new() } else { self.lacking(name.as_str()) };
-        let refusal = (!lacking.is_empty()).then_some(Reason::FlagUnsupported);
+        let is_enabled = self.ctx.meta.cluster().is_enabled(name.as_str());
+        let blocking = if is_enabled { Vec::new() } else { self.nodes_blocking_flag(name.as_str()) };
+        let refusal = (!blocking.is_empty()).then_some(Reason::FlagUnsupported);
         if dry_run {
             let refusal = refusal.map(|reason| Bytes::from_static(reason.as_str().as_bytes()));
-            return Ok(Some(Reply::FlagEnabled(FlagEnabled { refusal, lacking })));
+            return Ok(Some(Reply::FlagEnabled(FlagEnabled { refusal, unsupported_by: blocking })));
         }
         if let Some(reason) = refusal {
             return Err(reason);
         }
-        let seen = |(node, listed): (NodeId, &tables::Node)| Seen {
+        let seen = |(node, entry): (NodeId, &cluster_state::Node)| NodeCapabilities {
             node,
-            incarnation: listed.incarnation,
-            flags: listed.flags.iter().map(|flag| Bytes::copy_from_slice(flag.as_str().as_bytes())).collect(),
+            incarnation: entry.incarnation,
+            flags: entry.flags.iter().map(|flag| Bytes::copy_from_slice(flag.as_str().as_bytes())).collect(),
         };
-        let seen = self.core.meta.cluster().nodes().map(seen).collect();
-        self.core.propose_cluster(&Command::EnableFlag(EnableFlag { flag, seen }), cluster::Then::Flag(id));
+        let capabilities = self.ctx.meta.cluster().nodes().map(seen).collect();
+        self.ctx.propose_cluster(
+            &Command::EnableFlag(EnableFlag { flag, capabilities }),
+            cluster_events::Continuation::Flag(id),
+        );
         Ok(None)
     }
 
-    /// The tables have taken a switch, or not.
-    pub(crate) fn flag_enabled(&mut self, id: RequestId, result: Result<tables::Reply, cluster::Error>) {
+    pub(crate) fn on_enable_flag_result(
+        &mut self,
+        id: RequestId,
+        result: Result<cluster_state::Reply, cluster_events::Error>,
+    ) {
         let reply = match result {
-            Ok(_) => Reply::FlagEnabled(FlagEnabled { refusal: None, lacking: Vec::new() }),
-            Err(error) => Reply::Failed(crate::users::right_reason(error)),
+            Ok(_) => Reply::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() }),
+            Err(error) => Reply::Failed(crate::auth::users::cluster_error_reason(error)),
         };
-        self.core.reply(id, reply);
+        self.ctx.reply(id, reply);
     }
 
-    /// Ends the process when a switch is on that this build cannot honour; whether it is is known from the tables.
-    pub(super) fn honours_flags(&mut self) -> bool {
-        let own = &self.core.config.own.flags;
-        let is_unknown = |flag: &&str| !own.iter().any(|known| &**known == *flag);
-        let unknown = self.core.meta.cluster().flags().map(FlagName::as_str).find(is_unknown);
+    /// Stops the node and returns `false` if an enabled flag is not supported by this build.
+    pub(super) fn check_flags_supported(&mut self) -> bool {
+        let supported = &self.ctx.config.identity.flags;
+        let is_unknown = |flag: &&str| !supported.iter().any(|known| &**known == *flag);
+        let unknown = self.ctx.meta.cluster().flags().map(FlagName::as_str).find(is_unknown);
         let Some(flag) = unknown.map(str::to_owned) else { return true };
-        let known = own.iter().map(|flag| flag.to_string()).collect();
-        self.stop(Stop::UnknownFlag { flag, known });
+        let known = supported.iter().map(|flag| flag.to_string()).collect();
+        self.stop(StopReason::UnknownFlag { flag, known });
         false
     }
 }

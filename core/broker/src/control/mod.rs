@@ -1,205 +1,206 @@
-//! What this node does about the cluster: makes itself known, keeps the groups it leads at the members they shall
-//! have, and, while it holds the lease, says which members those are.
+//! The cluster control loop. It registers this node, reconciles the membership of the Raft groups that it
+//! leads and, while it holds the lease, decides which nodes host each vnode.
 //!
-//! Everything here is done by looking at the tables and proposing the next step; nothing is remembered that a restart
-//! could lose, and doing a step twice does no harm. Placement itself is `core/placement`'s.
+//! Each pass reads the metadata and proposes the next step. Steps are idempotent, and no state has to survive
+//! a restart. The placement algorithms are in `core/placement`.
 //!
 //! ```text
-//!  introduce ─▶ the list of nodes ─▶ lease holder: placements ─▶ each group's leader: add, promote, remove
+//!  register ─▶ node list ─▶ lease holder: placements ─▶ each group's leader: add, promote, remove
 //! ```
 
+pub mod bootstrap;
 mod flags;
-mod introduce;
 mod lease;
-mod leave;
 mod members;
 mod operator;
 mod rebalance;
+mod register_node;
 mod ring;
+mod shutdown;
 
 use std::time::Duration;
 
 use metadata::cluster::{NodeState, Reply};
 use types::{Instant, NodeId};
 
-use crate::action::{Action, Unlisted};
-use crate::cluster;
-use crate::config::Config;
-use crate::meta::CLUSTER;
+use crate::api::action::{Action, RegistrationConflict};
+use crate::api::config::Config;
+use crate::metadata::CLUSTER;
 use crate::node::Node;
+use crate::node::cluster_events;
 pub use flags::FLAGS;
 use lease::Lease;
-use leave::Leave;
-pub(crate) use members::{Living, is_behind};
-pub(crate) use operator::{Changing, fitting};
+pub(crate) use members::{NodeView, is_lagging};
+pub(crate) use operator::{PendingNodeChange, take_page};
 use rebalance::Rebalance;
-use ring::RingWork;
+use ring::RingChangeState;
+use shutdown::ShutdownState;
 
-/// How often the tables are looked at while there are several nodes.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// So long between two looks means that the process stood still: for as long, what it knows of who is there is of before.
-const STALL: Duration = Duration::from_secs(2);
+/// How often the control loop runs in a multi-node cluster.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// A gap this long between passes means that the process was paused. Its liveness view is then treated as
+/// stale for the same duration.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// A proposal of this node's about the cluster.
+/// Identifies a proposal made by the control loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// About this node, or the ring's first form.
-    Introduce,
-    /// To get or keep the lease.
-    Lease(placement::holder::Attempt),
-    /// To give it back; nobody waits.
-    Release,
-    /// Which members a vnode has.
-    Place,
-    /// To begin or end a change of the ring.
-    Ring(ring::Act),
+pub(crate) enum ControlProposal {
+    /// Registers or updates this node, or creates the initial ring.
+    Register,
+    /// Acquires or renews the lease.
+    Lease(placement::lease::Attempt),
+    /// Releases the lease. The result is ignored.
+    ReleaseLease,
+    /// Sets the members of a vnode.
+    PlaceVnode,
+    /// Starts or finishes a ring change.
+    Ring(ring::RingProposal),
 }
 
-/// See the module.
+/// State of the control loop.
 #[derive(Debug)]
 pub(crate) struct Control {
-    /// When to look at the tables next; `None` when only a change of theirs is a reason to.
-    look_at: Option<Instant>,
-    /// No member of a group is changed before.
-    steady_at: Instant,
-    /// When members were looked at last.
-    looked_at: Option<Instant>,
-    /// A proposal about this node is on its way.
-    introducing: bool,
-    /// How the list of nodes was at odds with this one when it was looked at last.
-    unlisted: Option<Unlisted>,
-    /// A proposal about a placement is on its way.
-    placing: bool,
+    /// When the next pass runs. If `None`, only a metadata change triggers one.
+    reconcile_at: Option<Instant>,
+    /// No Raft membership change is proposed before this time.
+    members_frozen_until: Instant,
+    members_checked_at: Option<Instant>,
+    register_in_flight: bool,
+    /// The conflict between this node and the node list found by the last pass.
+    registration_conflict: Option<RegistrationConflict>,
+    placement_in_flight: bool,
     lease: Lease,
-    ring: RingWork,
+    ring: RingChangeState,
     rebalance: Rebalance,
-    leave: Leave,
-    /// The nodes the driver was last told to connect to.
+    shutdown: ShutdownState,
+    /// The peer list last sent to the driver.
     peers: Vec<(NodeId, String)>,
 }
 
 impl Control {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            look_at: None,
-            steady_at: Instant(0),
-            looked_at: None,
-            introducing: false,
-            unlisted: None,
-            placing: false,
+            reconcile_at: None,
+            members_frozen_until: Instant(0),
+            members_checked_at: None,
+            register_in_flight: false,
+            registration_conflict: None,
+            placement_in_flight: false,
             lease: Lease::new(config.lease),
-            ring: RingWork::default(),
+            ring: RingChangeState::default(),
             rebalance: Rebalance::default(),
-            leave: Leave::No,
+            shutdown: ShutdownState::Running,
             peers: Vec::new(),
         }
     }
 
-    /// The lease, while this node believes that it holds it.
-    #[cfg(feature = "planted")]
+    /// The lease's fence token, while this node believes that it holds the lease.
+    #[cfg(feature = "mutants")]
     pub(crate) fn fence(&self, now: Instant) -> Option<types::FenceToken> {
         self.lease.fence(now)
     }
 
-    /// When there is something to do next.
-    pub(crate) fn next_look(&self) -> Option<Instant> {
-        self.look_at
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.reconcile_at
     }
 }
 
 impl Node {
-    /// Does what is due about the cluster.
-    pub(crate) fn keep_control(&mut self) {
-        let changed = self.core.meta.take_cluster_change();
-        let due = self.control.look_at.is_some_and(|at| at <= self.core.now);
+    /// Runs a pass if one is due or the cluster metadata has changed.
+    pub(crate) fn tick_control(&mut self) {
+        let changed = self.ctx.meta.take_cluster_change();
+        let due = self.control.reconcile_at.is_some_and(|at| at <= self.ctx.now);
         if !changed && !due {
             return;
         }
-        self.control.look_at = None;
-        if self.control.leave != Leave::No {
-            return self.hand_over_lead();
+        self.control.reconcile_at = None;
+        if self.control.shutdown != ShutdownState::Running {
+            return self.transfer_all_leaderships();
         }
-        if !self.knows_cluster() {
+        if !self.has_cluster_metadata() {
             return;
         }
         if changed {
-            let listed = self.core.meta.cluster().nodes().map(|(id, node)| (id, node.incarnation));
-            self.core.liveness.list(listed);
-            self.tell_peers();
-            if !self.honours_flags() {
+            let registered = self.ctx.meta.cluster().nodes().map(|(id, node)| (id, node.incarnation));
+            self.ctx.liveness.set_registered(registered);
+            self.publish_peer_list();
+            if !self.check_flags_supported() {
                 return;
             }
         }
-        self.introduce();
-        self.look_at_listing();
-        self.found_vnodes();
-        self.core.dissolve_gone();
-        if self.core.meta.cluster().nodes().count() > 1 {
-            self.keep_lease();
+        self.register_local_node();
+        self.report_registration_conflict();
+        self.create_new_vnode_groups();
+        self.ctx.dissolve_removed_vnodes();
+        if self.ctx.meta.cluster().nodes().count() > 1 {
+            self.tick_lease();
             self.place_vnodes();
-            self.keep_members();
-            self.control.look_at = Some(self.core.now.plus(LOOK_EVERY));
+            self.reconcile_raft_members();
+            self.control.reconcile_at = Some(self.ctx.now.plus(RECONCILE_INTERVAL));
         } else {
-            self.keep_lease_alone();
+            self.tick_single_node_lease();
         }
-        self.drive_ring();
+        self.drive_ring_change();
     }
 
-    /// Whether the cluster's tables say anything here.
-    fn knows_cluster(&self) -> bool {
-        let meta = &self.core.meta;
+    /// Whether this node leads the cluster Raft group or has received its node list.
+    fn has_cluster_metadata(&self) -> bool {
+        let meta = &self.ctx.meta;
         meta.leads(CLUSTER) || meta.cluster().nodes().next().is_some()
     }
 
-    /// The nodes, as far as groups are concerned.
-    pub(crate) fn living(&self) -> Living {
-        let (liveness, now) = (&self.core.liveness, self.core.now);
-        let mut living = Living::default();
-        for (id, node) in self.core.meta.cluster().nodes() {
+    /// Classifies the nodes for Raft membership decisions.
+    pub(crate) fn node_view(&self) -> NodeView {
+        let (liveness, now) = (&self.ctx.liveness, self.ctx.now);
+        let mut view = NodeView::default();
+        for (id, node) in self.ctx.meta.cluster().nodes() {
             match node.state {
-                NodeState::Draining => drop(living.leaving.insert(id)),
-                NodeState::Joining => drop(living.belonging.insert(id)),
+                NodeState::Draining => drop(view.draining.insert(id)),
+                NodeState::Joining => drop(view.members.insert(id)),
                 NodeState::Active => {
-                    living.belonging.insert(id);
-                    living.active += 1;
+                    view.members.insert(id);
+                    view.active_count += 1;
                 }
             }
-            if node.state == NodeState::Active && liveness.usable(id) {
-                living.able.insert(id);
+            if node.state == NodeState::Active && liveness.is_usable(id) {
+                view.eligible.insert(id);
             }
             let since = liveness.dead_since(id);
-            if since.is_some_and(|since| now.since(since) >= self.core.config.replace_after) {
-                living.lost.insert(id);
+            if since.is_some_and(|since| now.since(since) >= self.ctx.config.replace_after) {
+                view.lost.insert(id);
             }
         }
-        living
+        view
     }
 
-    /// Tells the driver whom to be connected to, when that changed.
-    fn tell_peers(&mut self) {
-        let own = self.core.config.node;
-        let others = self.core.meta.cluster().nodes().filter(|(id, _)| *id != own);
+    /// Sends the peer list to the driver if it has changed.
+    fn publish_peer_list(&mut self) {
+        let local = self.ctx.config.node;
+        let others = self.ctx.meta.cluster().nodes().filter(|(id, _)| *id != local);
         let peers: Vec<_> = others.map(|(id, node)| (id, node.peer.as_str().to_owned())).collect();
         if peers != self.control.peers {
             self.control.peers.clone_from(&peers);
-            self.core.out.push(Action::Peers(peers));
+            self.ctx.out.push(Action::SetPeers(peers));
         }
     }
 
-    /// A proposal about the cluster has its outcome.
-    pub(crate) fn control_decided(&mut self, step: Step, result: Result<Reply, cluster::Error>) {
-        match step {
-            Step::Introduce => self.control.introducing = false,
-            Step::Lease(attempt) => self.lease_answered(attempt, result),
-            Step::Release => {}
-            Step::Place => self.control.placing = false,
-            Step::Ring(act) => self.ring_decided(act, &result),
+    pub(crate) fn on_control_proposal_result(
+        &mut self,
+        proposal: ControlProposal,
+        result: Result<Reply, cluster_events::Error>,
+    ) {
+        match proposal {
+            ControlProposal::Register => self.control.register_in_flight = false,
+            ControlProposal::Lease(attempt) => self.on_lease_result(attempt, result),
+            ControlProposal::ReleaseLease => {}
+            ControlProposal::PlaceVnode => self.control.placement_in_flight = false,
+            ControlProposal::Ring(action) => self.on_ring_proposal_result(action, &result),
         }
-        if matches!(step, Step::Lease(_) | Step::Ring(_)) && self.has_ring_work() {
-            self.control.look_at = Some(self.core.now);
+        if matches!(proposal, ControlProposal::Lease(_) | ControlProposal::Ring(_)) && self.has_ring_work() {
+            self.control.reconcile_at = Some(self.ctx.now);
         }
-        // What comes next is worked out from the tables as they are by then.
-        let soon = self.core.now.plus(LOOK_EVERY);
-        self.control.look_at = Some(self.control.look_at.map_or(soon, |at| at.min(soon)));
+        // The next pass derives the next step from the metadata.
+        let soon = self.ctx.now.plus(RECONCILE_INTERVAL);
+        self.control.reconcile_at = Some(self.control.reconcile_at.map_or(soon, |at| at.min(soon)));
     }
 }

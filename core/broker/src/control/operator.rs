@@ -1,14 +1,15 @@
-//! What administrators ask about the cluster: how it is, its ring, and changes of both.
+//! Cluster administration requests: status, the ring, node changes and resharding.
 //!
-//! Owns those answers and the last checks before a node is drained or removed: the tables know who is placed where,
-//! and only a node knows what its groups and segments still hold. A trial goes the way of the change, up to the
-//! proposal. How the ring gets another number of vnodes is worked out by `core/placement` and done by `ring`.
+//! Also runs the final checks before a node is drained or removed. The cluster state machine knows only
+//! placements, while a node can also see actual Raft memberships and segment replicas. A dry run takes the
+//! same path but stops before the proposal. `core/placement` plans a reshard and `ring` executes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use metadata::cluster::{
-    self as tables, ChangeNode, Command, Intent, NodeState as Listed, Refusal, RingChange, Topology,
+    self as cluster_state, ChangeNode, Command, Intent, NodeState as RegisteredState, Refusal, RingChange,
+    Topology,
 };
 use metadata::vnode::Vnode;
 use placement::reshard;
@@ -16,98 +17,107 @@ use types::{NodeId, Ring, VnodeId, limits};
 use wire::Reason;
 use wire::request::{NodeChange, list_max_effective};
 use wire::response::{
-    ClusterNode, ClusterStatus, GroupState, NodeChanged, NodeHealth, NodeState, Resharding, RingPage,
+    ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, RaftGroupStatus, Resharding, RingPage,
     RingStep, VnodeInfo,
 };
 
-use crate::action::Reply;
+use crate::admin::explain::PartialReply;
+use crate::api::action::Reply;
+use crate::api::event::{ClusterRequest, RequestId};
 use crate::auth::Session;
-use crate::cluster;
-use crate::event::{OfCluster, RequestId};
-use crate::explain::Surveyed;
-use crate::liveness::Health;
-use crate::meta::CLUSTER;
+use crate::metadata::CLUSTER;
 use crate::node::Node;
+use crate::node::cluster_events;
+use crate::runtime::liveness::Health;
 
-/// Unlisted nodes that are told of.
+/// Maximum number of unregistered peers listed in a status reply.
 const UNLISTED_MAX: usize = 4;
-/// Bytes of a status beside its nodes.
-const STATUS_BYTES: usize = 128 + 16 * UNLISTED_MAX + GroupState::BYTES_MAX;
-/// Bytes of a page of the ring beside its vnodes.
-const RING_BYTES: usize = 6 + 8 + 4 + 1;
-/// Bytes of the other answers beside their lists, with the longest reason.
-const ANSWER_BYTES: usize = 128;
+/// Size of a status reply, excluding its nodes.
+const STATUS_OVERHEAD_BYTES: usize = 128 + 16 * UNLISTED_MAX + RaftGroupStatus::BYTES_MAX;
+/// Size of a ring page, excluding its vnodes.
+const RING_OVERHEAD_BYTES: usize = 6 + 8 + 4 + 1;
+/// Size of any other reply excluding its list, allowing for the longest reason string.
+const REPLY_OVERHEAD_BYTES: usize = 128;
 
-/// A change of a node that was proposed.
+/// A proposed drain, undrain or removal.
 #[derive(Clone, Debug)]
-pub(crate) struct Changing {
+pub(crate) struct PendingNodeChange {
     id: RequestId,
     node: NodeId,
     change: NodeChange,
-    /// What the answer will say was on it.
-    found: NodeChanged,
-    /// It was worked out anew because the list had changed meanwhile.
-    again: bool,
+    /// What the node hosted, for the reply.
+    usage: NodeChanged,
+    /// Whether the change was already retried after a concurrent update of the node list.
+    retried: bool,
 }
 
 impl Node {
-    /// Answers what an administrator asks about the cluster.
-    pub(crate) fn of_cluster(&mut self, id: RequestId, session: &Session, request: &OfCluster) {
+    /// Handles a cluster request. Requires admin permission.
+    pub(crate) fn handle_cluster_request(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        request: &ClusterRequest,
+    ) {
         let reply = if self.is_admin(session) {
-            self.answer_of_cluster(id, request)
+            self.dispatch_cluster_request(id, request)
         } else {
             Err(Reason::PermissionDenied)
         };
         if let Some(reply) = reply.unwrap_or_else(|reason| Some(Reply::Failed(reason))) {
-            self.core.reply(id, reply);
+            self.ctx.reply(id, reply);
         }
     }
 
-    /// `None` when the answer comes with a decision.
-    fn answer_of_cluster(&mut self, id: RequestId, request: &OfCluster) -> Result<Option<Reply>, Reason> {
+    /// Returns `None` if the reply is deferred.
+    fn dispatch_cluster_request(
+        &mut self,
+        id: RequestId,
+        request: &ClusterRequest,
+    ) -> Result<Option<Reply>, Reason> {
         match request {
-            OfCluster::Status { after, max } => {
-                let status = self.status(*after, *max)?;
-                Ok(self.survey(id, Surveyed::Status(Box::new(status))))
+            ClusterRequest::Status { after, max } => {
+                let status = self.cluster_status_page(*after, *max)?;
+                Ok(self.query_raft_status(id, PartialReply::Status(Box::new(status))))
             }
-            OfCluster::Ring { from_token, max } => {
+            ClusterRequest::Ring { from_token, max } => {
                 let page = self.ring_page(*from_token, *max)?;
-                Ok(self.survey(id, Surveyed::Ring(page)))
+                Ok(self.query_raft_status(id, PartialReply::Ring(page)))
             }
-            OfCluster::Reshard { to, dry_run } => self.reshard(*to, *dry_run).map(Some),
-            OfCluster::Rebalance { dry_run } => self.rebalance(*dry_run).map(Some),
-            OfCluster::ListFlags => self.list_flags().map(Some),
-            OfCluster::EnableFlag { flag, dry_run } => self.enable_flag(id, flag, *dry_run),
-            OfCluster::Segments { topic, from, max, depth } => {
+            ClusterRequest::Reshard { to, dry_run } => self.reshard(*to, *dry_run).map(Some),
+            ClusterRequest::Rebalance { dry_run } => self.rebalance(*dry_run).map(Some),
+            ClusterRequest::ListFlags => self.list_flags().map(Some),
+            ClusterRequest::EnableFlag { flag, dry_run } => self.enable_flag(id, flag, *dry_run),
+            ClusterRequest::Segments { topic, from, max, depth } => {
                 self.list_segments(id, topic.as_ref(), *from, *max, *depth)
             }
-            OfCluster::Explain(subject) => self.explain(id, subject),
-            OfCluster::ChangeNode { node, change, dry_run } => {
-                let found = self.found_on(*node);
-                let changing = Changing { id, node: *node, change: *change, found, again: false };
-                self.change_node(changing, *dry_run)
+            ClusterRequest::Explain(subject) => self.explain(id, subject),
+            ClusterRequest::ChangeNode { node, change, dry_run } => {
+                let usage = self.node_usage(*node);
+                let pending = PendingNodeChange { id, node: *node, change: *change, usage, retried: false };
+                self.change_node(pending, *dry_run)
             }
         }
     }
 
-    /// All of it but how the members of the cluster group stand.
-    fn status(&self, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
-        let (meta, own) = (&self.core.meta, self.core.config.node);
-        let (tables, group) = (meta.cluster(), meta.group(CLUSTER));
-        let memberships = self.memberships();
-        let node = |(id, node): (NodeId, &tables::Node)| ClusterNode {
+    /// Builds a status page. The cluster Raft group's member status is filled in later.
+    fn cluster_status_page(&self, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
+        let (meta, local) = (&self.ctx.meta, self.ctx.config.node);
+        let (state, group) = (meta.cluster(), meta.group(CLUSTER));
+        let memberships = self.vnode_memberships();
+        let node = |(id, node): (NodeId, &cluster_state::Node)| ClusterNode {
             node: id,
             name: bytes(node.name.as_str()),
             peer: bytes(node.peer.as_str()),
             client: node.client.as_ref().map(|client| bytes(client.as_str())),
             state: match node.state {
-                Listed::Joining => NodeState::Joining,
-                Listed::Active => NodeState::Active,
-                Listed::Draining => NodeState::Draining,
+                RegisteredState::Joining => NodeState::Joining,
+                RegisteredState::Active => NodeState::Active,
+                RegisteredState::Draining => NodeState::Draining,
             },
             incarnation: node.incarnation.0,
-            connected: self.core.liveness.is_up(id),
-            health: match self.core.liveness.health(id) {
+            connected: self.ctx.liveness.is_up(id),
+            health: match self.ctx.liveness.health(id) {
                 Health::Alive => NodeHealth::Alive,
                 Health::Suspect => NodeHealth::Suspect,
                 Health::Dead => NodeHealth::Dead,
@@ -116,63 +126,64 @@ impl Node {
             vnodes: count(memberships.get(&id).map_or(0, BTreeSet::len)),
             attributes: node.attributes.iter().map(|(key, value)| (bytes(key), bytes(value))).collect(),
         };
-        let nodes = tables.nodes().filter(|(id, _)| after.is_none_or(|after| *id > after)).map(node);
-        let left = self.core.config.frame_bytes_max.saturating_sub(STATUS_BYTES);
-        let (nodes, more) = fitting(nodes, max, left, ClusterNode::encoded_len)?;
+        let nodes = state.nodes().filter(|(id, _)| after.is_none_or(|after| *id > after)).map(node);
+        let budget = self.ctx.config.frame_bytes_max.saturating_sub(STATUS_OVERHEAD_BYTES);
+        let (nodes, more) = take_page(nodes, max, budget, ClusterNode::encoded_len)?;
         Ok(ClusterStatus {
-            asked: own,
+            responder: local,
             term: group.map_or(0, |group| group.term().0),
             leader: meta.leader(CLUSTER),
-            group: GroupState::default(),
-            ring_version: tables.topology().map_or(0, |topology| topology.version),
-            vnodes: count(tables.topology().map_or(0, |topology| topology.ring.len())),
-            pending: tables.topology().and_then(under_way),
-            lease: tables.lease().holder,
+            group: RaftGroupStatus::default(),
+            ring_version: state.topology().map_or(0, |topology| topology.version),
+            vnodes: count(state.topology().map_or(0, |topology| topology.ring.len())),
+            pending: state.topology().and_then(pending_step),
+            lease: state.lease().holder,
             leaderless: count(meta.cluster_gauges().leaderless),
-            unlisted: self.core.liveness.unlisted().take(UNLISTED_MAX).collect(),
-            node_count: count(tables.nodes().count()),
+            unlisted: self.ctx.liveness.unregistered().take(UNLISTED_MAX).collect(),
+            node_count: count(state.nodes().count()),
             nodes,
             more,
         })
     }
 
-    /// All of it but how the members of each vnode stand.
+    /// Builds a ring page. Each vnode's member status is filled in later.
     fn ring_page(&self, from_token: u32, max: u32) -> Result<RingPage, Reason> {
-        let meta = &self.core.meta;
+        let meta = &self.ctx.meta;
         let topology = meta.cluster().topology().ok_or(Reason::NoRing)?;
-        let arcs = topology.ring.arcs().filter(|(_, arc)| arc.upto >= from_token);
-        let vnodes = arcs.map(|(vnode, arc)| VnodeInfo {
+        let token_ranges =
+            topology.ring.token_ranges().filter(|(_, token_range)| token_range.upto >= from_token);
+        let vnodes = token_ranges.map(|(vnode, token_range)| VnodeInfo {
             vnode,
-            token: arc.upto,
-            places: arc.places(),
+            token: token_range.upto,
+            hash_slots: token_range.slot_count(),
             members: topology.placements.get(&vnode).cloned().unwrap_or_default(),
             leader: meta.leader(vnode),
-            topics: count(meta.topics_in(vnode)),
-            group: GroupState::default(),
+            topics: count(meta.vnode_topic_count(vnode)),
+            group: RaftGroupStatus::default(),
         });
-        let left = self.core.config.frame_bytes_max.saturating_sub(RING_BYTES);
-        let (vnodes, more) = fitting(vnodes, max, left, VnodeInfo::bytes_at_most)?;
+        let budget = self.ctx.config.frame_bytes_max.saturating_sub(RING_OVERHEAD_BYTES);
+        let (vnodes, more) = take_page(vnodes, max, budget, VnodeInfo::max_encoded_len)?;
         Ok(RingPage { version: topology.version, vnodes, more })
     }
 
-    /// `None` when the answer comes with the decision.
-    fn change_node(&mut self, changing: Changing, dry_run: bool) -> Result<Option<Reply>, Reason> {
-        let Changing { node, change, .. } = changing;
-        let command = self.command(node, change);
-        let refused = self.why_not(&command, &changing).err();
+    /// Returns `None` if the reply is deferred until the proposal completes.
+    fn change_node(&mut self, pending: PendingNodeChange, dry_run: bool) -> Result<Option<Reply>, Reason> {
+        let PendingNodeChange { node, change, .. } = pending;
+        let command = self.node_change_command(node, change);
+        let refused = self.validate_node_change(&command, &pending).err();
         if dry_run {
             let refusal = refused.map(|reason| Bytes::from_static(reason.as_str().as_bytes()));
-            return Ok(Some(Reply::NodeChanged(NodeChanged { refusal, ..changing.found })));
+            return Ok(Some(Reply::NodeChanged(NodeChanged { refusal, ..pending.usage })));
         }
         if let Some(reason) = refused {
             return Err(reason);
         }
-        self.core.propose_cluster(&command, cluster::Then::ChangeNode(Box::new(changing)));
+        self.ctx.propose_cluster(&command, cluster_events::Continuation::ChangeNode(Box::new(pending)));
         Ok(None)
     }
 
-    fn command(&self, node: NodeId, change: NodeChange) -> Command {
-        let change_node = ChangeNode { node, expected: self.core.meta.cluster().nodes_revision() };
+    fn node_change_command(&self, node: NodeId, change: NodeChange) -> Command {
+        let change_node = ChangeNode { node, expected: self.ctx.meta.cluster().nodes_revision() };
         match change {
             NodeChange::Drain => Command::DrainNode(change_node),
             NodeChange::Undrain => Command::UndrainNode(change_node),
@@ -181,74 +192,80 @@ impl Node {
         }
     }
 
-    /// What the tables would refuse, and a removal that would take something with it which the tables do not know of.
-    fn why_not(&self, command: &Command, changing: &Changing) -> Result<(), Reason> {
-        let checked = self.core.meta.cluster().check_node_change(command.clone());
-        checked.map_err(crate::users::reason)?;
-        let NodeChanged { vnode_count, in_cluster_group, segments, .. } = changing.found;
+    /// Rejects changes that the state machine would refuse, and the unforced removal of a node that still
+    /// hosts data.
+    fn validate_node_change(&self, command: &Command, pending: &PendingNodeChange) -> Result<(), Reason> {
+        let checked = self.ctx.meta.cluster().check_node_change(command.clone());
+        checked.map_err(crate::auth::users::refusal_reason)?;
+        let NodeChanged { vnode_count, in_cluster_group, segments, .. } = pending.usage;
         let is_empty = vnode_count == 0 && !in_cluster_group && segments == 0;
-        match changing.change {
+        match pending.change {
             NodeChange::Remove if !is_empty => Err(Reason::NodeNotDrained),
             NodeChange::Drain | NodeChange::Undrain | NodeChange::Remove | NodeChange::ForceRemove => Ok(()),
         }
     }
 
-    /// The tables have taken the change, or not.
-    pub(crate) fn node_changed(&mut self, changing: Changing, result: Result<tables::Reply, cluster::Error>) {
-        let id = changing.id;
+    /// Replies to the operator, or retries once if the node list changed concurrently.
+    pub(crate) fn on_node_change_result(
+        &mut self,
+        pending: PendingNodeChange,
+        result: Result<cluster_state::Reply, cluster_events::Error>,
+    ) {
+        let id = pending.id;
         let reply = match result {
-            Ok(_) => Ok(Some(Reply::NodeChanged(changing.found))),
-            Err(cluster::Error::Refused(Refusal::StaleRevision)) if !changing.again => {
-                let found = self.found_on(changing.node);
-                self.change_node(Changing { found, again: true, ..changing }, false)
+            Ok(_) => Ok(Some(Reply::NodeChanged(pending.usage))),
+            Err(cluster_events::Error::Refused(Refusal::StaleRevision)) if !pending.retried => {
+                let usage = self.node_usage(pending.node);
+                self.change_node(PendingNodeChange { usage, retried: true, ..pending }, false)
             }
-            Err(error) => Err(crate::users::right_reason(error)),
+            Err(error) => Err(crate::auth::users::cluster_error_reason(error)),
         };
         if let Some(reply) = reply.unwrap_or_else(|reason| Some(Reply::Failed(reason))) {
-            self.core.reply(id, reply);
+            self.ctx.reply(id, reply);
         }
     }
 
-    /// What is on a node, as far as is known here. Takes time in proportion to the segments of all topics.
-    pub(crate) fn found_on(&self, node: NodeId) -> NodeChanged {
-        let meta = &self.core.meta;
-        let vnodes = self.memberships().remove(&node).unwrap_or_default();
+    /// What `node` hosts according to the local metadata. Linear in the total number of segments.
+    pub(crate) fn node_usage(&self, node: NodeId) -> NodeChanged {
+        let meta = &self.ctx.meta;
+        let vnodes = self.vnode_memberships().remove(&node).unwrap_or_default();
         let is_member = |group: &raft::Group| group.members().iter().any(|(member, _)| member.node == node);
-        let holders = meta.vnodes().flat_map(Vnode::holders);
-        let held = holders.filter(|(_, replicas)| replicas.contains(&node)).count();
+        let replica_sets = meta.vnodes().flat_map(Vnode::replica_sets);
+        let segment_count = replica_sets.filter(|(_, replicas)| replicas.contains(&node)).count();
         NodeChanged {
             refusal: None,
             vnode_count: count(vnodes.len()),
-            vnodes: vnodes.into_iter().take(self.listed_max(8)).collect(),
+            vnodes: vnodes.into_iter().take(self.max_list_items(8)).collect(),
             in_cluster_group: meta.group(CLUSTER).is_some_and(is_member),
-            segments: held as u64,
+            segments: segment_count as u64,
         }
     }
 
-    /// Which vnodes each node is a member of: as they are placed, and as the groups here are.
-    fn memberships(&self) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
-        let meta = &self.core.meta;
+    /// The vnodes of each node: the union of its placements and of the memberships known to local Raft
+    /// replicas.
+    fn vnode_memberships(&self) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
+        let meta = &self.ctx.meta;
         let mut memberships: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
         let Some(topology) = meta.cluster().topology() else { return memberships };
-        let mut note = |vnode: VnodeId, node: NodeId| {
+        let mut add = |vnode: VnodeId, node: NodeId| {
             memberships.entry(node).or_default().insert(vnode);
         };
         for (vnode, nodes) in &topology.placements {
-            nodes.iter().for_each(|node| note(*vnode, *node));
-            // One that hears no leader may have left without having been told.
+            nodes.iter().for_each(|node| add(*vnode, *node));
+            // Skip a leaderless replica: it may have been removed without knowing it.
             if let Some(group) = meta.group(*vnode).filter(|group| group.leader().is_some()) {
-                group.members().iter().for_each(|(member, _)| note(*vnode, member.node));
+                group.members().iter().for_each(|(member, _)| add(*vnode, member.node));
             }
         }
         if let Some(Intent { change: RingChange::Split { vnode, nodes, .. }, .. }) = &topology.pending {
-            nodes.iter().for_each(|node| note(*vnode, *node));
+            nodes.iter().for_each(|node| add(*vnode, *node));
         }
         memberships
     }
 
     fn reshard(&mut self, to: u32, dry_run: bool) -> Result<Reply, Reason> {
-        let topology = self.core.meta.cluster().topology().ok_or(Reason::NoRing)?;
-        // What is under way is finished first.
+        let topology = self.ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
+        // Plan from the ring that any pending change will produce.
         let ring = topology.ring_after();
         let plan = reshard::plan(&ring, topology.next_vnode, to as usize).map_err(|error| match error {
             reshard::Error::EmptyRing => Reason::NoRing,
@@ -260,9 +277,9 @@ impl Node {
         }
         let from = count(ring.len());
         if !dry_run {
-            self.aim_ring(to as usize)?;
+            self.set_target_vnode_count(to as usize)?;
         }
-        let steps = plan.iter().take(self.listed_max(RingStep::BYTES_MAX)).copied().map(step);
+        let steps = plan.iter().take(self.max_list_items(RingStep::BYTES_MAX)).copied().map(to_wire_step);
         Ok(Reply::Resharding(Resharding {
             from,
             to,
@@ -272,30 +289,31 @@ impl Node {
         }))
     }
 
-    /// Why a plan is not carried out here. The node that leads the cluster's group is the one that gets the lease.
+    /// Only the cluster Raft leader acquires the lease, so only it can run a reshard.
     fn check_reshard(&self) -> Result<(), Reason> {
-        if self.core.meta.leads(CLUSTER) { Ok(()) } else { Err(Reason::NotLeaseHolder) }
+        if self.ctx.meta.leads(CLUSTER) { Ok(()) } else { Err(Reason::NotLeaseHolder) }
     }
 
-    /// Items of a list that is not told in pages.
-    fn listed_max(&self, item_bytes: usize) -> usize {
-        let room = self.core.config.frame_bytes_max.saturating_sub(ANSWER_BYTES) / item_bytes;
-        room.min(limits::LIST_ITEMS_MAX as usize)
+    /// How many items fit in an unpaginated reply.
+    fn max_list_items(&self, item_bytes: usize) -> usize {
+        let budget = self.ctx.config.frame_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES) / item_bytes;
+        budget.min(limits::LIST_ITEMS_MAX as usize)
     }
 }
 
-/// As many as were asked for and fit, and whether there are more; refused when not even one fits.
-pub(crate) fn fitting<T>(
+/// Takes up to `max` items that fit in `budget` bytes, and returns whether more remain. Fails with
+/// `Unsupported` if the first item does not fit.
+pub(crate) fn take_page<T>(
     items: impl Iterator<Item = T>,
     max: u32,
-    mut left: usize,
+    mut budget: usize,
     bytes: fn(&T) -> usize,
 ) -> Result<(Vec<T>, bool), Reason> {
     let mut taken = Vec::new();
     for item in items {
-        let fits = left.checked_sub(bytes(&item));
+        let fits = budget.checked_sub(bytes(&item));
         match fits {
-            Some(rest) if taken.len() < list_max_effective(max) as usize => left = rest,
+            Some(rest) if taken.len() < list_max_effective(max) as usize => budget = rest,
             None if taken.is_empty() => return Err(Reason::Unsupported),
             Some(_) | None => return Ok((taken, true)),
         }
@@ -304,7 +322,7 @@ pub(crate) fn fitting<T>(
     Ok((taken, false))
 }
 
-fn under_way(topology: &Topology) -> Option<RingStep> {
+fn pending_step(topology: &Topology) -> Option<RingStep> {
     let ring: &Ring = &topology.ring;
     match topology.pending.as_ref()?.change {
         RingChange::Split { vnode, token, .. } => {
@@ -314,7 +332,7 @@ fn under_way(topology: &Topology) -> Option<RingStep> {
     }
 }
 
-fn step(step: reshard::Step) -> RingStep {
+fn to_wire_step(step: reshard::Step) -> RingStep {
     match step {
         reshard::Step::Split { source, vnode, token } => RingStep::Split { vnode, source, token },
         reshard::Step::Merge { vnode, into } => RingStep::Merge { vnode, into },

@@ -1,13 +1,13 @@
-//! Members of vnodes brought to where they would be placed now: when an administrator asks for it, or by itself.
+//! Metadata rebalancing: moves vnode members to their ideal placement, on request or automatically.
 //!
-//! Owns the plan and when it is carried out. A plan is a function of the tables and of who can be reached; it is made
-//! anew before each change, so nothing has to be remembered to go on with it: whoever is asked again goes on from where
-//! things are. How a group gets the members that the tables say is `members`' business, and keeps as many voters as
-//! there were.
+//! The plan is a function of the metadata and node liveness and is recomputed before each move, so repeating
+//! the request resumes an interrupted rebalance. `members` carries out each move without reducing the number
+//! of voters.
 //!
-//! - one vnode's members are changed at a time, under the lease;
-//! - by itself nothing moves before the same plan has come up several times in a row: a node that flaps moves nothing;
-//! - a change of the ring that is under way is finished first.
+//! - One vnode moves at a time, under the lease.
+//! - An automatic rebalance starts only after the same plan has come up several times in a row, so a flapping
+//!   node causes no moves.
+//! - A pending ring change finishes first.
 
 use std::collections::BTreeMap;
 
@@ -18,110 +18,111 @@ use types::{FenceToken, Instant, NodeId, VnodeId};
 use wire::Reason;
 use wire::response::{Rebalancing, VnodeMove};
 
-use crate::action::Reply;
-use crate::config;
-use crate::meta::CLUSTER;
+use crate::api::action::Reply;
+use crate::api::config;
+use crate::metadata::CLUSTER;
 use crate::node::Node;
 
-/// Bytes of an answer beside its moves, with the longest reason.
-const ANSWER_BYTES: usize = 128;
+/// Size of a reply excluding its moves, allowing for the longest reason string.
+const REPLY_OVERHEAD_BYTES: usize = 128;
 
-/// What this node does about it while it leads the cluster's group.
+/// Rebalance state, used while this node leads the cluster Raft group.
 #[derive(Debug, Default)]
 pub(super) struct Rebalance {
-    /// An administrator asked this node, or a plan that came up by itself was the same for long enough.
-    is_wanted: bool,
+    /// Set by an operator's request, or when an automatic plan has been stable for long enough.
+    is_active: bool,
     stabilization: Stabilization,
-    /// When a plan is made next by itself.
+    /// When the next automatic plan is computed.
     tick_at: Option<Instant>,
 }
 
 impl Node {
-    /// The changes from the members there are to those that would be placed now. None while nobody can be placed.
+    /// The moves from the current placement to the ideal one. Empty if no placement is possible.
     fn rebalance_plan(&self) -> Vec<(Change, Vec<NodeId>)> {
-        let Some(topology) = self.core.meta.cluster().topology() else { return Vec::new() };
-        let able: Vec<NodeId> = self.living().able.into_iter().collect();
-        let rf = self.core.config.vnode_replicas.max(1);
+        let Some(topology) = self.ctx.meta.cluster().topology() else { return Vec::new() };
+        let eligible: Vec<NodeId> = self.node_view().eligible.into_iter().collect();
+        let rf = self.ctx.config.vnode_replicas.max(1);
         let items: Vec<Item> = topology.ring.iter().map(|(vnode, _)| Item::Vnode(vnode)).collect();
-        let domains = self.core.group_domains();
+        let domains = self.ctx.group_domains();
         let options = Options { spread: domains.as_ref(), min_domains: None };
-        let skew = self.core.config.placement.max_skew;
-        let Ok(placed) = place::place_all(&items, &able, rf, options, skew) else { return Vec::new() };
-        let wanted: Vec<(VnodeId, Vec<NodeId>)> = topology
+        let skew = self.ctx.config.placement.max_skew;
+        let Ok(placed) = place::place_all(&items, &eligible, rf, options, skew) else { return Vec::new() };
+        let desired: Vec<(VnodeId, Vec<NodeId>)> = topology
             .ring
             .iter()
             .map(|(vnode, _)| vnode)
             .zip(placed.into_iter().map(|(_, nodes)| nodes))
             .collect();
         let current: &BTreeMap<VnodeId, Vec<NodeId>> = &topology.placements;
-        let plan = rebalance::plan(current, &wanted, rf);
+        let plan = rebalance::plan(current, &desired, rf);
         let with_nodes = |change: Change| {
-            let (_, nodes) = wanted.iter().find(|(vnode, _)| *vnode == change.vnode)?;
+            let (_, nodes) = desired.iter().find(|(vnode, _)| *vnode == change.vnode)?;
             Some((change, nodes.clone()))
         };
         plan.into_iter().filter_map(with_nodes).collect()
     }
 
-    /// An administrator asks for it, or what it would come to.
+    /// Returns the plan and, unless this is a dry run, starts it.
     pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Reply, Reason> {
-        if self.core.meta.cluster().topology().is_none() {
+        if self.ctx.meta.cluster().topology().is_none() {
             return Err(Reason::NoRing);
         }
-        let refused = (!self.core.meta.leads(CLUSTER)).then_some(Reason::NotLeaseHolder);
+        let refused = (!self.ctx.meta.leads(CLUSTER)).then_some(Reason::NotLeaseHolder);
         if let (Some(reason), false) = (refused, dry_run) {
             return Err(reason);
         }
         let plan = self.rebalance_plan();
         if !dry_run && !plan.is_empty() {
-            self.control.rebalance.is_wanted = true;
-            self.control.look_at = Some(self.core.now);
+            self.control.rebalance.is_active = true;
+            self.control.reconcile_at = Some(self.ctx.now);
         }
-        let moved = |(Change { vnode, add, remove }, _): &(Change, Vec<NodeId>)| VnodeMove {
+        let to_move = |(Change { vnode, add, remove }, _): &(Change, Vec<NodeId>)| VnodeMove {
             vnode: *vnode,
             add: add.clone(),
             remove: remove.clone(),
         };
-        let mut room = self.core.config.frame_bytes_max.saturating_sub(ANSWER_BYTES);
-        let fits = |moved: &VnodeMove| {
-            let left = room.checked_sub(moved.encoded_len());
-            room = left.unwrap_or_default();
+        let mut budget = self.ctx.config.frame_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+        let fits = |vnode_move: &VnodeMove| {
+            let left = budget.checked_sub(vnode_move.encoded_len());
+            budget = left.unwrap_or_default();
             left.is_some()
         };
         Ok(Reply::Rebalancing(Rebalancing {
             move_count: u32::try_from(plan.len()).unwrap_or(u32::MAX),
-            moves: plan.iter().map(moved).take_while(fits).collect(),
+            moves: plan.iter().map(to_move).take_while(fits).collect(),
             refusal: refused.map(|reason| bytes::Bytes::from_static(reason.as_str().as_bytes())),
         }))
     }
 
-    /// While the lease is held: the next vnode whose members shall be others because of that.
-    pub(super) fn next_rebalanced(&mut self) -> Option<(VnodeId, Vec<NodeId>)> {
-        self.rebalance_by_itself();
-        if !self.control.rebalance.is_wanted || self.core.meta.cluster().topology()?.pending.is_some() {
+    /// The next vnode to move, with its new members. Call only while holding the lease.
+    pub(super) fn next_rebalance_move(&mut self) -> Option<(VnodeId, Vec<NodeId>)> {
+        self.tick_auto_rebalance();
+        if !self.control.rebalance.is_active || self.ctx.meta.cluster().topology()?.pending.is_some() {
             return None;
         }
         let next = self.rebalance_plan().into_iter().next();
-        self.control.rebalance.is_wanted = next.is_some();
+        self.control.rebalance.is_active = next.is_some();
         next.map(|(change, nodes)| (change.vnode, nodes))
     }
 
-    fn rebalance_by_itself(&mut self) {
-        let Some(config::Rebalance { every, stabilization }) = self.core.config.rebalance else { return };
-        let now = self.core.now;
-        let tick_at = *self.control.rebalance.tick_at.get_or_insert(now.plus(every));
+    fn tick_auto_rebalance(&mut self) {
+        let Some(config::Rebalance { interval, stabilization }) = self.ctx.config.rebalance else { return };
+        let now = self.ctx.now;
+        let tick_at = *self.control.rebalance.tick_at.get_or_insert(now.plus(interval));
         if now < tick_at {
             return;
         }
-        self.control.rebalance.tick_at = Some(now.plus(every));
+        self.control.rebalance.tick_at = Some(now.plus(interval));
         let plan: Vec<Change> = self.rebalance_plan().into_iter().map(|(change, _)| change).collect();
         if self.control.rebalance.stabilization.tick(Some(&plan), stabilization) {
-            self.control.rebalance.is_wanted = true;
+            self.control.rebalance.is_active = true;
         }
     }
 
-    /// The lease is not held here: what was counted counts no more, and whoever holds it is asked again.
-    pub(super) fn forget_rebalance(&mut self, held: Option<FenceToken>) {
-        if held.is_none() && !self.core.meta.leads(CLUSTER) {
+    /// Clears the state once this node has neither the lease nor the leadership. An operator must repeat the
+    /// request at the new holder.
+    pub(super) fn reset_rebalance_if_deposed(&mut self, fence: Option<FenceToken>) {
+        if fence.is_none() && !self.ctx.meta.leads(CLUSTER) {
             self.control.rebalance = Rebalance::default();
         }
     }

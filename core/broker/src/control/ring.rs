@@ -1,120 +1,121 @@
-//! Carrying out changes of the ring, by whoever holds the lease.
+//! Executes ring changes on the lease holder.
 //!
-//! Owns when a change is begun, what is proposed to which vnode next, and when a change turns round. What the next step
-//! is says `metadata::ring_change`, which change comes next `placement::reshard`. Which number of vnodes is wanted is
-//! not recorded: an administrator asks until the ring has it, and a change that was begun is ended by whoever holds the
-//! lease by then, asked or not.
+//! `placement::reshard` chooses the next split or merge, `metadata::ring_change` computes its steps, and this
+//! module proposes them. The target vnode count is not persisted, so the operator repeats the request until
+//! the ring reaches it. Any lease holder finishes a change that has already started.
 //!
 //! Invariants:
-//! - a fence serves one change, in one direction: before the next, or before turning round, the lease is given back and
-//!   taken anew. So does a process with what the one before it had: what that sent may still arrive;
-//! - the steps are worked out from tables as they are here, which may lag behind. Both vnodes are made to record the
-//!   fence first: tables that have it have everything that was done under earlier ones, nothing more can come of those,
-//!   and what is done under this one is done by this process, which waits for the outcome of each step;
-//! - a topic that cannot be moved, because it is too large or its vnode would be full, turns the change round.
+//! - A fence token is used for one change in one direction. The lease is released and reacquired before the
+//!   next change, before a rollback, and after a restart, since the previous process's proposals may still
+//!   arrive.
+//! - Steps are computed from local metadata, which may lag, so both vnodes record the fence token first.
+//!   State that shows the token includes everything done under earlier ones, and nothing more can be done
+//!   under those. Only this process uses the current token, and it waits for the outcome of each step.
+//! - A change is rolled back if a topic cannot move because it is too large or the destination vnode is full.
 //!
-//! Where the ring was cut into several vnodes at once, each is told its arc before any node serves.
+//! If the ring is bootstrapped with several vnodes, each gets its token range before any node serves
+//! requests.
 
 use std::collections::VecDeque;
 
-use metadata::cluster::{self as tables, ChangeRing, Reply, RingAct, Topology};
-use metadata::ring_change::{self, Direction, Next};
-use metadata::vnode::{Command, Migration, Refusal, SetArc, Share};
+use metadata::cluster::{self as cluster_state, ChangeRing, Reply, RingAction, Topology};
+use metadata::ring_change::{self, Direction, NextStep};
+use metadata::vnode::{Command, Migration, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
 use placement::reshard;
 use types::{FenceToken, NodeId, VnodeId};
 use wire::Reason;
 
-use super::{LOOK_EVERY, Step};
-use crate::cluster;
-use crate::meta::CLUSTER;
+use super::{ControlProposal, RECONCILE_INTERVAL};
+use crate::metadata::CLUSTER;
+use crate::mutants::Mutant;
 use crate::node::Node;
-use crate::planted::Bug;
+use crate::node::cluster_events;
 
-/// Steps that are proposed at a time. They do not depend on each other.
-const ABREAST_MAX: usize = 64;
+/// Maximum number of steps proposed at once. Steps of one batch are independent.
+const STEPS_IN_FLIGHT_MAX: usize = 64;
 
-/// What was proposed about the ring itself, and under which fence.
+/// A proposal to the cluster Raft group that starts or finishes a ring change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Act {
+pub(crate) struct RingProposal {
     fence: FenceToken,
-    kind: Kind,
+    kind: ProposalKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ProposalKind {
     Begin,
     Advance,
     Clear,
 }
 
-/// What this node does about the ring while it holds the lease.
+/// The lease holder's state for ring changes.
 #[derive(Debug, Default)]
-pub(super) struct RingWork {
-    /// How many vnodes the ring shall have, as an administrator asked this node.
+pub(super) struct RingChangeState {
+    /// The vnode count that an operator requested from this node.
     target: Option<usize>,
-    /// No change is worked at under this fence or an earlier one; unknown until the cluster's tables are complete.
-    spent: Option<FenceToken>,
-    /// The change that is being undone, by when it was begun, and why.
-    back: Option<(u64, Reason)>,
-    /// Why the last change was undone, until somebody asks.
-    undone: Option<Reason>,
-    /// Steps to propose next, of one kind, worked out under this fence.
+    /// Fence tokens up to and including this one must not be used again. `None` until the cluster metadata
+    /// has recovered.
+    used_fence: Option<FenceToken>,
+    /// The change being rolled back, identified by when it began, and the cause.
+    rollback: Option<(u64, Reason)>,
+    /// Why the last change was rolled back. Reported to the next reshard request.
+    rollback_reason: Option<Reason>,
+    /// Steps waiting to be proposed. All are of one kind and were planned under `queue_fence`.
     queue: VecDeque<(VnodeId, Command)>,
-    queued_under: FenceToken,
-    /// Steps without an outcome.
-    on_their_way: usize,
-    /// A proposal about the ring itself has none.
-    proposing: bool,
+    queue_fence: FenceToken,
+    steps_in_flight: usize,
+    /// Whether a `RingProposal` is in flight.
+    proposal_in_flight: bool,
 }
 
-impl RingWork {
+impl RingChangeState {
     fn is_busy(&self) -> bool {
-        self.proposing || self.on_their_way > 0
+        self.proposal_in_flight || self.steps_in_flight > 0
     }
 
-    fn spend(&mut self, fence: FenceToken) {
-        self.spent = self.spent.max(Some(fence));
+    fn retire_fence(&mut self, fence: FenceToken) {
+        self.used_fence = self.used_fence.max(Some(fence));
         self.queue.clear();
     }
 }
 
 impl Node {
-    /// An administrator wants the ring to have so many vnodes. Refused once after a change that had to be undone.
-    pub(super) fn aim_ring(&mut self, vnodes: usize) -> Result<(), Reason> {
-        if let Some(reason) = self.control.ring.undone.take() {
+    /// Sets the target vnode count. The first call after a rollback fails with the rollback's cause.
+    pub(super) fn set_target_vnode_count(&mut self, vnodes: usize) -> Result<(), Reason> {
+        if let Some(reason) = self.control.ring.rollback_reason.take() {
             return Err(reason);
         }
         self.control.ring.target = Some(vnodes);
-        self.control.look_at = Some(self.core.now);
+        self.control.reconcile_at = Some(self.ctx.now);
         Ok(())
     }
 
-    /// Whether this node, if it has the lease, has something to do about the ring.
+    /// Whether this node leads the cluster Raft group and the ring needs changing.
     pub(super) fn has_ring_work(&self) -> bool {
-        if !self.core.meta.leads(CLUSTER) {
+        if !self.ctx.meta.leads(CLUSTER) {
             return false;
         }
-        let Some(topology) = self.core.meta.cluster().topology() else { return false };
-        let aims = self.control.ring.target.is_some_and(|target| target != topology.ring.len());
-        topology.pending.is_some() || aims || self.unset_arcs(topology).next().is_some()
+        let Some(topology) = self.ctx.meta.cluster().topology() else { return false };
+        let off_target = self.control.ring.target.is_some_and(|target| target != topology.ring.len());
+        topology.pending.is_some() || off_target || self.unassigned_token_ranges(topology).next().is_some()
     }
 
-    /// A node alone takes the lease only as long as there is something to do under it: keeping it costs a write every
-    /// few seconds.
-    pub(super) fn keep_lease_alone(&mut self) {
+    /// A single node holds the lease only while it has ring work, because renewal costs a write every few
+    /// seconds.
+    pub(super) fn tick_single_node_lease(&mut self) {
         if self.has_ring_work() {
-            self.keep_lease();
-            self.control.look_at = Some(self.core.now.plus(LOOK_EVERY));
+            self.tick_lease();
+            self.control.reconcile_at = Some(self.ctx.now.plus(RECONCILE_INTERVAL));
         } else {
-            self.give_lease_back();
+            self.release_lease();
         }
     }
 
-    /// Takes the next step, if this node holds the lease and none is on its way.
-    pub(super) fn drive_ring(&mut self) {
+    /// Proposes the next steps, if this node holds the lease and nothing is in flight.
+    pub(super) fn drive_ring_change(&mut self) {
         if !self.has_ring_work() {
-            // Whoever leads next is asked again.
+            // If leadership moved, the operator repeats the request at the new leader.
             self.control.ring.target = None;
             return self.control.ring.queue.clear();
         }
@@ -122,149 +123,163 @@ impl Node {
             return;
         }
         let Some(fence) = self.ring_fence() else { return };
-        if self.control.ring.queued_under != fence {
+        if self.control.ring.queue_fence != fence {
             self.control.ring.queue.clear();
         }
         if self.control.ring.queue.is_empty() {
-            self.work_out_steps(fence);
+            self.plan_ring_steps(fence);
         }
-        self.propose_steps(fence);
+        self.propose_queued_ring_steps(fence);
     }
 
-    /// The fence to work under; `None` while there is none that has served no other change.
+    /// Returns an unused fence token. If the current one has been used, releases the lease to get another and
+    /// returns `None`.
     fn ring_fence(&mut self) -> Option<FenceToken> {
-        let fence = self.control.lease.fence(self.core.now)?;
-        if !self.core.meta.has_cluster() {
+        let fence = self.control.lease.fence(self.ctx.now)?;
+        if !self.ctx.meta.is_cluster_recovered() {
             return None;
         }
-        // What an earlier process of this node held it may be given again.
-        let latest = self.core.meta.cluster().lease().fence;
-        let spent = *self.control.ring.spent.get_or_insert(latest);
-        if fence > spent {
+        // After a restart, the lease may be granted with the token that the previous process used.
+        let latest = self.ctx.meta.cluster().lease().fence;
+        let used_fence = *self.control.ring.used_fence.get_or_insert(latest);
+        if fence > used_fence {
             return Some(fence);
         }
-        self.give_lease_back();
-        self.control.look_at = Some(self.core.now);
+        self.release_lease();
+        self.control.reconcile_at = Some(self.ctx.now);
         None
     }
 
-    fn work_out_steps(&mut self, fence: FenceToken) {
-        let Some(topology) = self.core.meta.cluster().topology() else { return };
-        let arcs: VecDeque<_> = self.unset_arcs(topology).map(|set| told(set, fence)).collect();
-        if !arcs.is_empty() {
-            return self.queue_steps(arcs, fence);
+    fn plan_ring_steps(&mut self, fence: FenceToken) {
+        let Some(topology) = self.ctx.meta.cluster().topology() else { return };
+        let token_ranges: VecDeque<_> =
+            self.unassigned_token_ranges(topology).map(|set| initial_assignment(set, fence)).collect();
+        if !token_ranges.is_empty() {
+            return self.queue_ring_steps(token_ranges, fence);
         }
-        let Some(intent) = &topology.pending else { return self.begin_change(fence) };
-        let is_back = self.control.ring.back.is_some_and(|(begun, _)| begun == intent.begun);
-        let direction = if is_back { Direction::Back } else { Direction::Forward };
-        // A vnode whose tables are not here, or whose group is about to be formed by its members, has the tables that
-        // every vnode begins with.
-        let tables = |vnode| Some(self.core.meta.tables_of(vnode));
-        match ring_change::next(topology, fence, direction, tables) {
-            Some(Next::Run { vnode, commands }) => {
-                let lifted: Vec<_> =
-                    commands.iter().flat_map(|command| self.plant_lift(command, fence)).collect();
-                let steps = commands.into_iter().map(|command| self.plant_removal(vnode, command, fence));
-                let steps = steps.chain(lifted).collect();
-                self.queue_steps(steps, fence);
+        let Some(intent) = &topology.pending else { return self.begin_ring_change(fence) };
+        let is_rollback =
+            self.control.ring.rollback.is_some_and(|(change_id, _)| change_id == intent.start_version);
+        let direction = if is_rollback { Direction::Rollback } else { Direction::Forward };
+        // A vnode with no local state, including one whose group is still being created, reads as empty.
+        let state_of = |vnode| Some(self.ctx.meta.vnode_state(vnode));
+        match ring_change::next_step(topology, fence, direction, state_of) {
+            Some(NextStep::Propose { vnode, commands }) => {
+                let unfence_steps: Vec<_> =
+                    commands.iter().flat_map(|command| self.mutate_unfence_early(command, fence)).collect();
+                let steps =
+                    commands.into_iter().map(|command| self.mutate_remove_uncopied(vnode, command, fence));
+                let steps = steps.chain(unfence_steps).collect();
+                self.queue_ring_steps(steps, fence);
             }
-            Some(Next::End(change)) => {
-                let kind = if is_back { Kind::Clear } else { Kind::Advance };
-                self.propose_act(change, kind);
+            Some(NextStep::Finish(change)) => {
+                let kind = if is_rollback { ProposalKind::Clear } else { ProposalKind::Advance };
+                self.propose_ring_change(change, kind);
             }
-            // Tables that lag behind may look so for a moment; if they do not, a person has to look.
-            Some(Next::Stuck(_)) => {}
-            Some(Next::Form { .. } | Next::Read(_)) | None => {}
+            // Lagging metadata can cause this briefly. If it persists, an operator must investigate.
+            Some(NextStep::Conflict(_)) => {}
+            Some(NextStep::CreateGroup { .. } | NextStep::Read(_)) | None => {}
         }
     }
 
-    fn queue_steps(&mut self, steps: VecDeque<(VnodeId, Command)>, fence: FenceToken) {
+    fn queue_ring_steps(&mut self, steps: VecDeque<(VnodeId, Command)>, fence: FenceToken) {
         self.control.ring.queue = steps;
-        self.control.ring.queued_under = fence;
+        self.control.ring.queue_fence = fence;
     }
 
-    /// Vnodes of a ring of several that were not told what is theirs, with their arcs.
-    fn unset_arcs<'a>(&'a self, topology: &'a Topology) -> impl Iterator<Item = (VnodeId, Share)> + 'a {
+    /// In a ring of several vnodes, those that have not yet been assigned their token range, with that range.
+    fn unassigned_token_ranges<'a>(
+        &'a self,
+        topology: &'a Topology,
+    ) -> impl Iterator<Item = (VnodeId, Ownership)> + 'a {
         let several = topology.ring.len() > 1;
-        let arcs = topology
-            .ring
-            .arcs()
-            .filter(move |(vnode, _)| several && self.core.meta.tables_of(*vnode).arc() == Share::Whole);
-        arcs.map(|(vnode, arc)| (vnode, Share::Arc(arc)))
+        let token_ranges = topology.ring.token_ranges().filter(move |(vnode, _)| {
+            several && self.ctx.meta.vnode_state(*vnode).ownership() == Ownership::All
+        });
+        token_ranges.map(|(vnode, token_range)| (vnode, Ownership::Tokens(token_range)))
     }
 
-    fn begin_change(&mut self, fence: FenceToken) {
-        let Some(topology) = self.core.meta.cluster().topology() else { return };
+    fn begin_ring_change(&mut self, fence: FenceToken) {
+        let Some(topology) = self.ctx.meta.cluster().topology() else { return };
         let Some(target) = self.control.ring.target else { return };
         let plan = reshard::plan(&topology.ring, topology.next_vnode, target);
         let Some(step) = plan.ok().and_then(|plan| plan.first().copied()) else { return };
-        let act = match step {
+        let action = match step {
             reshard::Step::Split { vnode, token, .. } => {
-                let nodes = self.founders(vnode);
+                let nodes = self.initial_vnode_members(vnode);
                 if nodes.is_empty() {
                     return;
                 }
-                RingAct::BeginSplit { token, nodes }
+                RingAction::BeginSplit { token, nodes }
             }
-            reshard::Step::Merge { vnode, .. } => RingAct::BeginMerge { vnode },
+            reshard::Step::Merge { vnode, .. } => RingAction::BeginMerge { vnode },
         };
-        let change = ChangeRing { expected: topology.version, fence, act };
-        self.propose_act(change, Kind::Begin);
+        let change = ChangeRing { expected: topology.version, fence, action };
+        self.propose_ring_change(change, ProposalKind::Begin);
     }
 
-    /// The members of a vnode to come, the first to lead.
-    fn founders(&self, vnode: VnodeId) -> Vec<NodeId> {
-        let living = self.living();
-        let mut founders = rank::rank(Item::Vnode(vnode), &self.members_of(vnode, &[], &living));
-        // A group of two ends for good with the disk of either: one that is away for the moment makes it three.
-        if founders.len() == 2 && self.core.config.vnode_replicas > 2 {
-            let third = living.belonging.difference(&living.lost).find(|node| !founders.contains(node));
-            founders.extend(third);
+    /// The members of a new vnode, with the preferred leader first.
+    fn initial_vnode_members(&self, vnode: VnodeId) -> Vec<NodeId> {
+        let view = self.node_view();
+        let mut members = rank::rank(Item::Vnode(vnode), &self.choose_vnode_members(vnode, &[], &view));
+        // A group of two is lost for good if either disk fails, so add a third member even if it is currently
+        // unreachable.
+        if members.len() == 2 && self.ctx.config.vnode_replicas > 2 {
+            let third = view.members.difference(&view.lost).find(|node| !members.contains(node));
+            members.extend(third);
         }
-        founders
+        members
     }
 
-    fn propose_act(&mut self, change: ChangeRing, kind: Kind) {
-        self.control.ring.proposing = true;
-        let act = Act { fence: change.fence, kind };
-        let command = tables::Command::ChangeRing(change);
-        self.core.propose_cluster(&command, cluster::Then::Control(Step::Ring(act)));
+    fn propose_ring_change(&mut self, change: ChangeRing, kind: ProposalKind) {
+        self.control.ring.proposal_in_flight = true;
+        let proposal = RingProposal { fence: change.fence, kind };
+        let command = cluster_state::Command::ChangeRing(change);
+        self.ctx.propose_cluster(
+            &command,
+            cluster_events::Continuation::Control(ControlProposal::Ring(proposal)),
+        );
     }
 
-    /// What was proposed about the ring itself has its outcome.
-    pub(super) fn ring_decided(&mut self, act: Act, result: &Result<Reply, cluster::Error>) {
+    pub(super) fn on_ring_proposal_result(
+        &mut self,
+        proposal: RingProposal,
+        result: &Result<Reply, cluster_events::Error>,
+    ) {
         let ring = &mut self.control.ring;
-        ring.proposing = false;
-        match (result, act.kind) {
-            (Ok(_), Kind::Begin) => {}
-            (Ok(_), Kind::Advance) => ring.spend(act.fence),
-            (Ok(_), Kind::Clear) => {
-                ring.spend(act.fence);
-                ring.undone = ring.back.take().map(|(_, reason)| reason);
+        ring.proposal_in_flight = false;
+        match (result, proposal.kind) {
+            (Ok(_), ProposalKind::Begin) => {}
+            (Ok(_), ProposalKind::Advance) => ring.retire_fence(proposal.fence),
+            (Ok(_), ProposalKind::Clear) => {
+                ring.retire_fence(proposal.fence);
+                ring.rollback_reason = ring.rollback.take().map(|(_, reason)| reason);
             }
-            // Another one holds the lease, or held it.
-            (Err(cluster::Error::Refused(tables::Refusal::StaleFence)), _) => ring.spend(act.fence),
-            // The ring is another one than it was worked out from, or nobody knows: it is looked at again.
+            // Another node has acquired the lease since.
+            (Err(cluster_events::Error::Refused(cluster_state::Refusal::StaleFence)), _) => {
+                ring.retire_fence(proposal.fence)
+            }
+            // The ring version changed or the outcome is unknown. The next pass plans again.
             (Err(_), _) => {}
         }
     }
 
-    fn propose_steps(&mut self, fence: FenceToken) {
+    fn propose_queued_ring_steps(&mut self, fence: FenceToken) {
         let ring = &mut self.control.ring;
-        let count = ring.queue.len().min(ABREAST_MAX);
+        let count = ring.queue.len().min(STEPS_IN_FLIGHT_MAX);
         let steps: Vec<(VnodeId, Command)> = ring.queue.drain(..count).collect();
-        ring.on_their_way += count;
+        ring.steps_in_flight += count;
         for (vnode, command) in steps {
-            self.core.propose_ring(vnode, &command, fence);
+            self.ctx.propose_ring_step(vnode, &command, fence);
         }
     }
 
-    /// A step was taken or refused; nobody knows when it is `None`.
-    pub(crate) fn ring_stepped(&mut self, fence: FenceToken, result: Result<(), Option<Refusal>>) {
-        let begun = self.pending_since();
+    /// Handles the result of one step. `Err(None)` means that the outcome is unknown.
+    pub(crate) fn on_ring_step_result(&mut self, fence: FenceToken, result: Result<(), Option<Refusal>>) {
+        let change_id = self.pending_ring_change_id();
         let ring = &mut self.control.ring;
-        ring.on_their_way = ring.on_their_way.saturating_sub(1);
-        let wait = match result {
+        ring.steps_in_flight = ring.steps_in_flight.saturating_sub(1);
+        let back_off = match result {
             Ok(()) => false,
             Err(refusal) => {
                 ring.queue.clear();
@@ -273,58 +288,67 @@ impl Node {
                     Some(Refusal::TooManyTopics) => Some(Reason::TooManyTopics),
                     _other => None,
                 };
-                if let (Some(reason), Some(begun)) = (reason, begun)
-                    && ring.back.is_none_or(|(back, _)| back != begun)
+                if let (Some(reason), Some(change_id)) = (reason, change_id)
+                    && ring.rollback.is_none_or(|(rollback, _)| rollback != change_id)
                 {
-                    ring.back = Some((begun, reason));
+                    ring.rollback = Some((change_id, reason));
                     ring.target = None;
-                    ring.spend(fence);
+                    ring.retire_fence(fence);
                 }
                 if refusal == Some(Refusal::StaleFence) {
-                    ring.spend(fence);
+                    ring.retire_fence(fence);
                 }
                 true
             }
         };
         if !ring.is_busy() {
-            let at = if wait { self.core.now.plus(LOOK_EVERY) } else { self.core.now };
-            self.control.look_at = Some(self.control.look_at.map_or(at, |look| look.min(at)));
+            let at = if back_off { self.ctx.now.plus(RECONCILE_INTERVAL) } else { self.ctx.now };
+            self.control.reconcile_at =
+                Some(self.control.reconcile_at.map_or(at, |scheduled| scheduled.min(at)));
         }
     }
 
-    fn pending_since(&self) -> Option<u64> {
-        let topology = self.core.meta.cluster().topology()?;
-        topology.pending.as_ref().map(|intent| intent.begun)
+    fn pending_ring_change_id(&self) -> Option<u64> {
+        let topology = self.ctx.meta.cluster().topology()?;
+        topology.pending.as_ref().map(|intent| intent.start_version)
     }
 
-    /// With a bug, what lifts both fences of a topic where it was copied from: its own, and that of the vnode's share.
-    fn plant_lift(&self, command: &Command, lease: FenceToken) -> Vec<(VnodeId, Command)> {
+    /// Mutant hook: lifts both fences on the source vnode too early, the topic's and the token range's.
+    fn mutate_unfence_early(&self, command: &Command, lease: FenceToken) -> Vec<(VnodeId, Command)> {
         let Command::InsertTopic { export, .. } = command else { return Vec::new() };
-        let id = export.migration().filter(|_| self.core.config.has_bug(Bug::LiftEarly));
+        let id = export.migration().filter(|_| self.ctx.config.has_mutant(Mutant::UnfenceEarly));
         let (topic, _) = export.topic();
-        let (Some(id), Some(gives)) = (id, self.core.meta.home(topic)) else { return Vec::new() };
-        let tables = self.core.meta.tables_of(gives);
-        let (ring_version, expected) = (tables.ring_version(), tables.arc());
-        let set = SetArc { ring_version, expected, arc: Share::Whole, lease };
+        let (Some(id), Some(source)) = (id, self.ctx.meta.owner_of(topic)) else { return Vec::new() };
+        let state = self.ctx.meta.vnode_state(source);
+        let (ring_version, expected) = (state.ring_version(), state.ownership());
+        let set = SetOwnership { ring_version, expected, ownership: Ownership::All, lease };
         let end = Command::EndMigration(Migration { topic, id, lease });
-        vec![(gives, Command::SetArc(set)), (gives, end)]
+        vec![(source, Command::SetOwnership(set)), (source, end)]
     }
 
-    /// The step as it is, or, with a bug, the removal of what it would have copied.
-    fn plant_removal(&self, vnode: VnodeId, command: Command, lease: FenceToken) -> (VnodeId, Command) {
-        if self.core.config.has_bug(Bug::RemoveUncopied)
+    /// Mutant hook: removes the topic from the source instead of copying it.
+    fn mutate_remove_uncopied(
+        &self,
+        vnode: VnodeId,
+        command: Command,
+        lease: FenceToken,
+    ) -> (VnodeId, Command) {
+        if self.ctx.config.has_mutant(Mutant::RemoveUncopied)
             && let Command::InsertTopic { export, .. } = &command
             && let Some(id) = export.migration()
             && let (topic, _) = export.topic()
-            && let Some(gives) = self.core.meta.home(topic)
+            && let Some(source) = self.ctx.meta.owner_of(topic)
         {
-            return (gives, Command::ExtractTopic(Migration { topic, id, lease }));
+            return (source, Command::ExtractTopic(Migration { topic, id, lease }));
         }
         (vnode, command)
     }
 }
 
-/// The first arc of a vnode, as a step.
-fn told((vnode, arc): (VnodeId, Share), lease: FenceToken) -> (VnodeId, Command) {
-    (vnode, Command::SetArc(SetArc { ring_version: 0, expected: Share::Whole, arc, lease }))
+/// The step that assigns a vnode its first token range.
+fn initial_assignment((vnode, ownership): (VnodeId, Ownership), lease: FenceToken) -> (VnodeId, Command) {
+    (
+        vnode,
+        Command::SetOwnership(SetOwnership { ring_version: 0, expected: Ownership::All, ownership, lease }),
+    )
 }

@@ -1,15 +1,15 @@
-//! Which member owns which range: the highest score of (range, member) wins.
+//! Assigns ranges to members by rendezvous hashing: the member with the highest score for a range owns it.
 //!
-//! Pure. Kept step by step, because a topic may have thousands of ranges and a group a thousand members:
-//! whoever joins is compared with the owners only, and whoever leaves gives away only what it owned. The
-//! result is the one that a computation from nothing would give, in whatever order things happened.
+//! Updates are incremental, because a topic may have thousands of ranges and a group a thousand members. A
+//! joining member is compared only with the current owners, and a leaving member gives up only its own
+//! ranges. The result always equals a full recomputation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::keyspace::KeyHash;
 use types::{Generation, MemberName, RangeId, RangeSeq};
 
-/// Who owns a range, and since which assignment without a break.
+/// A range's owner, and the generation since which it has owned the range continuously.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) member: MemberName,
@@ -23,7 +23,7 @@ pub(super) struct Assignment {
     owners: BTreeMap<RangeId, Owner>,
 }
 
-/// A hash that every build computes alike.
+/// The rendezvous score. It must be the same in every build.
 fn score(range: RangeId, member: &MemberName) -> u32 {
     let mut bytes = Vec::with_capacity(24 + member.as_bytes().len());
     bytes.extend_from_slice(&range.topic.0.to_be_bytes());
@@ -42,24 +42,25 @@ impl Assignment {
         self.owners.get(&range)
     }
 
-    /// The ranges of a member, in the order of ids.
-    pub(super) fn of<'a>(&'a self, member: &'a MemberName) -> impl Iterator<Item = RangeId> + 'a {
+    /// The member's ranges in id order.
+    pub(super) fn ranges_of<'a>(&'a self, member: &'a MemberName) -> impl Iterator<Item = RangeId> + 'a {
         self.owners.iter().filter(|(_, owner)| owner.member == *member).map(|(range, _)| *range)
     }
 
-    /// The ranges of every member that has any, in the order of their numbers.
+    /// The ranges of each member that owns any, in id order.
     pub(super) fn by_member(&self) -> BTreeMap<MemberName, Vec<RangeSeq>> {
         let mut ranges: BTreeMap<MemberName, Vec<RangeSeq>> = BTreeMap::new();
         for (range, owner) in &self.owners {
             match ranges.get_mut(&owner.member) {
-                Some(of) => of.push(range.seq),
+                Some(owned) => owned.push(range.seq),
                 None => drop(ranges.insert(owner.member.clone(), vec![range.seq])),
             }
         }
         ranges
     }
 
-    /// Gives a new member what it scores highest for, under the generation `next`; whether that is anything.
+    /// Gives a new member the ranges for which it scores highest, as of generation `next`. Returns whether
+    /// any moved.
     pub(super) fn join(&mut self, member: &MemberName, next: Generation) -> bool {
         let mut changed = false;
         for (range, owner) in &mut self.owners {
@@ -72,11 +73,11 @@ impl Assignment {
         changed
     }
 
-    /// Gives away what a member owned; whether that was anything.
+    /// Reassigns a member's ranges to the `remaining` members. Returns whether it had any.
     pub(super) fn leave(
         &mut self,
         member: &MemberName,
-        left: &BTreeSet<&MemberName>,
+        remaining: &BTreeSet<&MemberName>,
         next: Generation,
     ) -> bool {
         let mut changed = false;
@@ -85,15 +86,15 @@ impl Assignment {
                 return true;
             }
             changed = true;
-            let Some((score, heir)) = best(*range, left.iter().copied()) else { return false };
-            *owner = Owner { member: heir.clone(), since: next, score };
+            let Some((score, successor)) = best(*range, remaining.iter().copied()) else { return false };
+            *owner = Owner { member: successor.clone(), since: next, score };
             true
         });
         changed
     }
 
-    /// Takes up the current ranges of the topic; whether anything changed. A range whose parent had the same
-    /// owner was never anybody else's: `parents` tells which ranges a new one took the place of.
+    /// Updates the set of ranges and returns whether anything changed. A new range inherits `since` from its
+    /// `parents` if they had the same owner.
     pub(super) fn set_ranges(
         &mut self,
         current: impl Iterator<Item = RangeId>,
@@ -108,7 +109,7 @@ impl Assignment {
             let owner = owner.or_else(|| {
                 changed = true;
                 let (score, member) = best(range, members.iter().copied())?;
-                // Of two parents the one that changed hands last counts.
+                // After a merge, the more recently reassigned parent counts.
                 let since = parents(range).into_iter().map(|parent| match self.owners.get(&parent) {
                     Some(owner) if owner.member == *member => owner.since,
                     Some(_) | None => next,
@@ -157,9 +158,9 @@ mod tests {
     }
 
     proptest! {
-        /// P-20 to P-23, and that the steps end where a computation from nothing does.
+        /// P-20 to P-23.
         #[test]
-        fn every_range_has_the_one_owner_that_scores_highest(steps in prop::collection::vec(step(), 1..40)) {
+        fn incremental_assignment_matches_full_recomputation(steps in prop::collection::vec(step(), 1..40)) {
             let mut assignment = Assignment::default();
             let mut members: BTreeSet<MemberName> = BTreeSet::new();
             let mut ranges: Vec<RangeId> = (0..8).map(range).collect();
@@ -177,8 +178,8 @@ mod tests {
                                 assignment.join(&name, next);
                             }
                             for (range, owner) in &before {
-                                let now = &assignment.owners[range];
-                                prop_assert!(now == owner || now.member == name, "only the new one gains");
+                                let current = &assignment.owners[range];
+                                prop_assert!(current == owner || current.member == name, "only the new member gains ranges");
                             }
                         }
                     }
@@ -187,7 +188,7 @@ mod tests {
                         if members.remove(&name) {
                             assignment.leave(&name, &members.iter().collect(), next);
                             for (range, owner) in before.iter().filter(|(_, owner)| owner.member != name) {
-                                prop_assert_eq!(assignment.owner(*range), Some(owner), "others keep theirs");
+                                prop_assert_eq!(assignment.owner(*range), Some(owner), "other members keep their ranges");
                             }
                         }
                     }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_of_a_kept_range_is_kept_since_the_same_assignment() {
+    fn child_range_inherits_ownership_generation() {
         let only = member(1);
         let all: BTreeSet<&MemberName> = [&only].into();
         let mut assignment = Assignment::default();
@@ -217,6 +218,6 @@ mod tests {
         assert_eq!(assignment.owner(range(1)).unwrap().since, Generation(1));
         let parents = |_| vec![range(1), range(9)];
         assignment.set_ranges([range(3)].into_iter(), parents, &all, Generation(3));
-        assert_eq!(assignment.owner(range(3)).unwrap().since, Generation(3), "one parent was nobody's");
+        assert_eq!(assignment.owner(range(3)).unwrap().since, Generation(3), "one parent had no owner");
     }
 }

@@ -1,248 +1,268 @@
-//! What this node does for members that are connected to other nodes: it coordinates the groups on every topic whose
-//! vnode it leads.
+//! The group coordinator's side of the member heartbeat protocol. A node coordinates the groups on every
+//! topic whose vnode it leads.
 //!
-//! Owns who is told that an assignment changed, and how groups come and go with the lead of their vnode. What a member's
-//! node does with what it is told is in `front`.
+//! Also converts members between local and remote coordination when vnode leadership changes. The other side
+//! is in `coordinator_proxy`.
 //!
 //! Invariants:
-//! - assignments are numbered by the term in which they were made: a later coordinator's are later than all of an
-//!   earlier one, whatever the clocks say;
-//! - an assignment is said to a node only as an answer, with all of its members' shares as they are at the end of what
-//!   it asked: that there is a new one is merely told.
+//! - Generations embed the Raft term, so a new coordinator's exceed all of its predecessor's, regardless of
+//!   clocks.
+//! - Assignments are sent only in heartbeat replies, computed after the whole batch has been applied. A
+//!   change notification carries only the generation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
-use peer::message::attend::{self, Assigned, Attends, MembersReply, Standing};
+use peer::message::group::{self, AssignmentChanged, MemberHeartbeat, MemberStatus, MembersReply};
 use types::{Generation, Instant, MemberName, NodeId, RangeSeq, TopicId, VnodeId, limits};
 
-use super::attending::Attendee;
-use super::{Full, Group, Key, Member};
-use crate::action::Action;
-use crate::event::CallId;
+use super::remote_members::RemoteMember;
+use super::{Group, GroupKey, Member, TooManyMembers};
+use crate::api::action::Action;
+use crate::api::event::CallId;
 use crate::node::Node;
 
-/// A node that said a member waits there is believed that long.
-const HELD: Duration = Duration::from_secs(10);
-/// Bits of a generation below the term.
-const BELOW_TERM: u32 = 32;
-/// Bits below the vnode's.
-const BELOW_VNODE: u32 = 24;
-/// The vnode's.
+/// How long a proxy's report that a member is waiting there remains valid.
+const REMOTE_WAIT_TTL: Duration = Duration::from_secs(10);
+/// A generation is laid out as `term:32 | vnode tag:8 | counter:24`.
+const TERM_SHIFT: u32 = 32;
+const VNODE_SHIFT: u32 = 24;
 const VNODE_MASK: u64 = 0xff;
 
-/// The number before the first assignment of a vnode's leader in a term. The vnode is part of it, because topics move:
-/// what one vnode's leader said must not pass for what another's says.
-fn before_first(vnode: VnodeId, term: u64) -> Generation {
-    Generation((term << BELOW_TERM) | ((vnode.0 & VNODE_MASK) << BELOW_VNODE))
+/// The generation that precedes a leader's first assignment in `term`. It includes the vnode because topics
+/// migrate, and generations from different vnodes must not be confused.
+fn base_generation(vnode: VnodeId, term: u64) -> Generation {
+    Generation((term << TERM_SHIFT) | ((vnode.0 & VNODE_MASK) << VNODE_SHIFT))
 }
 
-/// What a generation bears of its vnode.
-fn borne(generation: Generation) -> u64 {
-    (generation.0 >> BELOW_VNODE) & VNODE_MASK
+fn vnode_tag(generation: Generation) -> u64 {
+    (generation.0 >> VNODE_SHIFT) & VNODE_MASK
 }
 
 impl Node {
-    /// Whether this node is the one to say who reads what. A node without others is, whatever became of its log.
-    pub(crate) fn coordinates(&self, key: &Key) -> bool {
-        match self.core.meta.home(key.topic) {
-            Some(vnode) => self.core.meta.leads(vnode) || !self.may_lag(),
-            // The topic is on its way from one vnode to another: whoever coordinated goes on until it has arrived.
+    /// Whether this node coordinates the group. A single node always does, even if its Raft log has failed.
+    pub(crate) fn is_coordinator(&self, key: &GroupKey) -> bool {
+        match self.ctx.meta.owner_of(key.topic) {
+            Some(vnode) => self.ctx.meta.leads(vnode) || !self.metadata_may_be_stale(),
+            // While the topic is migrating, the previous coordinator stays in charge.
             None => self.groups.groups.contains_key(key),
         }
     }
 
-    /// Who is, as far as is known here.
+    /// The last known coordinator of the topic's groups.
     pub(super) fn coordinator(&self, topic: TopicId) -> Option<NodeId> {
-        self.core.meta.leader(self.core.meta.home(topic)?)
+        self.ctx.meta.leader(self.ctx.meta.owner_of(topic)?)
     }
 
-    /// The number that a new group begins with: later than any of an earlier coordinator, whose cursors may still come.
+    /// The initial generation of a new group. It is above those of earlier coordinators, whose cursors may
+    /// still arrive.
     pub(super) fn first_generation(&self, topic: TopicId) -> Generation {
-        let Some(vnode) = self.core.meta.home(topic) else { return Generation(0) };
-        let term = self.core.meta.group(vnode).map_or(0, |group| group.term().0);
-        let first = before_first(vnode, term);
-        let latest = self.groups.latest.get(&borne(first)).copied();
+        let Some(vnode) = self.ctx.meta.owner_of(topic) else { return Generation(0) };
+        let term = self.ctx.meta.group(vnode).map_or(0, |group| group.term().0);
+        let first = base_generation(vnode, term);
+        let latest = self.groups.last_generations.get(&vnode_tag(first)).copied();
         latest.unwrap_or(Generation(0)).max(first)
     }
 
-    /// A group has no members here any more.
-    pub(super) fn forget_group(&mut self, key: &Key) -> Option<Group> {
+    /// Stops coordinating a group and remembers its last generation.
+    pub(super) fn remove_group(&mut self, key: &GroupKey) -> Option<Group> {
         let group = self.groups.groups.remove(key)?;
-        if let Some(until) = group.gather_until {
-            self.groups.gathering.remove(&(until, key.clone()));
+        if let Some(deadline) = group.delay_until {
+            self.groups.delayed.remove(&(deadline, key.clone()));
         }
         self.groups.changed.remove(key);
-        // Not by where the topic is now: it may be on its way to another vnode, and come back.
-        let latest = self.groups.latest.entry(borne(group.generation)).or_default();
+        // Use the generation's tag rather than the topic's current vnode: the topic may migrate away and
+        // back.
+        let latest = self.groups.last_generations.entry(vnode_tag(group.generation)).or_default();
         *latest = (*latest).max(group.generation);
         Some(group)
     }
 
-    /// Takes what a node says of its members, then tells what they are by now.
-    pub(crate) fn attend_for(&mut self, node: NodeId, call: CallId, members: Vec<Attends>) {
-        let taken: Vec<Option<Standing>> =
-            members.iter().map(|attends| self.hear_of(node, attends)).collect();
-        let mut room = limits::ATTEND_RANGES_MAX;
-        let mut shares: BTreeMap<Key, BTreeMap<MemberName, Vec<RangeSeq>>> = BTreeMap::new();
-        let mut standings = Vec::with_capacity(members.len());
-        for (attends, taken) in members.into_iter().zip(taken) {
-            standings.push(match taken {
-                Some(standing) => standing,
-                None => self.standing(attends, &mut shares, &mut room),
+    /// Applies a batch of heartbeats from a proxy, then replies with each member's status.
+    pub(crate) fn handle_member_heartbeats(
+        &mut self,
+        node: NodeId,
+        call: CallId,
+        members: Vec<MemberHeartbeat>,
+    ) {
+        let early_statuses: Vec<Option<MemberStatus>> =
+            members.iter().map(|heartbeat| self.apply_member_heartbeat(node, heartbeat)).collect();
+        let mut budget = limits::HEARTBEAT_RANGES_MAX;
+        let mut assignments: BTreeMap<GroupKey, BTreeMap<MemberName, Vec<RangeSeq>>> = BTreeMap::new();
+        let mut statuses = Vec::with_capacity(members.len());
+        for (heartbeat, early_status) in members.into_iter().zip(early_statuses) {
+            statuses.push(match early_status {
+                Some(status) => status,
+                None => self.heartbeat_status(heartbeat, &mut assignments, &mut budget),
             });
         }
-        self.core.out.push(Action::Answer { to: node, call, message: Message::AttendReply(standings) });
+        self.ctx.out.push(Action::SendResponse {
+            to: node,
+            call,
+            message: Message::MemberHeartbeatReply(statuses),
+        });
     }
 
-    /// Takes what a node says of one member; what there is to say to that, unless it is a share.
-    fn hear_of(&mut self, node: NodeId, attends: &Attends) -> Option<Standing> {
-        let Attends { key, member, idle_ms, leaves, .. } = attends;
-        if !self.serves() || !self.coordinates(key) || self.core.meta.home(key.topic).is_none() {
-            let hint = self.coordinator(key.topic).filter(|hint| *hint != self.core.config.node);
-            return Some(Standing::NotCoordinator { hint });
+    /// Applies one heartbeat. Returns the member's status, or `None` if that depends on its assignment.
+    fn apply_member_heartbeat(&mut self, node: NodeId, heartbeat: &MemberHeartbeat) -> Option<MemberStatus> {
+        let MemberHeartbeat { key, member, idle_ms, leaving, .. } = heartbeat;
+        if !self.is_serving() || !self.is_coordinator(key) || self.ctx.meta.owner_of(key.topic).is_none() {
+            let hint = self.coordinator(key.topic).filter(|hint| *hint != self.ctx.config.node);
+            return Some(MemberStatus::NotCoordinator { hint });
         }
-        if !self.gathers(key, attends.known) {
-            self.take_over(key);
+        if !self.delay_initial_rebalance(key, heartbeat.known_generation) {
+            self.assume_coordination(key);
         }
-        let now = self.core.now;
-        if *leaves {
-            let held = self.groups.groups.get(key).and_then(|group| group.members.get(member)?.held);
-            // Of one that waits elsewhere the end is heard from there.
-            let is_elsewhere = held.is_some_and(|(other, at)| other != node && now.since(at) < HELD);
-            if !is_elsewhere && !self.groups.is_waiting(key, member) {
-                self.leave(key, member);
+        let now = self.ctx.now;
+        if *leaving {
+            let waiting_at =
+                self.groups.groups.get(key).and_then(|group| group.members.get(member)?.waiting_at);
+            // If the member is waiting on another node, that node will report when it leaves.
+            let waits_on_other_node =
+                waiting_at.is_some_and(|(other, at)| other != node && now.since(at) < REMOTE_WAIT_TTL);
+            if !waits_on_other_node && !self.groups.is_waiting(key, member) {
+                self.remove_member(key, member);
             }
-            return Some(Standing::Gone);
+            return Some(MemberStatus::Removed);
         }
-        let seen = Instant(now.0.saturating_sub(idle_ms.saturating_mul(1000)));
-        let held = Some((node, now)).filter(|_| *idle_ms == 0);
+        let last_seen = Instant(now.0.saturating_sub(idle_ms.saturating_mul(1000)));
+        let waiting_at = Some((node, now)).filter(|_| *idle_ms == 0);
         let ago = |ms: u64| Instant(now.0.saturating_sub(ms.saturating_mul(1000)));
-        let (parked, given) = (attends.parked_ms.map(ago), attends.given_ms.map(ago));
-        match self.register(key, member, Member { held, ..Member::heard(seen) }) {
-            Err(Full) => return Some(Standing::Full),
-            Ok(true) => self.assigned(key),
+        let (waiting_since, last_delivery) =
+            (heartbeat.waiting_ms.map(ago), heartbeat.since_delivery_ms.map(ago));
+        match self.register_member(key, member, Member { waiting_at, ..Member::new(last_seen) }) {
+            Err(TooManyMembers) => return Some(MemberStatus::Full),
+            Ok(true) => self.on_assignment_changed(key),
             Ok(false) => {}
         }
         if let Some(group) = self.groups.groups.get_mut(key) {
-            group.fronts.insert(node, now);
-            if let Some(known) = group.members.get_mut(member) {
-                known.held = held.or(known.held);
-                known.given = known.given.max(given);
-                if known.waiting == 0 {
-                    known.parked = parked;
+            group.proxies.insert(node, now);
+            if let Some(existing) = group.members.get_mut(member) {
+                existing.waiting_at = waiting_at.or(existing.waiting_at);
+                existing.last_delivery = existing.last_delivery.max(last_delivery);
+                if existing.waiting == 0 {
+                    existing.waiting_since = waiting_since;
                 }
             }
         }
         None
     }
 
-    fn standing(
+    fn heartbeat_status(
         &self,
-        attends: Attends,
-        shares: &mut BTreeMap<Key, BTreeMap<MemberName, Vec<RangeSeq>>>,
-        room: &mut usize,
-    ) -> Standing {
-        let Some(group) = self.groups.groups.get(&attends.key) else { return Standing::Again };
-        // Until everybody has been heard each goes on with what it has.
-        if group.gathers() || group.generation == attends.known {
-            return Standing::Same;
+        heartbeat: MemberHeartbeat,
+        assignments: &mut BTreeMap<GroupKey, BTreeMap<MemberName, Vec<RangeSeq>>>,
+        budget: &mut usize,
+    ) -> MemberStatus {
+        let Some(group) = self.groups.groups.get(&heartbeat.key) else { return MemberStatus::Retry };
+        // During the initial rebalance delay, members keep their previous assignments.
+        if group.is_delayed() || group.generation == heartbeat.known_generation {
+            return MemberStatus::Unchanged;
         }
-        // Looked through once for all members of the group.
-        let by_member = shares.entry(attends.key.clone()).or_insert_with(|| group.assignment.by_member());
-        let ranges = by_member.get(&attends.member).cloned().unwrap_or_default();
-        if ranges.len() > *room && *room < limits::ATTEND_RANGES_MAX {
-            return Standing::Again;
+        // Computed once per group for the whole batch.
+        let by_member =
+            assignments.entry(heartbeat.key.clone()).or_insert_with(|| group.assignment.by_member());
+        let ranges = by_member.get(&heartbeat.member).cloned().unwrap_or_default();
+        if ranges.len() > *budget && *budget < limits::HEARTBEAT_RANGES_MAX {
+            return MemberStatus::Retry;
         }
-        *room = room.saturating_sub(ranges.len());
-        let as_of = self.core.meta.applied_for(attends.key.topic);
-        Standing::Share { generation: group.generation, as_of, ranges }
+        *budget = budget.saturating_sub(ranges.len());
+        let as_of = self.ctx.meta.topic_applied_index(heartbeat.key.topic);
+        MemberStatus::Assignment { generation: group.generation, as_of, ranges }
     }
 
-    /// Tells the nodes of a group's members that there is another assignment.
-    pub(crate) fn tell_fronts(&mut self) {
-        let now = self.core.now;
+    /// Notifies the proxies of each group whose assignment has changed.
+    pub(crate) fn notify_proxies(&mut self) {
+        let now = self.ctx.now;
         let session = Duration::from_millis(limits::MEMBER_SESSION_MS);
         for key in std::mem::take(&mut self.groups.changed) {
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
-            group.fronts.retain(|_, at| now.since(*at) <= session);
+            group.proxies.retain(|_, at| now.since(*at) <= session);
             let generation = group.generation;
-            for to in group.fronts.keys().copied() {
-                let message = Message::Assigned(Assigned { key: key.clone(), generation });
-                self.core.out.push(Action::Say { to, message });
+            for to in group.proxies.keys().copied() {
+                let message = Message::AssignmentChanged(AssignmentChanged { key: key.clone(), generation });
+                self.ctx.out.push(Action::Send { to, message });
             }
         }
     }
 
-    /// Gives up the groups of vnodes that others lead: whoever reads here goes on as their member.
-    pub(super) fn hand_over_lost(&mut self) {
-        let is_lost = |key: &&Key| self.core.meta.home(key.topic).is_some() && !self.coordinates(key);
-        let lost: Vec<Key> = self.groups.groups.keys().filter(is_lost).cloned().collect();
+    /// Resigns from the groups whose vnode this node no longer leads.
+    pub(super) fn resign_lost_groups(&mut self) {
+        let is_lost =
+            |key: &&GroupKey| self.ctx.meta.owner_of(key.topic).is_some() && !self.is_coordinator(key);
+        let lost: Vec<GroupKey> = self.groups.groups.keys().filter(is_lost).cloned().collect();
         for key in lost {
-            self.hand_over(&key);
+            self.resign_coordination(&key);
         }
     }
 
-    /// Goes on with the members of a group that are connected here as another's; each keeps its share until told.
-    pub(super) fn hand_over(&mut self, key: &Key) {
-        let Some(group) = self.forget_group(key) else { return };
+    /// Stops coordinating a group and becomes a proxy for its local members, which keep their assignments
+    /// until the new coordinator replies.
+    pub(super) fn resign_coordination(&mut self, key: &GroupKey) {
+        let Some(group) = self.remove_group(key) else { return };
         let mut by_member = group.assignment.by_member();
-        let until = self.core.now.plus(Duration::from_millis(limits::MEMBER_SESSION_MS));
-        // While it waited for its members it gave none: its number is that of an assignment of before.
-        let has_assigned = !group.gathers();
+        let expires_at = self.ctx.now.plus(Duration::from_millis(limits::MEMBER_SESSION_MS));
+        // A group in its initial rebalance delay has assigned nothing, and its generation belongs to an
+        // earlier assignment.
+        let has_assigned = !group.is_delayed();
         for (name, member) in group.members {
-            if member.held.is_some() && member.waiting == 0 {
+            if member.waiting_at.is_some() && member.waiting == 0 {
                 continue;
             }
             let ranges = by_member.remove(&name).unwrap_or_default();
-            let held = super::attending::Held { generation: group.generation, ranges, until };
-            self.attending.adopt(key, name, &member, has_assigned.then_some(held), self.core.now);
+            let cached =
+                super::remote_members::CachedAssignment { generation: group.generation, ranges, expires_at };
+            self.remote_members.adopt(key, name, &member, has_assigned.then_some(cached), self.ctx.now);
         }
     }
 
-    /// Goes on with members that are connected here and were another's: this node coordinates their group by now.
-    pub(super) fn take_over(&mut self, key: &Key) {
-        let Some(members) = self.attending.take_group(key) else { return };
-        let mut awaits = Vec::new();
+    /// Registers the members that this node was a proxy for, now that it coordinates their group.
+    pub(super) fn assume_coordination(&mut self, key: &GroupKey) {
+        let Some(members) = self.remote_members.take_group(key) else { return };
+        let mut waiters = Vec::new();
         for (name, member) in members {
-            awaits.extend(member.awaits.into_iter().map(|(id, _, awaits)| (id, awaits)));
-            if member.leaves {
+            waiters.extend(member.waiters.into_iter().map(|(id, _, waiter)| (id, waiter)));
+            if member.leaving {
                 continue;
             }
-            let Attendee { seen, waiting, parked, given, .. } = member;
-            // One more than may be is told so when it asks again.
-            let taken = self.register(key, &name, Member { seen, waiting, held: None, parked, given });
-            if matches!(taken, Ok(false))
-                && let Some(known) = self.groups.member_mut(key, &name)
+            let RemoteMember { last_seen, waiting, waiting_since, last_delivery, .. } = member;
+            // A member over the limit gets the error on its next request.
+            let registered = self.register_member(
+                key,
+                &name,
+                Member { last_seen, waiting, waiting_at: None, waiting_since, last_delivery },
+            );
+            if matches!(registered, Ok(false))
+                && let Some(existing) = self.groups.member_mut(key, &name)
             {
-                known.waiting += waiting;
+                existing.waiting += waiting;
             }
         }
-        self.assigned(key);
-        self.go_on_with(awaits);
+        self.on_assignment_changed(key);
+        self.resume_assignment_waiters(waiters);
     }
 
-    /// Tells another node who the members of a group are.
-    pub(crate) fn members_for(&mut self, node: NodeId, call: CallId, key: &Key) {
-        let reply = if self.serves() && self.coordinates(key) {
+    /// Replies to a peer with the group's members and commit rate.
+    pub(crate) fn handle_members_query(&mut self, node: NodeId, call: CallId, key: &GroupKey) {
+        let reply = if self.is_serving() && self.is_coordinator(key) {
             let group = self.groups.groups.get(key);
             let ranges = group.map(|group| group.assignment.by_member()).unwrap_or_default();
-            let one = |(name, member): (&MemberName, &Member)| attend::Member {
+            let describe = |(name, member): (&MemberName, &Member)| group::Member {
                 name: name.clone(),
                 ranges: u32::try_from(ranges.get(name).map_or(0, Vec::len)).unwrap_or(u32::MAX),
-                idle_ms: u64::try_from(self.core.now.since(member.seen).as_millis()).unwrap_or(u64::MAX),
+                idle_ms: u64::try_from(self.ctx.now.since(member.last_seen).as_millis()).unwrap_or(u64::MAX),
             };
             MembersReply::Members {
                 generation: group.map_or(Generation(0), |group| group.generation),
-                members: group.map(|group| group.members.iter().map(one).collect()).unwrap_or_default(),
-                pace: self.pace_of(key),
+                members: group.map(|group| group.members.iter().map(describe).collect()).unwrap_or_default(),
+                commit_rate: self.commit_rate_of(key),
             }
         } else {
-            let hint = self.coordinator(key.topic).filter(|hint| *hint != self.core.config.node);
+            let hint = self.coordinator(key.topic).filter(|hint| *hint != self.ctx.config.node);
             MembersReply::NotCoordinator { hint }
         };
-        self.core.out.push(Action::Answer { to: node, call, message: Message::MembersReply(reply) });
+        self.ctx.out.push(Action::SendResponse { to: node, call, message: Message::MembersReply(reply) });
     }
 }
 
@@ -251,10 +271,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generation_bears_its_vnode_and_grows_with_the_term() {
-        let first = before_first(VnodeId(0x1_02), 6);
-        assert_eq!((first, borne(first)), (Generation(0x6_0200_0000), 2));
-        assert_eq!(borne(Generation(first.0 + 77)), 2);
-        assert!(before_first(VnodeId(0), 7) > first);
+    fn generation_encodes_vnode_and_increases_with_term() {
+        let first = base_generation(VnodeId(0x1_02), 6);
+        assert_eq!((first, vnode_tag(first)), (Generation(0x6_0200_0000), 2));
+        assert_eq!(vnode_tag(Generation(first.0 + 77)), 2);
+        assert!(base_generation(VnodeId(0), 7) > first);
     }
 }

@@ -1,70 +1,73 @@
-//! Members of consumer groups: who is there, and which ranges are whose.
+//! Consumer group membership and range assignment.
 //!
-//! Owns the soft state of every group on a topic whose vnode this node leads: it coordinates them, wherever their
-//! members are connected (`coordinator`). Of members that are connected here and belong to a group that another node
-//! coordinates it keeps what it was told (`attending`, `front`). Nothing of it is durable, and members register again
-//! with their next request after a restart or a change of the leader. Positions are metadata's. Does not read records.
+//! The leader of a topic's vnode coordinates all consumer groups on that topic, wherever their members are
+//! connected (`coordinator`). For local members of a group coordinated elsewhere, this node acts as a proxy
+//! (`remote_members`, `coordinator_proxy`). Membership is soft state: after a restart or leader change,
+//! members rejoin with their next request. Committed positions are stored in the metadata.
 //!
 //! Invariants:
-//! - every current range of the topic has exactly one owner while the group has a member;
-//! - a member whose request waits is alive as long as it waits, and one that a stream reads as is a member as long as
-//!   the stream is open;
-//! - what a member read before its share changed hands moves nothing of what changed hands.
+//! - While a group has members, every current range of the topic has exactly one owner.
+//! - A member does not expire while it has a pending request or an open stream.
+//! - A member cannot commit positions for a range that was reassigned after it read them.
 
 mod assignment;
-mod attending;
-mod commits;
+pub mod commit;
+mod commit_forwarding;
 mod coordinator;
-mod front;
-mod gathering;
-mod moves;
+mod coordinator_proxy;
+mod initial_rebalance_delay;
+pub(crate) mod lag;
+mod offset_reset;
+pub(crate) mod progress;
+mod remote_members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::Vnode;
-use types::cursor::{CursorMember, Tile};
+use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, TopicId, limits};
 
 use self::assignment::Assignment;
-use crate::action::{GroupInfo, MemberInfo, Notice, Reply};
+use crate::api::action::{GroupInfo, LogEvent, MemberInfo, Reply};
+use crate::api::event::{Membership, RequestId};
 use crate::auth::{Operation, Session};
-use crate::event::{Membership, RequestId};
+use crate::mutants::Mutant;
 use crate::node::Node;
-use crate::planted::Bug;
 use wire::Reason;
 
-pub(crate) use attending::Attending;
-pub(crate) use front::Attendance;
-pub(crate) use peer::message::attend::Key;
+pub(crate) use coordinator_proxy::JoinResult;
+pub(crate) use peer::message::group::GroupKey;
+pub(crate) use remote_members::RemoteMembers;
 
-/// The least key that a group of a topic may have.
-pub(crate) fn first_key(topic: TopicId) -> Key {
-    Key { topic, group: GroupName::new(b"").expect("an empty name is allowed") }
+/// The smallest group key of `topic`, for range scans.
+pub(crate) fn first_key(topic: TopicId) -> GroupKey {
+    GroupKey { topic, group: GroupName::new(b"").expect("an empty name is allowed") }
 }
 
-/// No room for another member or group.
+/// The limit on members per group, or on groups, has been reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many members")]
-pub(crate) struct Full;
+pub(crate) struct TooManyMembers;
 
-/// Every group with members.
+/// The consumer groups that this node coordinates.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
-    groups: BTreeMap<Key, Group>,
-    /// When silent members are looked for next.
-    tick_at: Option<Instant>,
-    /// The latest, by what it bears of its vnode, of a group that is not coordinated here any more: one of the same name
-    /// begins after it, so that no cursor from before passes for one of the new assignment.
-    latest: BTreeMap<u64, Generation>,
-    /// Groups whose assignment changed since their members' nodes were told.
-    changed: BTreeSet<Key>,
-    /// When it is looked next whether others coordinate them by now.
-    look_at: Instant,
-    /// Those that wait for their members, by the end of that: it is asked for after every burst.
-    gathering: BTreeSet<(Instant, Key)>,
-    leads: gathering::Leads,
+    groups: BTreeMap<GroupKey, Group>,
+    /// When to check next for expired sessions.
+    eviction_at: Option<Instant>,
+    /// The highest generation of any removed group, by vnode tag. A recreated group starts from there, so an
+    /// old cursor never matches a new assignment.
+    last_generations: BTreeMap<u64, Generation>,
+    /// Groups whose proxies have not yet been notified of an assignment change.
+    changed: BTreeSet<GroupKey>,
+    /// When to check next whether another node has become the coordinator.
+    leadership_check_at: Instant,
+    /// Groups in their initial rebalance delay. Ordered by deadline, because the earliest is queried after
+    /// every event batch.
+    delayed: BTreeSet<(Instant, GroupKey)>,
+    leader_terms: initial_rebalance_delay::LeaderTerms,
 }
 
 #[derive(Debug)]
@@ -72,47 +75,47 @@ struct Group {
     generation: Generation,
     members: BTreeMap<MemberName, Member>,
     assignment: Assignment,
-    /// Other nodes that members are connected to, and when each spoke of one last.
-    fronts: BTreeMap<NodeId, Instant>,
-    /// Until then no range is anybody's: the coordinator is new, and members there are may not have been heard.
-    gather_until: Option<Instant>,
+    /// Other nodes that members are connected to, with the time of each one's last heartbeat.
+    proxies: BTreeMap<NodeId, Instant>,
+    /// End of the initial rebalance delay. No range is assigned until then, so that existing members can
+    /// rejoin a new coordinator.
+    delay_until: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Member {
-    /// When its last request was taken, or its last wait ended.
-    seen: Instant,
-    /// Requests of it that wait here, and streams.
+    /// When its last request arrived or its last wait ended.
+    last_seen: Instant,
+    /// Number of its pending requests and open streams on this node.
     waiting: u32,
-    /// The other node that said last that it waits there, and when; none once it was heard here.
-    held: Option<(NodeId, Instant)>,
-    /// Since when a request of it, or a stream, waits, wherever that is.
-    parked: Option<Instant>,
-    /// When it was given records last.
-    given: Option<Instant>,
+    /// The proxy that last reported the member as waiting there, and when. Cleared by a local request.
+    waiting_at: Option<(NodeId, Instant)>,
+    /// Since when it has had a pending request or open stream, on any node.
+    waiting_since: Option<Instant>,
+    /// When it last received records.
+    last_delivery: Option<Instant>,
 }
 
 impl Member {
-    /// One that was heard then.
-    fn heard(seen: Instant) -> Self {
-        Self { seen, waiting: 0, held: None, parked: None, given: None }
+    fn new(last_seen: Instant) -> Self {
+        Self { last_seen, waiting: 0, waiting_at: None, waiting_since: None, last_delivery: None }
     }
 }
 
-/// A member for people.
+/// A member's state, for diagnostics.
 #[derive(Clone, Debug)]
-pub(crate) struct MemberTold {
+pub(crate) struct MemberStatus {
     pub(crate) name: MemberName,
     pub(crate) ranges: usize,
     pub(crate) idle: Duration,
-    /// Requests of it that wait here, and streams.
+    /// Number of its pending requests and open streams on this node.
     pub(crate) waiting: u32,
-    /// The other node that it waits at.
-    pub(crate) at: Option<NodeId>,
-    /// For how long it has waited, where it does.
-    pub(crate) parked: Option<Duration>,
-    /// How long ago it was given records.
-    pub(crate) given: Option<Duration>,
+    /// The other node on which it has a pending request or open stream.
+    pub(crate) waiting_at: Option<NodeId>,
+    /// How long it has been waiting, if it is.
+    pub(crate) waiting_for: Option<Duration>,
+    /// Time since it last received records.
+    pub(crate) since_delivery: Option<Duration>,
 }
 
 impl Group {
@@ -121,12 +124,12 @@ impl Group {
             generation,
             members: BTreeMap::new(),
             assignment: Assignment::default(),
-            fronts: BTreeMap::new(),
-            gather_until: None,
+            proxies: BTreeMap::new(),
+            delay_until: None,
         }
     }
 
-    fn next(&self) -> Generation {
+    fn next_generation(&self) -> Generation {
         Generation(self.generation.0 + 1)
     }
 
@@ -135,13 +138,13 @@ impl Group {
     }
 
     fn set_ranges(&mut self, vnode: &Vnode, topic: TopicId) -> bool {
-        if self.gathers() {
+        if self.is_delayed() {
             return false;
         }
-        let next = self.next();
+        let next = self.next_generation();
         let parents = |id: RangeId| {
-            let listed = vnode.range(id).map(|range| range.parents.clone()).unwrap_or_default();
-            listed.into_iter().map(|seq| RangeId { topic, seq }).collect()
+            let parent_seqs = vnode.range(id).map(|range| range.parents.clone()).unwrap_or_default();
+            parent_seqs.into_iter().map(|seq| RangeId { topic, seq }).collect()
         };
         let members: BTreeSet<&MemberName> = self.members.keys().collect();
         let current = vnode.leaf_ranges_of(topic).map(|(id, _)| id);
@@ -154,152 +157,158 @@ impl Group {
 }
 
 impl Groups {
-    /// When [`Node::evict_members`] has something to look for.
-    pub(crate) fn next_tick(&self) -> Option<Instant> {
-        self.tick_at.filter(|_| !self.groups.is_empty())
+    /// When [`Node::evict_members`] must run next.
+    pub(crate) fn next_eviction(&self) -> Option<Instant> {
+        self.eviction_at.filter(|_| !self.groups.is_empty())
     }
 
-    fn start_ticks(&mut self, now: Instant) {
-        self.tick_at.get_or_insert(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
+    fn start_eviction_timer(&mut self, now: Instant) {
+        self.eviction_at.get_or_insert(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
     }
 
-    /// Groups with members, and their members.
+    /// The number of groups and the total number of members.
     pub(crate) fn count(&self) -> (usize, usize) {
         (self.groups.len(), self.groups.values().map(|group| group.members.len()).sum())
     }
 
-    /// Whether somebody reads as it, as its coordinator knows.
-    pub(crate) fn has_members(&self, key: &Key) -> bool {
+    pub(crate) fn has_members(&self, key: &GroupKey) -> bool {
         self.groups.get(key).is_some_and(|group| !group.members.is_empty())
     }
 
-    /// Groups that somebody reads as.
-    pub(crate) fn with_members(&self) -> impl Iterator<Item = Key> {
+    pub(crate) fn with_members(&self) -> impl Iterator<Item = GroupKey> {
         self.groups.iter().filter(|(_, group)| !group.members.is_empty()).map(|(key, _)| key.clone())
     }
 
-    fn member_mut(&mut self, key: &Key, member: &MemberName) -> Option<&mut Member> {
+    fn member_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut Member> {
         self.groups.get_mut(key)?.members.get_mut(member)
     }
 
-    /// A request of a member begins to wait.
-    pub(crate) fn wait(&mut self, key: &Key, member: &MemberName, since: Instant) {
+    /// Records that a member's long poll or stream has started.
+    pub(crate) fn begin_wait(&mut self, key: &GroupKey, member: &MemberName, since: Instant) {
         if let Some(member) = self.member_mut(key, member) {
             member.waiting += 1;
-            member.parked =
-                Some(member.parked.filter(|_| member.waiting > 1).map_or(since, |at| at.min(since)));
+            member.waiting_since =
+                Some(member.waiting_since.filter(|_| member.waiting > 1).map_or(since, |at| at.min(since)));
         }
     }
 
-    /// It does not wait any more.
-    pub(crate) fn waited(&mut self, key: &Key, member: &MemberName, now: Instant) {
+    /// Records that a member's long poll or stream has ended.
+    pub(crate) fn end_wait(&mut self, key: &GroupKey, member: &MemberName, now: Instant) {
         if let Some(member) = self.member_mut(key, member) {
             member.waiting = member.waiting.saturating_sub(1);
-            member.seen = now;
-            member.parked = member.parked.filter(|_| member.waiting > 0);
+            member.last_seen = now;
+            member.waiting_since = member.waiting_since.filter(|_| member.waiting > 0);
         }
     }
 
-    /// It was given records.
-    pub(crate) fn given(&mut self, key: &Key, member: &MemberName, now: Instant) {
+    pub(crate) fn record_delivery(&mut self, key: &GroupKey, member: &MemberName, now: Instant) {
         if let Some(member) = self.member_mut(key, member) {
-            member.given = Some(now);
+            member.last_delivery = Some(now);
         }
     }
 
-    /// Whether a group has that member.
-    pub(crate) fn has(&self, key: &Key, member: &MemberName) -> bool {
+    pub(crate) fn contains(&self, key: &GroupKey, member: &MemberName) -> bool {
         self.groups.get(key).is_some_and(|group| group.members.contains_key(member))
     }
 
-    /// Whether a request of a member waits, or a stream is open.
-    fn is_waiting(&self, key: &Key, member: &MemberName) -> bool {
+    /// Whether the member has a pending request or open stream on this node.
+    fn is_waiting(&self, key: &GroupKey, member: &MemberName) -> bool {
         let member = self.groups.get(key).and_then(|group| group.members.get(member));
         member.is_some_and(|member| member.waiting > 0)
     }
 
-    /// The tiles that a member may still move: those of ranges that were its own without a break since the
-    /// cursor was issued. A group without members has given nothing to anybody else.
-    pub(crate) fn own_tiles(
+    /// Restricts `positions` to the ranges that the member has owned continuously since its cursor was
+    /// issued. If the group has no assignment, no other member owns anything and all positions pass.
+    pub(crate) fn owned_positions(
         &self,
         vnode: &Vnode,
-        key: &Key,
-        holder: &CursorMember,
-        tiles: Vec<Tile>,
-    ) -> Vec<Tile> {
-        let Some(group) = self.groups.get(key).filter(|group| !group.gathers()) else { return tiles };
-        if group.generation == holder.generation && group.members.contains_key(&holder.member) {
-            return tiles;
+        key: &GroupKey,
+        committer: &CursorMember,
+        positions: Vec<SpanPosition>,
+    ) -> Vec<SpanPosition> {
+        let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else { return positions };
+        if group.generation == committer.generation && group.members.contains_key(&committer.member) {
+            return positions;
         }
-        if holder.generation > group.generation {
-            // Of another vnode that had the topic meanwhile.
+        if committer.generation > group.generation {
+            // The cursor was issued by another vnode that owned the topic in the meantime.
             return Vec::new();
         }
         let owns = |id: RangeId| {
             let owner = group.assignment.owner(id);
-            owner.is_some_and(|owner| owner.member == holder.member && owner.since <= holder.generation)
+            owner.is_some_and(|owner| owner.member == committer.member && owner.since <= committer.generation)
         };
         let spans: Vec<KeySpan> = vnode
             .leaf_ranges_of(key.topic)
             .filter(|(id, _)| owns(*id))
             .map(|(_, range)| range.span)
             .collect();
-        let mut own = Vec::new();
-        for tile in tiles {
-            let cut =
-                spans.iter().filter_map(|span| match (tile.span.covers(*span), span.covers(tile.span)) {
-                    (true, _) => Some(Tile { span: *span, ..tile }),
-                    (false, true) => Some(tile),
+        let mut owned = Vec::new();
+        for position in positions {
+            let overlap = spans.iter().filter_map(|span| {
+                match (position.span.covers(*span), span.covers(position.span)) {
+                    (true, _) => Some(SpanPosition { span: *span, ..position }),
+                    (false, true) => Some(position),
                     (false, false) => None,
-                });
-            own.extend(cut);
+                }
+            });
+            owned.extend(overlap);
         }
-        own
+        owned
     }
 }
 
-/// The share of a member: its cursor's stamp and the slices it reads.
-pub(crate) struct Share {
+/// A member's assignment: the identity to put in its cursors and the key spans that it reads.
+pub(crate) struct MemberAssignment {
     pub(crate) cursor: CursorMember,
     pub(crate) spans: Vec<KeySpan>,
 }
 
 impl Node {
-    /// Registers a member, or hears that it is alive.
-    fn join(&mut self, key: &Key, member: &MemberName) -> Result<Share, Full> {
-        let now = self.core.now;
-        if self.register(key, member, Member::heard(now))? {
-            self.assigned(key);
+    /// Registers or refreshes a locally connected member and returns its assignment.
+    fn join_group(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+    ) -> Result<MemberAssignment, TooManyMembers> {
+        let now = self.ctx.now;
+        if self.register_member(key, member, Member::new(now))? {
+            self.on_assignment_changed(key);
         }
-        if let Some(known) = self.groups.member_mut(key, member) {
-            known.held = None;
+        if let Some(existing) = self.groups.member_mut(key, member) {
+            existing.waiting_at = None;
         }
-        Ok(self.share(key, member))
+        Ok(self.member_assignment(key, member))
     }
 
-    /// Registers a member that was heard then, or hears that it is alive; whether it is new.
-    fn register(&mut self, key: &Key, member: &MemberName, of: Member) -> Result<bool, Full> {
+    /// Adds a member or refreshes its session. Returns whether it is new.
+    fn register_member(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        state: Member,
+    ) -> Result<bool, TooManyMembers> {
         if !self.groups.groups.contains_key(key) {
             if self.groups.groups.len() >= limits::GROUPS_COORDINATED_MAX {
-                return Err(Full);
+                return Err(TooManyMembers);
             }
             let generation = self.first_generation(key.topic);
             self.groups.groups.insert(key.clone(), Group::new(generation));
-            self.groups.start_ticks(self.core.now);
+            self.groups.start_eviction_timer(self.ctx.now);
         }
-        let vnode = self.core.meta.of(key.topic);
-        let group = self.groups.groups.get_mut(key).expect("it was there or was inserted above");
-        if let Some(known) = group.members.get_mut(member) {
-            known.seen = known.seen.max(of.seen);
+        let vnode = self.ctx.meta.state_for(key.topic);
+        let group = self.groups.groups.get_mut(key).expect("the group was inserted above if it was missing");
+        if let Some(existing) = group.members.get_mut(member) {
+            existing.last_seen = existing.last_seen.max(state.last_seen);
             return Ok(false);
         }
         if group.members.len() >= limits::MEMBERS_PER_GROUP_MAX {
-            return Err(Full);
+            return Err(TooManyMembers);
         }
         let first = group.members.is_empty();
-        group.members.insert(member.clone(), of);
-        let next = group.next();
-        if group.gathers() {
+        group.members.insert(member.clone(), state);
+        let next = group.next_generation();
+        if group.is_delayed() {
             return Ok(true);
         }
         if first {
@@ -310,118 +319,119 @@ impl Node {
         Ok(true)
     }
 
-    /// What a member reads now.
-    pub(crate) fn share(&self, key: &Key, member: &MemberName) -> Share {
-        let vnode = self.core.meta.of(key.topic);
-        let group = self.groups.groups.get(key).filter(|group| !group.gathers());
+    /// The member's current assignment.
+    pub(crate) fn member_assignment(&self, key: &GroupKey, member: &MemberName) -> MemberAssignment {
+        let vnode = self.ctx.meta.state_for(key.topic);
+        let group = self.groups.groups.get(key).filter(|group| !group.is_delayed());
         if group.is_none()
-            && let Some((generation, ranges)) = self.attending.share(key, member)
+            && let Some((generation, ranges)) = self.remote_members.assignment(key, member)
         {
             let spans = ranges.iter().filter_map(|seq| vnode.range(RangeId { topic: key.topic, seq: *seq }));
             let mut spans: Vec<KeySpan> = spans.map(|range| range.span).collect();
             spans.sort_unstable();
-            return Share { cursor: CursorMember { member: member.clone(), generation }, spans };
+            return MemberAssignment { cursor: CursorMember { member: member.clone(), generation }, spans };
         }
-        let ranges = group.map(|group| group.assignment.of(member));
+        let ranges = group.map(|group| group.assignment.ranges_of(member));
         let mut spans: Vec<KeySpan> =
             ranges.into_iter().flatten().filter_map(|id| vnode.range(id)).map(|range| range.span).collect();
         spans.sort_unstable();
         let generation = group.map_or(Generation(0), |group| group.generation);
-        Share { cursor: CursorMember { member: member.clone(), generation }, spans }
+        MemberAssignment { cursor: CursorMember { member: member.clone(), generation }, spans }
     }
 
-    /// Answers a member that leaves; always ok for whoever may read the topic.
-    pub(crate) fn leave_group(&mut self, id: RequestId, session: &Session, who: &Membership) {
-        let name = who.topic.clone().unwrap_or_default();
-        if !self.may(session, Operation::Consume, &name) {
-            return self.core.reply(id, Reply::Failed(Reason::PermissionDenied));
+    /// Handles a leave request. Always succeeds if the session may consume the topic.
+    pub(crate) fn leave_group(&mut self, id: RequestId, session: &Session, request: &Membership) {
+        let name = request.topic.clone().unwrap_or_default();
+        if !self.is_authorized(session, Operation::Consume, &name) {
+            return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
-        if let Some((key, member)) = self.membership(who) {
-            if self.core.config.has_bug(Bug::ComeBack) {
-                self.leave(&key, &member);
+        if let Some((key, member)) = self.resolve_membership(request) {
+            if self.ctx.config.has_mutant(Mutant::RejoinAfterLeave) {
+                self.remove_member(&key, &member);
             } else {
-                // Its own long polls would bring it back.
-                self.release(&name, &key, &member);
-                if !self.coordinates(&key) {
-                    return self.leave_elsewhere(id, &key, &member);
+                // Complete the member's long polls first, or they would make it rejoin.
+                self.complete_member_polls(&name, &key, &member);
+                if !self.is_coordinator(&key) {
+                    return self.leave_remote_group(id, &key, &member);
                 }
                 self.leave_unless_waiting(&key, &member);
             }
         }
-        self.core.reply(id, Reply::Left);
+        self.ctx.reply(id, Reply::LeftGroup);
     }
 
-    /// The group and member that a request names, when both can exist.
-    fn membership(&mut self, who: &Membership) -> Option<(Key, MemberName)> {
-        let topic = self.topic(who.topic.as_ref()?)?;
-        let group = GroupName::new(who.group.as_ref()?).ok()?;
-        let member = MemberName::new(who.member.as_ref()?).ok()?;
-        Some((Key { topic, group }, member))
+    /// Resolves the request's group and member. Returns `None` if the topic is unknown or a name is invalid.
+    fn resolve_membership(&mut self, request: &Membership) -> Option<(GroupKey, MemberName)> {
+        let topic = self.topic(request.topic.as_ref()?)?;
+        let group = GroupName::new(request.group.as_ref()?).ok()?;
+        let member = MemberName::new(request.member.as_ref()?).ok()?;
+        Some((GroupKey { topic, group }, member))
     }
 
-    /// Takes a member out of its group, unless a stream or a request elsewhere reads as it: a client that comes back
-    /// under its name may be there before the node hears that its last connection is gone.
-    pub(crate) fn leave_unless_waiting(&mut self, key: &Key, member: &MemberName) {
-        if self.attending.has(key, member) {
-            return self.part_elsewhere(key, member);
+    /// Removes a member unless it still has a stream or pending request. A client may reconnect under the
+    /// same name before the node notices that its old connection has closed.
+    pub(crate) fn leave_unless_waiting(&mut self, key: &GroupKey, member: &MemberName) {
+        if self.remote_members.contains(key, member) {
+            return self.detach_remote_member(key, member);
         }
-        if !self.groups.is_waiting(key, member) || self.core.config.has_bug(Bug::LeaveStreaming) {
-            self.leave(key, member);
+        if !self.groups.is_waiting(key, member) || self.ctx.config.has_mutant(Mutant::LeaveStreaming) {
+            self.remove_member(key, member);
         }
     }
 
-    /// Takes a member out of its group.
-    fn leave(&mut self, key: &Key, member: &MemberName) {
-        let ownerless = self.core.config.has_bug(Bug::LeaveOwnerless);
+    /// Removes a member and reassigns its ranges.
+    fn remove_member(&mut self, key: &GroupKey, member: &MemberName) {
+        let ownerless = self.ctx.config.has_mutant(Mutant::LeaveOwnerless);
         let Some(group) = self.groups.groups.get_mut(key) else { return };
         if group.members.remove(member).is_none() {
             return;
         }
-        if group.members.is_empty() && !group.gathers() {
-            self.forget_group(key);
+        if group.members.is_empty() && !group.is_delayed() {
+            self.remove_group(key);
             return;
         }
-        let next = group.next();
-        let left: BTreeSet<&MemberName> = group.members.keys().collect();
-        if !ownerless && group.assignment.leave(member, &left, next) {
+        let next = group.next_generation();
+        let remaining: BTreeSet<&MemberName> = group.members.keys().collect();
+        if !ownerless && group.assignment.leave(member, &remaining, next) {
             group.generation = next;
         }
-        self.assigned(key);
+        self.on_assignment_changed(key);
     }
 
-    /// Takes silent members out, now and then.
+    /// Periodically removes members whose session has expired.
     pub(crate) fn evict_members(&mut self) {
-        let now = self.core.now;
-        if self.groups.tick_at.is_none_or(|at| at > now) {
+        let now = self.ctx.now;
+        if self.groups.eviction_at.is_none_or(|at| at > now) {
             return;
         }
-        self.groups.tick_at = Some(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
-        let silent = |member: &Member| {
-            member.waiting == 0 && now.since(member.seen) > Duration::from_millis(limits::MEMBER_SESSION_MS)
+        self.groups.eviction_at = Some(now.plus(Duration::from_millis(limits::MEMBER_TICK_MS)));
+        let is_expired = |member: &Member| {
+            member.waiting == 0
+                && now.since(member.last_seen) > Duration::from_millis(limits::MEMBER_SESSION_MS)
         };
-        let mut gone = Vec::new();
+        let mut expired = Vec::new();
         for (key, group) in &self.groups.groups {
-            let members = group.members.iter().filter(|(_, member)| silent(member));
-            gone.extend(members.map(|(name, _)| (key.clone(), name.clone())));
+            let members = group.members.iter().filter(|(_, member)| is_expired(member));
+            expired.extend(members.map(|(name, _)| (key.clone(), name.clone())));
         }
-        for (key, member) in gone {
-            self.leave(&key, &member);
+        for (key, member) in expired {
+            self.remove_member(&key, &member);
         }
     }
 
-    /// The ranges of a topic changed.
+    /// Updates the assignments after a topic's ranges changed.
     pub(crate) fn reassign_topic(&mut self, topic: TopicId) {
-        let keys: Vec<Key> = self.keys_of(topic);
+        let keys: Vec<GroupKey> = self.group_keys_of(topic);
         for key in keys {
-            let vnode = self.core.meta.of(topic);
+            let vnode = self.ctx.meta.state_for(topic);
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
             if group.set_ranges(vnode, topic) {
-                self.assigned(&key);
+                self.on_assignment_changed(&key);
             }
         }
     }
 
-    fn keys_of(&self, topic: TopicId) -> Vec<Key> {
+    fn group_keys_of(&self, topic: TopicId) -> Vec<GroupKey> {
         let first = first_key(topic);
         self.groups
             .groups
@@ -431,60 +441,60 @@ impl Node {
             .collect()
     }
 
-    /// A topic is gone, and its groups with it.
-    pub(crate) fn forget_groups(&mut self, topic: TopicId) {
-        for key in self.keys_of(topic) {
-            self.forget_group(&key);
+    /// Drops all group state of a deleted topic.
+    pub(crate) fn remove_topic_groups(&mut self, topic: TopicId) {
+        for key in self.group_keys_of(topic) {
+            self.remove_group(&key);
         }
-        self.forget_attending(topic);
+        self.remove_remote_members(topic);
     }
 
-    /// Whoever reads as a member of the group looks at its new share.
-    fn assigned(&mut self, key: &Key) {
-        let Some(group) = self.groups.groups.get(key).filter(|group| !group.gathers()) else { return };
+    /// Logs the new assignment, queues notifications for proxies, and wakes local streams and long polls.
+    fn on_assignment_changed(&mut self, key: &GroupKey) {
+        let Some(group) = self.groups.groups.get(key).filter(|group| !group.is_delayed()) else { return };
         let Some(name) = self.topic_name(key.topic) else { return };
-        self.core.notice(Notice::Assigned {
+        self.ctx.log(LogEvent::GroupRebalanced {
             topic: String::from_utf8_lossy(&name).into_owned(),
             group: Bytes::copy_from_slice(key.group.as_bytes()),
             generation: group.generation.0,
             members: group.names().len(),
         });
         self.groups.changed.insert(key.clone());
-        self.restream(key);
+        self.reassign_streams(key);
         self.wake_group(&name, key);
     }
 
-    /// A group for people.
-    pub(crate) fn group_info(&self, key: &Key) -> GroupInfo {
-        let now = self.core.now;
+    /// Describes a group for a client.
+    pub(crate) fn group_info(&self, key: &GroupKey) -> GroupInfo {
+        let now = self.ctx.now;
         let group = self.groups.groups.get(key);
         let member = |(name, member): (&MemberName, &Member)| {
-            let owned = group.map_or(0, |group| group.assignment.of(name).count());
+            let owned = group.map_or(0, |group| group.assignment.ranges_of(name).count());
             MemberInfo {
                 name: Bytes::copy_from_slice(name.as_bytes()),
                 ranges: u32::try_from(owned).unwrap_or(u32::MAX),
-                idle_ms: u64::try_from(now.since(member.seen).as_millis()).unwrap_or(u64::MAX),
+                idle_ms: u64::try_from(now.since(member.last_seen).as_millis()).unwrap_or(u64::MAX),
             }
         };
         let members = group.map(|group| group.members.iter().map(member).collect()).unwrap_or_default();
-        let (lag, lag_exact) = self.lag(key.topic, &self.core.positions(&key.group, key.topic));
+        let (lag, lag_exact) = self.lag(key.topic, &self.ctx.committed_positions(&key.group, key.topic));
         GroupInfo { generation: group.map_or(0, |group| group.generation.0), members, lag, lag_exact }
     }
 
-    /// The members of a group, in the order of their names.
-    pub(crate) fn members_told(&self, key: &Key) -> Vec<MemberTold> {
-        let now = self.core.now;
+    /// The group's members in name order.
+    pub(crate) fn member_statuses(&self, key: &GroupKey) -> Vec<MemberStatus> {
+        let now = self.ctx.now;
         let Some(group) = self.groups.groups.get(key) else { return Vec::new() };
         let ranges = group.assignment.by_member();
-        let told = |(name, member): (&MemberName, &Member)| MemberTold {
+        let status = |(name, member): (&MemberName, &Member)| MemberStatus {
             name: name.clone(),
             ranges: ranges.get(name).map_or(0, Vec::len),
-            idle: now.since(member.seen),
+            idle: now.since(member.last_seen),
             waiting: member.waiting,
-            at: member.held.map(|(node, _)| node).filter(|_| member.waiting == 0),
-            parked: member.parked.map(|at| now.since(at)),
-            given: member.given.map(|at| now.since(at)),
+            waiting_at: member.waiting_at.map(|(node, _)| node).filter(|_| member.waiting == 0),
+            waiting_for: member.waiting_since.map(|at| now.since(at)),
+            since_delivery: member.last_delivery.map(|at| now.since(at)),
         };
-        group.members.iter().map(told).collect()
+        group.members.iter().map(status).collect()
     }
 }

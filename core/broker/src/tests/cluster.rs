@@ -1,93 +1,93 @@
-//! Several nodes in memory: one forms a cluster, others join it, and what one decides all know.
+//! The multi-node test harness, and tests of joining and metadata replication.
 
-mod apart;
+mod corruption;
+mod dead_nodes;
 mod explain;
-mod gone;
-mod healing;
+mod forwarding;
 mod lag;
-mod led;
-mod lost;
+mod leader_fencing;
+mod maintenance;
 mod members;
+mod missing_replicas;
 mod operator;
+mod partial_partition;
 mod placement;
 mod positions;
-mod records;
+mod prepared_segment;
+mod repair;
 mod replicas;
 mod ring;
-mod rotten;
 mod streams;
-mod successor;
-mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use types::{Incarnation, TopicName};
 
 use super::*;
-use crate::config::Formation;
-use crate::event::{AskId, CallId, PeerEvent};
-use crate::meta::{CLUSTER, VNODE};
+use crate::api::config::BootstrapMode;
+use crate::api::event::{CallId, PeerEvent, RpcId};
+use crate::metadata::{CLUSTER, FIRST_VNODE};
 
 /// Nodes and the connections between them.
 struct Cluster {
-    nodes: Vec<Bench>,
-    /// Pairs with a connection, the lower first.
+    nodes: Vec<TestBroker>,
+    /// Connected pairs, lower index first.
     links: BTreeSet<(usize, usize)>,
-    mail: VecDeque<(usize, NodeId, PeerEvent)>,
-    /// What was asked and answered between nodes.
-    posted: Vec<peer::Message>,
-    calls: BTreeMap<CallId, (usize, AskId)>,
+    in_flight: VecDeque<(usize, NodeId, PeerEvent)>,
+    /// Every RPC request and reply sent between nodes.
+    rpc_log: Vec<peer::Message>,
+    calls: BTreeMap<CallId, (usize, RpcId)>,
     next_call: u64,
-    /// A node whose disk does nothing for now.
-    stuck: Option<usize>,
-    /// A node that follows the first vnode and no other group.
-    half_deaf: Option<usize>,
+    /// A node whose disks are stalled.
+    stalled_disk: Option<usize>,
+    /// A node whose observe requests are dropped for every Raft group except the first vnode.
+    observes_only_first_vnode: Option<usize>,
 }
 
 impl Cluster {
-    /// A node that formed a cluster of its own.
+    /// A newly bootstrapped single-node cluster.
     fn new() -> Self {
         Self::new_with(|_| {})
     }
 
-    fn new_with(change: impl FnOnce(&mut Config)) -> Self {
-        let first = Bench::begun(|config| {
-            describe(config, 0);
-            change(config);
+    fn new_with(configure: impl FnOnce(&mut Config)) -> Self {
+        let first = TestBroker::started(|config| {
+            set_identity(config, 0);
+            configure(config);
         });
-        let (links, mail, calls) = (BTreeSet::new(), VecDeque::new(), BTreeMap::new());
+        let (links, in_flight, calls) = (BTreeSet::new(), VecDeque::new(), BTreeMap::new());
         Self {
             nodes: vec![first],
             links,
-            mail,
-            posted: Vec::new(),
+            in_flight,
+            rpc_log: Vec::new(),
             calls,
             next_call: 0,
-            stuck: None,
-            half_deaf: None,
+            stalled_disk: None,
+            observes_only_first_vnode: None,
         }
     }
 
-    /// So many nodes, all of which serve, all connected.
-    fn of(count: usize) -> Self {
+    /// A fully connected cluster of `count` ready nodes.
+    fn with_nodes(count: usize) -> Self {
         let mut cluster = Self::new();
         for _ in 1..count {
             cluster.join();
         }
-        cluster.until("every node serves", |cluster| cluster.nodes.iter().all(|node| node.ready));
+        cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
         let voters = count.min(3);
-        cluster.until("the groups have grown", |cluster| {
-            [CLUSTER, VNODE].iter().all(|group| cluster.voters(*group) == voters)
+        cluster.wait_until("the Raft groups have all their voters", |cluster| {
+            [CLUSTER, FIRST_VNODE].iter().all(|group| cluster.voters(*group) == voters)
         });
         cluster
     }
 
-    /// One more, connected to all.
+    /// Adds a node that is connected to all others.
     fn join(&mut self) -> usize {
         let at = self.nodes.len();
-        self.nodes.push(Bench::begun(|config| {
-            describe(config, at);
-            config.formation = Formation::Joins;
+        self.nodes.push(TestBroker::started(|config| {
+            set_identity(config, at);
+            config.bootstrap = BootstrapMode::Join;
         }));
         for other in 0..at {
             self.connect(other, at);
@@ -95,12 +95,12 @@ impl Cluster {
         at
     }
 
-    /// One more, which has heard of one node alone.
-    fn join_by(&mut self, other: usize) -> usize {
+    /// Adds a node that is connected only to `other`.
+    fn join_via(&mut self, other: usize) -> usize {
         let at = self.nodes.len();
-        self.nodes.push(Bench::begun(|config| {
-            describe(config, at);
-            config.formation = Formation::Joins;
+        self.nodes.push(TestBroker::started(|config| {
+            set_identity(config, at);
+            config.bootstrap = BootstrapMode::Join;
         }));
         self.connect(other, at);
         at
@@ -108,91 +108,91 @@ impl Cluster {
 
     fn connect(&mut self, one: usize, other: usize) {
         if self.links.insert((one.min(other), one.max(other))) {
-            self.mail.push_back((one, id(other), PeerEvent::Up));
-            self.mail.push_back((other, id(one), PeerEvent::Up));
+            self.in_flight.push_back((one, id(other), PeerEvent::Up));
+            self.in_flight.push_back((other, id(one), PeerEvent::Up));
         }
     }
 
-    fn cut(&mut self, one: usize, other: usize) {
+    fn disconnect(&mut self, one: usize, other: usize) {
         if self.links.remove(&(one.min(other), one.max(other))) {
             let between = |to: usize, from: NodeId| {
                 (to == one && from == id(other)) || (to == other && from == id(one))
             };
-            self.mail.retain(|(to, from, _)| !between(*to, *from));
-            self.mail.push_back((one, id(other), PeerEvent::Down));
-            self.mail.push_back((other, id(one), PeerEvent::Down));
+            self.in_flight.retain(|(to, from, _)| !between(*to, *from));
+            self.in_flight.push_back((one, id(other), PeerEvent::Down));
+            self.in_flight.push_back((other, id(one), PeerEvent::Down));
         }
     }
 
-    fn cut_off(&mut self, node: usize) {
-        (0..self.nodes.len()).filter(|other| *other != node).for_each(|other| self.cut(node, other));
+    fn isolate(&mut self, node: usize) {
+        (0..self.nodes.len()).filter(|other| *other != node).for_each(|other| self.disconnect(node, other));
     }
 
-    fn connect_again(&mut self, node: usize) {
+    fn reconnect(&mut self, node: usize) {
         (0..self.nodes.len()).filter(|other| *other != node).for_each(|other| self.connect(node, other));
     }
 
-    /// A process ends and another begins over the same directories.
+    /// Restarts a node on the same disks.
     fn restart(&mut self, node: usize) {
-        self.restart_unread(node);
-        self.nodes[node].settle();
+        self.restart_without_recovery(node);
+        self.nodes[node].run_to_idle();
     }
 
-    /// The same, and its disk has done nothing yet.
-    fn restart_unread(&mut self, node: usize) {
-        self.cut_off(node);
+    /// Restarts a node without running any of its disk jobs.
+    fn restart_without_recovery(&mut self, node: usize) {
+        self.isolate(node);
         self.nodes[node].outgoing.clear();
-        let incarnation = &mut self.nodes[node].config.own.incarnation;
+        let incarnation = &mut self.nodes[node].config.identity.incarnation;
         *incarnation = Incarnation(incarnation.0 + 1);
-        self.nodes[node].restart_for(0);
-        self.connect_again(node);
+        self.nodes[node].restart_and_run_jobs(0);
+        self.reconnect(node);
     }
 
-    /// Delivers everything, and what comes of it.
-    fn pump(&mut self) {
+    /// Delivers messages and runs the disks until the cluster is idle.
+    fn deliver_all(&mut self) {
         loop {
             for from in 0..self.nodes.len() {
-                if self.stuck != Some(from) {
-                    self.nodes[from].settle();
+                if self.stalled_disk != Some(from) {
+                    self.nodes[from].run_to_idle();
                 }
                 for action in std::mem::take(&mut self.nodes[from].outgoing) {
-                    self.post(from, action);
+                    self.route(from, action);
                 }
             }
-            let Some((to, from, event)) = self.mail.pop_front() else { return };
+            let Some((to, from, event)) = self.in_flight.pop_front() else { return };
             self.nodes[to].step(Event::Peer(from, event));
         }
     }
 
-    fn post(&mut self, from: usize, action: Action) {
-        let there = |to: NodeId| usize::try_from(to.0 - 1).unwrap();
+    fn route(&mut self, from: usize, action: Action) {
+        let index_of = |to: NodeId| usize::try_from(to.0 - 1).unwrap();
         let linked = |links: &BTreeSet<_>, to: usize| links.contains(&(from.min(to), from.max(to)));
-        if let Action::Ask { message, .. } | Action::Answer { message, .. } = &action {
-            self.posted.push(message.clone());
+        if let Action::SendRequest { message, .. } | Action::SendResponse { message, .. } = &action {
+            self.rpc_log.push(message.clone());
         }
         match action {
-            Action::Ask { message: peer::Message::Follow(follow), .. }
-                if self.half_deaf == Some(from) && follow.vnode != VNODE => {}
-            Action::Say { to, message } if linked(&self.links, there(to)) => {
-                assert!(message.fits(), "{:?} is too large to be sent", message.kind());
-                self.mail.push_back((there(to), id(from), PeerEvent::Said(message)));
+            Action::SendRequest { message: peer::Message::Observe(observe), .. }
+                if self.observes_only_first_vnode == Some(from) && observe.vnode != FIRST_VNODE => {}
+            Action::Send { to, message } if linked(&self.links, index_of(to)) => {
+                assert!(message.fits_stream(), "{:?} is too large to be sent", message.kind());
+                self.in_flight.push_back((index_of(to), id(from), PeerEvent::Message(message)));
             }
-            Action::Ask { to, ask, message, .. } if linked(&self.links, there(to)) => {
+            Action::SendRequest { to, rpc, message, .. } if linked(&self.links, index_of(to)) => {
                 self.next_call += 1;
                 let call = CallId(self.next_call);
-                self.calls.insert(call, (from, ask));
-                self.mail.push_back((there(to), id(from), PeerEvent::Asked { call, message }));
+                self.calls.insert(call, (from, rpc));
+                self.in_flight.push_back((index_of(to), id(from), PeerEvent::Request { call, message }));
             }
-            Action::Answer { to, call, message } if linked(&self.links, there(to)) => {
-                let (asker, ask) = self.calls.remove(&call).expect("an answer to what was asked");
-                assert_eq!(asker, there(to));
-                self.mail.push_back((asker, id(from), PeerEvent::Answered { ask, message }));
+            Action::SendResponse { to, call, message } if linked(&self.links, index_of(to)) => {
+                let (requester, rpc) = self.calls.remove(&call).expect("every reply has a request");
+                assert_eq!(requester, index_of(to));
+                self.in_flight.push_back((requester, id(from), PeerEvent::Response { rpc, message }));
             }
             _ => {}
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let step = Duration::from_millis(20);
         for _ in 0..time.as_millis().div_ceil(step.as_millis()) {
             for node in &mut self.nodes {
@@ -202,48 +202,48 @@ impl Cluster {
                     node.step(Event::Timer);
                 }
             }
-            self.pump();
+            self.deliver_all();
         }
     }
 
-    /// Lets time pass until something holds.
-    fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    /// Advances time until `condition` holds. Panics after one virtual minute.
+    fn wait_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..600 {
-            if holds(self) {
+            if condition(self) {
                 return;
             }
-            self.pass(Duration::from_millis(100));
+            self.advance(Duration::from_millis(100));
         }
-        panic!("not within a minute: {what}");
+        panic!("timed out waiting until {what}");
     }
 
-    /// How many vote, as the leader knows.
+    /// The number of voters according to the leader.
     fn voters(&self, group: types::VnodeId) -> usize {
         let leader =
-            self.nodes.iter().find_map(|node| node.node.core.meta.group(group).filter(|g| g.is_ready()));
+            self.nodes.iter().find_map(|node| node.node.ctx.meta.group(group).filter(|g| g.is_ready()));
         leader.map_or(0, |group| group.members().voters().count())
     }
 
     fn leader(&self, group: types::VnodeId) -> Option<usize> {
-        (0..self.nodes.len()).find(|node| self.nodes[*node].node.core.meta.leads(group))
+        (0..self.nodes.len()).find(|node| self.nodes[*node].node.ctx.meta.leads(group))
     }
 
-    /// The answer of a node to a request, however long it takes.
-    fn ask(&mut self, node: usize, request: Request) -> Reply {
-        let asked = self.nodes[node].send(request);
+    /// Sends a request to `node` and advances time until the reply arrives.
+    fn call(&mut self, node: usize, request: Request) -> Reply {
+        let request_id = self.nodes[node].send(request);
         for _ in 0..600 {
-            self.pump();
-            if let Some(reply) = self.nodes[node].reply(asked) {
+            self.deliver_all();
+            if let Some(reply) = self.nodes[node].reply(request_id) {
                 return reply;
             }
-            self.pass(Duration::from_millis(50));
+            self.advance(Duration::from_millis(50));
         }
-        panic!("no answer");
+        panic!("no reply");
     }
 
-    fn knows(&self, node: usize, topic: &str) -> bool {
+    fn has_topic(&self, node: usize, topic: &str) -> bool {
         let name = TopicName::new(topic.as_bytes()).unwrap();
-        self.nodes[node].node.core.meta.topic_by_name(&name).is_some()
+        self.nodes[node].node.ctx.meta.topic_by_name(&name).is_some()
     }
 }
 
@@ -251,201 +251,211 @@ fn id(node: usize) -> NodeId {
     NodeId(node as u128 + 1)
 }
 
-fn describe(config: &mut Config, node: usize) {
+fn set_identity(config: &mut Config, node: usize) {
     config.node = id(node);
     config.seed = 7 + 1000 * node as u128;
-    config.own.name = format!("n{node}").into();
-    config.own.peer = format!("n{node}:4043").into();
-    config.own.client = Some(format!("n{node}:4040").into());
-    // Whoever was away for a while is given tables, not entries.
+    config.identity.name = format!("n{node}").into();
+    config.identity.peer = format!("n{node}:4043").into();
+    config.identity.client = Some(format!("n{node}:4040").into());
+    // A low threshold makes lagging nodes catch up by snapshot.
     config.snapshot_entries = 10;
 }
 
 #[test]
-fn nodes_join_and_the_groups_grow() {
-    let mut cluster = Cluster::of(3);
+fn joining_nodes_become_raft_voters() {
+    let mut cluster = Cluster::with_nodes(3);
     for (at, topic) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(cluster.ask(at, create(topic)), Reply::Created);
-        assert!(cluster.knows(at, topic), "whoever asked finds it in its own tables");
+        assert_eq!(cluster.call(at, create(topic)), Reply::Created);
+        assert!(cluster.has_topic(at, topic), "the proposing node has applied the change");
     }
-    cluster.until("everybody knows all", |cluster| {
-        (0..3).all(|node| ["a", "b", "c"].iter().all(|topic| cluster.knows(node, topic)))
+    cluster.wait_until("every node has every topic", |cluster| {
+        (0..3).all(|node| ["a", "b", "c"].iter().all(|topic| cluster.has_topic(node, topic)))
     });
-    assert_eq!(cluster.ask(1, create("a")), Reply::Failed(Reason::AlreadyExists));
+    assert_eq!(cluster.call(1, create("a")), Reply::Failed(Reason::AlreadyExists));
 }
 
 #[test]
-fn two_of_three_go_on_and_the_third_catches_up() {
-    let mut cluster = Cluster::of(3);
-    let leader = cluster.leader(VNODE).unwrap();
-    cluster.cut_off(leader);
+fn majority_makes_progress_and_the_isolated_node_catches_up() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.isolate(leader);
     let other = (leader + 1) % 3;
-    cluster.until("others lead", |cluster| {
-        let leads = |group| (0..3).any(|n| n != leader && cluster.nodes[n].node.core.meta.leads(group));
-        leads(VNODE) && leads(CLUSTER)
+    cluster.wait_until("other nodes take over leadership", |cluster| {
+        let leads = |group| (0..3).any(|n| n != leader && cluster.nodes[n].node.ctx.meta.leads(group));
+        leads(FIRST_VNODE) && leads(CLUSTER)
     });
-    assert_eq!(cluster.ask(other, create("t")), Reply::Created);
-    assert!(!cluster.knows(leader, "t"));
-    // Nobody is told that something is done which a minority wished for.
-    assert!(matches!(cluster.ask(leader, create("u")), Reply::Failed(_)));
-    cluster.connect_again(leader);
-    cluster.until("it caught up", |cluster| cluster.knows(leader, "t"));
+    assert_eq!(cluster.call(other, create("t")), Reply::Created);
+    assert!(!cluster.has_topic(leader, "t"));
+    // A proposal in a minority partition must fail.
+    assert!(matches!(cluster.call(leader, create("u")), Reply::Failed(_)));
+    cluster.reconnect(leader);
+    cluster.wait_until("the old leader catches up", |cluster| cluster.has_topic(leader, "t"));
 }
 
 #[test]
-fn a_node_beyond_the_voters_follows() {
-    let mut cluster = Cluster::of(5);
-    cluster.until("five", |cluster| cluster.voters(CLUSTER) == 5);
-    let follower = (0..5).find(|node| cluster.nodes[*node].node.core.meta.group(VNODE).is_none()).unwrap();
-    assert_eq!(cluster.ask(follower, create("t")), Reply::Created);
-    assert!(cluster.knows(follower, "t"));
-    assert_eq!(cluster.ask(0, create("u")), Reply::Created);
-    cluster.until("the follower heard", |cluster| cluster.knows(follower, "u"));
-    cluster.restart(follower);
-    cluster.until("it serves again", |cluster| cluster.nodes[follower].ready);
-    assert!(cluster.knows(follower, "t") && cluster.knows(follower, "u"));
+fn non_member_observes_the_raft_group() {
+    let mut cluster = Cluster::with_nodes(5);
+    cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
+    let observer =
+        (0..5).find(|node| cluster.nodes[*node].node.ctx.meta.group(FIRST_VNODE).is_none()).unwrap();
+    assert_eq!(cluster.call(observer, create("t")), Reply::Created);
+    assert!(cluster.has_topic(observer, "t"));
+    assert_eq!(cluster.call(0, create("u")), Reply::Created);
+    cluster.wait_until("the observer has the topic", |cluster| cluster.has_topic(observer, "u"));
+    cluster.restart(observer);
+    cluster.wait_until("the observer is ready again", |cluster| cluster.nodes[observer].ready);
+    assert!(cluster.has_topic(observer, "t") && cluster.has_topic(observer, "u"));
 }
 
-/// As entries, since nothing was summed up yet: none of what is said about them may be too large to be sent.
+/// There is no snapshot, so they catch up by log entries. No message may exceed the size limit.
 #[test]
-fn who_joins_late_gets_its_vote_and_who_follows_late_the_tables() {
+fn late_voters_and_observers_catch_up_on_a_large_log() {
     let mut cluster = Cluster::new_with(|config| config.snapshot_entries = 1_000_000);
-    cluster.until("it serves", |cluster| cluster.nodes[0].ready);
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
     let hash = "$".repeat(types::limits::PASSWORD_HASH_BYTES_MAX);
     for n in 0..2 * types::limits::PEER_BULK_MESSAGE_BYTES_MAX / hash.len() {
         let (username, permissions) = (format!("u{n}").into(), Permissions::default());
-        let user = crate::Users::Create { username, hash: hash.clone().into(), permissions };
-        assert_eq!(cluster.ask(0, Request::Users(user)), Reply::Done);
+        let user = crate::UserRequest::Create { username, hash: hash.clone().into(), permissions };
+        assert_eq!(cluster.call(0, Request::Users(user)), Reply::Done);
     }
     for _ in 0..3 {
         cluster.join();
     }
-    cluster.until("the groups have grown", |cluster| cluster.voters(CLUSTER) == 3);
-    cluster.until("every node serves", |cluster| cluster.nodes.iter().all(|node| node.ready));
-    let beyond = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.meta.group(CLUSTER).is_none();
-    assert!((0..4).any(|node| beyond(&cluster, node)), "one of them only follows");
+    cluster.wait_until("there are three voters", |cluster| cluster.voters(CLUSTER) == 3);
+    cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    let is_observer =
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(CLUSTER).is_none();
+    assert!((0..4).any(|node| is_observer(&cluster, node)), "one node is an observer");
 }
 
-/// Whom it reaches may be one that only follows itself.
 #[test]
-fn whoever_joins_by_a_node_beyond_the_voters_learns_who_else_there_is() {
-    let mut cluster = Cluster::of(4);
-    let is_voter = |node: &usize| cluster.nodes[*node].node.core.meta.group(CLUSTER).is_some();
-    let beyond = (0..4).find(|node| !is_voter(node)).unwrap();
-    let late = cluster.join_by(beyond);
-    cluster.until("it knows the others", |cluster| {
-        cluster.nodes[late].node.core.meta.cluster().nodes().count() == 4
+fn joining_via_an_observer_discovers_the_other_nodes() {
+    let mut cluster = Cluster::with_nodes(4);
+    let is_voter = |node: &usize| cluster.nodes[*node].node.ctx.meta.group(CLUSTER).is_some();
+    let observer = (0..4).find(|node| !is_voter(node)).unwrap();
+    let late = cluster.join_via(observer);
+    cluster.wait_until("the new node knows the others", |cluster| {
+        cluster.nodes[late].node.ctx.meta.cluster().nodes().count() == 4
     });
-    assert!(!cluster.nodes[late].ready, "how old that is nobody could tell");
-    cluster.connect_again(late);
-    cluster.until("it serves", |cluster| cluster.nodes[late].ready);
+    assert!(!cluster.nodes[late].ready, "it cannot confirm that its metadata is current");
+    cluster.reconnect(late);
+    cluster.wait_until("the new node is ready", |cluster| cluster.nodes[late].ready);
 }
 
-/// A node beyond the voters hears by whoever it follows, which may be the one that hears nothing.
+/// An observer gets its entries from one member, which may itself be partitioned from the leader.
 #[test]
-fn whoever_follows_one_that_is_cut_off_hears_of_what_it_asked_for() {
-    let mut cluster = Cluster::of(4);
-    let is_voter = |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.meta.group(VNODE).is_some();
-    let beyond = (0..4).find(|node| !is_voter(&cluster, *node)).unwrap();
-    let leader = cluster.leader(VNODE).unwrap();
-    let behind = (0..4).find(|node| ![beyond, leader].contains(node)).unwrap();
-    let others = || (0..4).filter(move |node| ![beyond, behind].contains(node));
-    others().for_each(|node| cluster.cut(beyond, node));
-    assert_eq!(cluster.ask(leader, create("a")), Reply::Created);
-    cluster.until("it follows the only one it can", |cluster| cluster.knows(beyond, "a"));
-    others().for_each(|node| cluster.cut(behind, node));
-    others().for_each(|node| cluster.connect(beyond, node));
-    let begun = cluster.nodes[beyond].now;
-    assert_eq!(cluster.ask(beyond, create("b")), Reply::Created);
-    assert!(cluster.nodes[beyond].now.since(begun) < Duration::from_secs(2));
-    assert!(cluster.knows(beyond, "b") && !cluster.knows(behind, "b"));
+fn observer_of_an_isolated_member_sees_its_own_proposal() {
+    let mut cluster = Cluster::with_nodes(4);
+    let is_voter =
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(FIRST_VNODE).is_some();
+    let observer = (0..4).find(|node| !is_voter(&cluster, *node)).unwrap();
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let lagging = (0..4).find(|node| ![observer, leader].contains(node)).unwrap();
+    let others = || (0..4).filter(move |node| ![observer, lagging].contains(node));
+    others().for_each(|node| cluster.disconnect(observer, node));
+    assert_eq!(cluster.call(leader, create("a")), Reply::Created);
+    cluster.wait_until("the observer uses its only reachable member", |cluster| {
+        cluster.has_topic(observer, "a")
+    });
+    others().for_each(|node| cluster.disconnect(lagging, node));
+    others().for_each(|node| cluster.connect(observer, node));
+    let started_at = cluster.nodes[observer].now;
+    assert_eq!(cluster.call(observer, create("b")), Reply::Created);
+    assert!(cluster.nodes[observer].now.since(started_at) < Duration::from_secs(2));
+    assert!(cluster.has_topic(observer, "b") && !cluster.has_topic(lagging, "b"));
 }
 
 #[test]
-fn every_node_may_restart_one_after_another() {
-    let mut cluster = Cluster::of(3);
+fn rolling_restart_keeps_metadata() {
+    let mut cluster = Cluster::with_nodes(3);
     for (node, topic) in ["a", "b", "c"].into_iter().enumerate() {
-        assert_eq!(cluster.ask(node, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(node, create(topic)), Reply::Created);
         cluster.restart(node);
-        cluster.until("it serves again", |cluster| cluster.nodes[node].ready);
-        assert!(cluster.knows(node, topic));
+        cluster.wait_until("the node is ready again", |cluster| cluster.nodes[node].ready);
+        assert!(cluster.has_topic(node, topic));
     }
 }
 
 #[test]
-fn a_range_ends_here_that_was_split_elsewhere() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
-    cluster.until("everybody knows", |cluster| (0..3).all(|node| cluster.knows(node, "t")));
-    let split = Request::Admin(Admin::SplitRange { topic: name("t"), range: 0 });
-    assert_eq!(cluster.ask(1, split), Reply::Split { left: 1, right: 2 });
-    cluster.until("the parent's segment ended", |cluster| cluster.nodes[0].node.gauges().open_segments == 0);
-    assert_eq!(cluster.ask(0, produce("t", &["b"])), Reply::Stored(1));
-    let Reply::Fetched(fetched) = cluster.ask(0, Request::Fetch(fetch("t"))) else { panic!("it is there") };
-    assert_eq!(Page::of(fetched).values, ["a", "b"]);
+fn split_via_another_node_seals_the_parent() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
+    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
+    assert_eq!(cluster.call(1, split), Reply::Split { left: 1, right: 2 });
+    cluster.wait_until("the parent's segment is sealed", |cluster| {
+        cluster.nodes[0].node.gauges().open_segments == 0
+    });
+    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
+    let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else {
+        panic!("expected a fetch reply")
+    };
+    assert_eq!(Page::decode(fetched).values, ["a", "b"]);
 }
 
 #[test]
-fn a_topic_deleted_elsewhere_leaves_nothing_here() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
-    cluster.until("everybody knows", |cluster| (0..3).all(|node| cluster.knows(node, "t")));
+fn topic_deleted_via_another_node_leaves_no_state() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     let waiting = Request::Fetch(Fetch { wait_ms: 60_000, max: 1, ..fetch("t") });
-    assert!(matches!(cluster.ask(0, waiting), Reply::Fetched(_)));
-    let delete = Request::Admin(Admin::DeleteTopic { topic: name("t") });
-    assert_eq!(cluster.ask(2, delete), Reply::Done);
-    cluster.until("its copy is gone", |cluster| cluster.nodes[0].node.core.store().copies().next().is_none());
+    assert!(matches!(cluster.call(0, waiting), Reply::Fetched(_)));
+    let delete = Request::Admin(AdminRequest::DeleteTopic { topic: name("t") });
+    assert_eq!(cluster.call(2, delete), Reply::Done);
+    cluster.wait_until("the replica is deleted", |cluster| {
+        cluster.nodes[0].node.ctx.store().replicas().next().is_none()
+    });
     assert_eq!(cluster.nodes[0].node.gauges().open_segments, 0);
-    assert_eq!(cluster.ask(0, produce("t", &["b"])), Reply::Failed(Reason::NoSuchTopic));
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(0, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Failed(Reason::NoSuchTopic));
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
 }
 
-/// What it missed it never sees entry by entry.
+/// A node that installs a snapshot never applies the entries it missed.
 #[test]
-fn a_node_that_is_given_tables_compares_what_it_holds_with_them() {
-    let mut cluster = Cluster::of(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_replicas = 1);
+fn snapshot_install_reconciles_local_segments() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
     let topics = ["t0", "t1", "t2", "t3", "t4", "t5"];
     for topic in topics {
-        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
-        assert_eq!(cluster.ask(0, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, produce(topic, &["a"])), Reply::Stored(1));
     }
-    // One node has taken the records of two of them at least.
-    let of = |cluster: &mut Cluster, node: usize| {
-        let own = topics.into_iter().filter(|topic| records::primary(cluster, topic) == node);
+    // Some node is the primary for at least two topics.
+    let topics_of = |cluster: &mut Cluster, node: usize| {
+        let own = topics.into_iter().filter(|topic| forwarding::primary(cluster, topic) == node);
         own.collect::<Vec<_>>()
     };
-    let away = (0..3).find(|node| of(&mut cluster, *node).len() >= 2).unwrap();
-    let its = of(&mut cluster, away);
-    let (gone, split, other) = (its[0], its[1], (away + 1) % 3);
-    assert_eq!(cluster.nodes[away].node.gauges().open_segments, its.len());
-    cluster.cut_off(away);
-    cluster.until("others lead", |cluster| {
-        (0..3).any(|node| node != away && cluster.nodes[node].node.core.meta.leads(VNODE))
+    let isolated = (0..3).find(|node| topics_of(&mut cluster, *node).len() >= 2).unwrap();
+    let owned = topics_of(&mut cluster, isolated);
+    let (deleted, split, other) = (owned[0], owned[1], (isolated + 1) % 3);
+    assert_eq!(cluster.nodes[isolated].node.gauges().open_segments, owned.len());
+    cluster.isolate(isolated);
+    cluster.wait_until("another node takes over leadership", |cluster| {
+        (0..3).any(|node| node != isolated && cluster.nodes[node].node.ctx.meta.leads(FIRST_VNODE))
     });
-    let delete = Request::Admin(Admin::DeleteTopic { topic: name(gone) });
-    assert_eq!(cluster.ask(other, delete), Reply::Done);
-    let split_it = Request::Admin(Admin::SplitRange { topic: name(split), range: 0 });
-    assert_eq!(cluster.ask(other, split_it), Reply::Split { left: 1, right: 2 });
-    // Refusals are entries, too.
+    let delete = Request::Admin(AdminRequest::DeleteTopic { topic: name(deleted) });
+    assert_eq!(cluster.call(other, delete), Reply::Done);
+    let split_request = Request::Admin(AdminRequest::SplitRange { topic: name(split), range: 0 });
+    assert_eq!(cluster.call(other, split_request), Reply::Split { left: 1, right: 2 });
+    // Refused commands also add log entries, which forces a snapshot.
     for _ in 0..25 {
-        assert_eq!(cluster.ask(other, create(split)), Reply::Failed(Reason::AlreadyExists));
+        assert_eq!(cluster.call(other, create(split)), Reply::Failed(Reason::AlreadyExists));
     }
-    cluster.connect_again(away);
-    let left = its.len() - 2;
-    let ended = |cluster: &Cluster| cluster.nodes[away].node.gauges().open_segments == left;
-    cluster.until("both segments ended", ended);
+    cluster.reconnect(isolated);
+    let remaining = owned.len() - 2;
+    let sealed = |cluster: &Cluster| cluster.nodes[isolated].node.gauges().open_segments == remaining;
+    cluster.wait_until("both segments are closed", sealed);
     assert_eq!(
-        cluster.nodes[away].node.core.store().copies().count(),
-        its.len(),
+        cluster.nodes[isolated].node.ctx.store().replicas().count(),
+        owned.len(),
         "it has not seen the deletion"
     );
-    let sweep = cluster.nodes[away].config.orphan_sweep.clone();
-    cluster.pass(sweep.every * sweep.sightings + sweep.min_age);
-    cluster.until("one copy is gone", |cluster| {
-        cluster.nodes[away].node.core.store().copies().count() == its.len() - 1
+    let sweep = cluster.nodes[isolated].config.orphan_sweep.clone();
+    cluster.advance(sweep.interval * sweep.passes_min + sweep.min_age);
+    cluster.wait_until("the orphan replica is deleted", |cluster| {
+        cluster.nodes[isolated].node.ctx.store().replicas().count() == owned.len() - 1
     });
 }

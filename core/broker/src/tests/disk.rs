@@ -1,11 +1,11 @@
-//! A disk in memory: does what the contract says, loses nothing, and fails when told to.
+//! An in-memory disk that never loses data and fails on demand.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use storage::disk::{Completion, Entry, Error, ErrorKind, FileId, Job, Name, Output, Path, Step};
 
-/// One directory in memory.
+/// One data directory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     files: BTreeMap<Path, usize>,
@@ -13,39 +13,39 @@ pub(super) struct Disk {
     dirs: BTreeSet<Name>,
     open: BTreeMap<FileId, usize>,
     poisoned: BTreeSet<FileId>,
-    /// Submitted and not done.
+    /// Submitted jobs that have not run.
     pub(super) jobs: VecDeque<Job>,
     /// Every write fails with this.
     pub(super) fail_writes: Option<ErrorKind>,
-    /// There is room for everything but records.
+    /// Only reserved space is left: writes of more than 1,000 bytes fail with `Full`.
     pub(super) at_reserve: bool,
-    /// Nothing can be created under a path that contains this.
-    pub(super) refused: Option<&'static str>,
-    /// Jobs that only read are left for later.
+    /// Creating a path that contains this string fails with `Full`.
+    pub(super) fail_creates_matching: Option<&'static str>,
+    /// Read-only jobs stay queued.
     pub(super) hold_reads: bool,
-    /// Nothing is done for now.
-    pub(super) hold: bool,
-    /// No name can be taken away.
-    pub(super) keep_names: bool,
+    /// No job runs.
+    pub(super) stalled: bool,
+    /// Removals and renames fail.
+    pub(super) fail_removals: bool,
     /// Every read fails with this.
     pub(super) fail_reads: Option<ErrorKind>,
 }
 
 impl Disk {
-    /// Does the oldest job.
+    /// Runs the oldest job that is not held.
     pub(super) fn run_one(&mut self) -> Option<Completion> {
-        if self.hold {
+        if self.stalled {
             return None;
         }
-        let held = |job: &Job| self.hold_reads && job.steps.iter().all(Step::is_reading);
+        let held = |job: &Job| self.hold_reads && job.steps.iter().all(Step::is_read_only);
         let next = self.jobs.iter().position(|job| !held(job))?;
         let job = self.jobs.remove(next)?;
         let mut output = Output::Done;
-        for (step, what) in job.steps.into_iter().enumerate() {
-            match self.run(what) {
-                Ok(given) => output = given,
+        for (step, operation) in job.steps.into_iter().enumerate() {
+            match self.run(operation) {
+                Ok(result) => output = result,
                 Err(kind) => {
-                    let error = Error { kind, step, detail: "as told".to_owned() };
+                    let error = Error { kind, step, detail: "injected failure".to_owned() };
                     return Some(Completion { job: job.id, result: Err(error) });
                 }
             }
@@ -53,27 +53,27 @@ impl Disk {
         Some(Completion { job: job.id, result: Ok(output) })
     }
 
-    /// What a power loss leaves: nothing is open and nothing is on its way.
+    /// Closes all files and drops the queued jobs.
     pub(super) fn crash(&mut self) {
         self.open.clear();
         self.poisoned.clear();
         self.jobs.clear();
     }
 
-    /// Changes one byte of the file whose path ends so.
+    /// Flips a bit of byte `at` in the file whose path ends with `suffix`.
     pub(super) fn flip(&mut self, suffix: &str, at: usize) {
         let found = self.files.iter().find(|(path, _)| path.to_string().ends_with(suffix));
         let (_, &index) = found.expect("the file is there");
         self.contents[index][at] ^= 0x40;
     }
 
-    /// Somebody removes every directory.
+    /// Removes every subdirectory out of band.
     pub(super) fn wipe(&mut self) {
         self.files.retain(|path, _| path.dir.is_none());
         self.dirs.clear();
     }
 
-    /// Somebody removes one directory, and what is in it.
+    /// Removes one directory and its files out of band.
     pub(super) fn remove(&mut self, name: &str) {
         let is_in = |path: &Path| path.dir.as_ref().is_some_and(|dir| dir.as_str() == name);
         self.files.retain(|path, _| !is_in(path));
@@ -85,8 +85,8 @@ impl Disk {
         self.dirs.iter().map(Name::as_str).collect()
     }
 
-    pub(super) fn has_file(&self, part: &str) -> bool {
-        self.files.keys().any(|path| path.to_string().contains(part))
+    pub(super) fn has_file(&self, pattern: &str) -> bool {
+        self.files.keys().any(|path| path.to_string().contains(pattern))
     }
 
     fn create(&mut self, file: FileId, path: Path) -> Result<Output, ErrorKind> {
@@ -125,7 +125,7 @@ impl Disk {
     }
 
     fn run(&mut self, step: Step) -> Result<Output, ErrorKind> {
-        let small = |n: u64| usize::try_from(n).expect("test files are small");
+        let to_usize = |n: u64| usize::try_from(n).expect("test files are small");
         match step {
             Step::Write { ref data, .. }
                 if self.at_reserve && data.iter().any(|slice| slice.len() > 1000) =>
@@ -133,15 +133,19 @@ impl Disk {
                 Err(ErrorKind::Full)
             }
             Step::CreateDir(_) | Step::Create { .. } if self.fail_writes.is_some() => {
-                Err(self.fail_writes.expect("just seen"))
+                Err(self.fail_writes.expect("checked by the guard"))
             }
-            Step::RemoveDir(_) | Step::Rename { .. } | Step::Remove(_) if self.keep_names => {
+            Step::RemoveDir(_) | Step::Rename { .. } | Step::Remove(_) if self.fail_removals => {
                 Err(ErrorKind::Other)
             }
-            Step::CreateDir(name) if self.refused.is_some_and(|part| name.as_str().contains(part)) => {
+            Step::CreateDir(name)
+                if self.fail_creates_matching.is_some_and(|pattern| name.as_str().contains(pattern)) =>
+            {
                 Err(ErrorKind::Full)
             }
-            Step::Create { path, .. } if self.refused.is_some_and(|part| path.to_string().contains(part)) => {
+            Step::Create { path, .. }
+                if self.fail_creates_matching.is_some_and(|pattern| path.to_string().contains(pattern)) =>
+            {
                 Err(ErrorKind::Full)
             }
             Step::CreateDir(name) => self.dirs.insert(name).then_some(Output::Done).ok_or(ErrorKind::Exists),
@@ -163,10 +167,10 @@ impl Disk {
                 Ok(Output::Done)
             }
             Step::Write { file, at, data } => self.write(file, at, &data.concat()),
-            Step::Zero { file, at, len } => self.write(file, at, &vec![0; small(len)]),
+            Step::Zero { file, at, len } => self.write(file, at, &vec![0; to_usize(len)]),
             Step::Sync(file) => self.writable(file).map(|_| Output::Done),
             Step::Truncate { file, len } => {
-                self.writable(file)?.resize(small(len), 0);
+                self.writable(file)?.resize(to_usize(len), 0);
                 Ok(Output::Done)
             }
             Step::Rename { from, to } => {
@@ -181,7 +185,7 @@ impl Disk {
                     return Err(kind);
                 }
                 let contents = &self.contents[index];
-                let start = small(at).min(contents.len());
+                let start = to_usize(at).min(contents.len());
                 let end = (start + len).min(contents.len());
                 Ok(Output::Data(Bytes::copy_from_slice(&contents[start..end])))
             }

@@ -1,174 +1,180 @@
-//! Members share a topic's ranges, and lose nothing and repeat nothing when the shares change.
+//! Consumer group assignment: members divide a topic's ranges and lose no records in a rebalance.
 
 use super::*;
 
-fn four_ranges() -> Bench {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(split(0)), Reply::Split { left: 1, right: 2 });
-    assert_eq!(bench.ask(split(1)), Reply::Split { left: 3, right: 4 });
-    assert_eq!(bench.ask(split(2)), Reply::Split { left: 5, right: 6 });
-    bench
+fn four_ranges() -> TestBroker {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+    assert_eq!(broker.call(split(1)), Reply::Split { left: 3, right: 4 });
+    assert_eq!(broker.call(split(2)), Reply::Split { left: 5, right: 6 });
+    broker
 }
 
-fn produce_many(bench: &mut Bench, from: usize, count: usize) {
+fn produce_many(broker: &mut TestBroker, from: usize, count: usize) {
     let keys: Vec<(String, String)> =
         (from..from + count).map(|n| (format!("k{n}"), n.to_string())).collect();
     let records: Vec<(&str, &str)> = keys.iter().map(|(key, value)| (&**key, &**value)).collect();
-    assert_eq!(bench.ask(produce_keyed("t", &records)), Reply::Stored(u32::try_from(count).unwrap()));
+    assert_eq!(broker.call(produce_keyed("t", &records)), Reply::Stored(u32::try_from(count).unwrap()));
 }
 
-fn as_member(who: &'static str) -> Fetch {
-    Fetch { group: name("g"), member: name(who), max: 1000, ..fetch("t") }
+fn as_member(member_id: &'static str) -> Fetch {
+    Fetch { group: name("g"), member: name(member_id), max: 1000, ..fetch("t") }
 }
 
 #[test]
-fn members_share_the_records_and_each_gets_its_own() {
-    let mut bench = four_ranges();
-    bench.page(as_member("a"));
-    bench.page(as_member("b"));
-    produce_many(&mut bench, 0, 100);
-    let (a, b) = (bench.page(as_member("a")), bench.page(as_member("b")));
+fn members_receive_disjoint_records() {
+    let mut broker = four_ranges();
+    broker.fetch_page(as_member("a"));
+    broker.fetch_page(as_member("b"));
+    produce_many(&mut broker, 0, 100);
+    let (a, b) = (broker.fetch_page(as_member("a")), broker.fetch_page(as_member("b")));
     assert!(!a.values.is_empty() && !b.values.is_empty(), "{} and {}", a.values.len(), b.values.len());
     let mut all: Vec<String> = a.values.iter().chain(&b.values).cloned().collect();
     all.sort_by_key(|value| value.parse::<usize>().unwrap());
     assert_eq!(all, (0..100).map(|n| n.to_string()).collect::<Vec<_>>());
     for page in [&a, &b] {
-        assert_eq!(bench.ask(commit("t", "g", &page.cursor)), Reply::Committed);
+        assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
     }
-    assert_eq!(bench.page(as_member("a")).values, [""; 0]);
-    // One leaves: the other goes on where it was, in everything.
-    assert_eq!(bench.ask(Request::LeaveGroup(member("g", "b"))), Reply::Left);
-    produce_many(&mut bench, 100, 50);
-    assert_eq!(bench.page(as_member("a")).values.len(), 50);
+    assert_eq!(broker.fetch_page(as_member("a")).values, [""; 0]);
+    // When one member leaves, the other resumes all ranges from their committed positions.
+    assert_eq!(broker.call(Request::LeaveGroup(member("g", "b"))), Reply::LeftGroup);
+    produce_many(&mut broker, 100, 50);
+    assert_eq!(broker.fetch_page(as_member("a")).values.len(), 50);
 }
 
 #[test]
-fn a_cursor_moves_nothing_that_changed_hands_since() {
-    let mut bench = four_ranges();
-    bench.page(as_member("a"));
-    produce_many(&mut bench, 0, 100);
-    let everything = bench.page(as_member("a"));
+fn stale_cursor_does_not_commit_reassigned_ranges() {
+    let mut broker = four_ranges();
+    broker.fetch_page(as_member("a"));
+    produce_many(&mut broker, 0, 100);
+    let everything = broker.fetch_page(as_member("a"));
     assert_eq!(everything.values.len(), 100);
-    let b = bench.page(as_member("b"));
+    let b = broker.fetch_page(as_member("b"));
     assert!(!b.values.is_empty());
-    assert_eq!(bench.ask(commit("t", "g", &everything.cursor)), Reply::Committed);
-    assert_eq!(bench.page(as_member("a")).values, [""; 0], "what stayed a's is committed");
-    assert_eq!(bench.page(as_member("b")).values, b.values, "what is b's now is not");
-    assert_eq!(bench.ask(commit("t", "g", &b.cursor)), Reply::Committed);
-    assert_eq!(bench.page(as_member("b")).values, [""; 0]);
+    assert_eq!(broker.call(commit("t", "g", &everything.cursor)), Reply::Committed);
+    assert_eq!(broker.fetch_page(as_member("a")).values, [""; 0], "ranges that a kept are committed");
+    assert_eq!(
+        broker.fetch_page(as_member("b")).values,
+        b.values,
+        "ranges reassigned to b are not committed"
+    );
+    assert_eq!(broker.call(commit("t", "g", &b.cursor)), Reply::Committed);
+    assert_eq!(broker.fetch_page(as_member("b")).values, [""; 0]);
 }
 
 #[test]
-fn silent_members_go_and_waiting_ones_stay() {
-    let mut bench = four_ranges();
-    bench.page(as_member("a"));
-    let waiting = bench.send(Request::Fetch(Fetch { wait_ms: 30_000, ..as_member("b") }));
-    bench.settle();
-    bench.pass(Duration::from_secs(25));
-    assert_eq!(bench.node.gauges().groups, (1, 2));
-    bench.pass(Duration::from_secs(20));
-    assert!(bench.reply(waiting).is_some());
-    assert_eq!(bench.node.gauges().groups, (1, 1), "a was silent for 45 s, b for 15");
-    produce_many(&mut bench, 0, 40);
-    assert_eq!(bench.page(as_member("b")).values.len(), 40);
-    bench.pass(Duration::from_secs(60));
-    assert_eq!(bench.node.gauges().groups, (0, 0));
+fn silent_members_expire_but_long_polling_ones_do_not() {
+    let mut broker = four_ranges();
+    broker.fetch_page(as_member("a"));
+    let waiting = broker.send(Request::Fetch(Fetch { wait_ms: 30_000, ..as_member("b") }));
+    broker.run_to_idle();
+    broker.advance(Duration::from_secs(25));
+    assert_eq!(broker.node.gauges().groups, (1, 2));
+    broker.advance(Duration::from_secs(20));
+    assert!(broker.reply(waiting).is_some());
+    assert_eq!(broker.node.gauges().groups, (1, 1), "a was silent for 45 s, b for 15");
+    produce_many(&mut broker, 0, 40);
+    assert_eq!(broker.fetch_page(as_member("b")).values.len(), 40);
+    broker.advance(Duration::from_secs(60));
+    assert_eq!(broker.node.gauges().groups, (0, 0));
 }
 
 #[test]
-fn a_waiting_member_gets_what_a_leaving_one_had() {
-    let mut bench = four_ranges();
-    bench.page(as_member("a"));
-    bench.page(as_member("b"));
-    produce_many(&mut bench, 0, 60);
-    let b = bench.page(as_member("b"));
-    bench.ask(commit("t", "g", &b.cursor));
-    let waiting = bench.send(Request::Fetch(Fetch { wait_ms: 9000, ..as_member("b") }));
-    bench.settle();
-    assert_eq!(bench.reply(waiting), None);
-    assert_eq!(bench.ask(Request::LeaveGroup(member("g", "a"))), Reply::Left);
-    let Some(Reply::Fetched(fetched)) = bench.reply(waiting) else { panic!("still waiting") };
-    assert_eq!(Page::of(fetched).values.len() + b.values.len(), 60);
+fn long_polling_member_takes_over_from_a_leaving_one() {
+    let mut broker = four_ranges();
+    broker.fetch_page(as_member("a"));
+    broker.fetch_page(as_member("b"));
+    produce_many(&mut broker, 0, 60);
+    let b = broker.fetch_page(as_member("b"));
+    broker.call(commit("t", "g", &b.cursor));
+    let waiting = broker.send(Request::Fetch(Fetch { wait_ms: 9000, ..as_member("b") }));
+    broker.run_to_idle();
+    assert_eq!(broker.reply(waiting), None);
+    assert_eq!(broker.call(Request::LeaveGroup(member("g", "a"))), Reply::LeftGroup);
+    let Some(Reply::Fetched(fetched)) = broker.reply(waiting) else { panic!("still waiting") };
+    assert_eq!(Page::decode(fetched).values.len() + b.values.len(), 60);
 }
 
 #[test]
-fn a_record_wakes_whoever_waits_for_its_range_and_nobody_else_misses_theirs() {
-    let mut bench = four_ranges();
-    for who in ["a", "b", "c", "d"] {
-        bench.page(as_member(who));
+fn record_wakes_only_the_owner_of_its_range() {
+    let mut broker = four_ranges();
+    for member_id in ["a", "b", "c", "d"] {
+        broker.fetch_page(as_member(member_id));
     }
-    let wait = |bench: &mut Bench, who| {
-        let id = bench.send(Request::Fetch(Fetch { wait_ms: 30_000, ..as_member(who) }));
-        bench.settle();
+    let wait = |broker: &mut TestBroker, member_id| {
+        let id = broker.send(Request::Fetch(Fetch { wait_ms: 30_000, ..as_member(member_id) }));
+        broker.run_to_idle();
         id
     };
-    let mut waiting = ["a", "b", "c", "d"].map(|who| (who, wait(&mut bench, who))).to_vec();
-    let mut given = Vec::new();
+    let mut waiting =
+        ["a", "b", "c", "d"].map(|member_id| (member_id, wait(&mut broker, member_id))).to_vec();
+    let mut recipients = Vec::new();
     for n in 0..60 {
-        produce_many(&mut bench, n, 1);
+        produce_many(&mut broker, n, 1);
         let mut woken = 0;
-        for (who, id) in &mut waiting {
-            let Some(reply) = bench.reply(*id) else { continue };
+        for (member_id, id) in &mut waiting {
+            let Some(reply) = broker.reply(*id) else { continue };
             let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
-            let page = Page::of(fetched);
-            assert_eq!(page.values, [n.to_string()], "to {who}");
-            bench.ask(commit("t", "g", &page.cursor));
-            given.push(*who);
+            let page = Page::decode(fetched);
+            assert_eq!(page.values, [n.to_string()], "to {member_id}");
+            broker.call(commit("t", "g", &page.cursor));
+            recipients.push(*member_id);
             woken += 1;
-            *id = wait(&mut bench, who);
+            *id = wait(&mut broker, member_id);
         }
         assert_eq!(woken, 1, "record {n}");
     }
-    given.sort_unstable();
-    given.dedup();
-    assert!(given.len() > 1, "{given:?}");
+    recipients.sort_unstable();
+    recipients.dedup();
+    assert!(recipients.len() > 1, "{recipients:?}");
 }
 
 #[test]
-fn members_keep_their_place_through_splits_and_merges() {
-    let mut bench = four_ranges();
-    for who in ["a", "b", "c"] {
-        bench.page(as_member(who));
+fn members_keep_their_positions_across_splits_and_merges() {
+    let mut broker = four_ranges();
+    for member_id in ["a", "b", "c"] {
+        broker.fetch_page(as_member(member_id));
     }
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     let mut next = 7;
     for round in 0..12 {
-        produce_many(&mut bench, round * 20, 20);
+        produce_many(&mut broker, round * 20, 20);
         match round % 3 {
             0 => {
                 assert_eq!(
-                    bench.ask(split(3)),
+                    broker.call(split(3)),
                     if round == 0 { Reply::Split { left: 7, right: 8 } } else { failed(Reason::Sealed) }
                 );
             }
             1 => {
-                let reply = bench.ask(merge(next, next + 1));
+                let reply = broker.call(merge(next, next + 1));
                 if let Reply::Merged { child } = reply {
-                    let Reply::Split { left, .. } = bench.ask(split(child)) else { panic!() };
+                    let Reply::Split { left, .. } = broker.call(split(child)) else { panic!() };
                     next = left;
                 }
             }
-            _ => bench.restart(),
+            _ => broker.restart(),
         }
-        for who in ["a", "b", "c"] {
-            let page = bench.page(Fetch { max: 9, ..as_member(who) });
-            got.extend(page.values);
-            assert_eq!(bench.ask(commit("t", "g", &page.cursor)), Reply::Committed);
+        for member_id in ["a", "b", "c"] {
+            let page = broker.fetch_page(Fetch { max: 9, ..as_member(member_id) });
+            received.extend(page.values);
+            assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::Committed);
         }
     }
-    // The shares settle only after the three are back: until then two may be given the same record.
+    // Until all three members have rejoined, two of them may receive the same record.
     for _ in 0..40 {
-        for who in ["a", "b", "c"] {
-            let page = bench.page(as_member(who));
-            got.extend(page.values);
-            bench.ask(commit("t", "g", &page.cursor));
+        for member_id in ["a", "b", "c"] {
+            let page = broker.fetch_page(as_member(member_id));
+            received.extend(page.values);
+            broker.call(commit("t", "g", &page.cursor));
         }
     }
-    let mut numbers: Vec<usize> = got.iter().map(|value| value.parse().unwrap()).collect();
+    let mut numbers: Vec<usize> = received.iter().map(|value| value.parse().unwrap()).collect();
     numbers.sort_unstable();
     numbers.dedup();
     assert_eq!(numbers, (0..240).collect::<Vec<_>>(), "nothing is skipped");
-    let group = bench.ask(Request::Admin(Admin::DescribeGroup { topic: name("t"), group: name("g") }));
+    let group =
+        broker.call(Request::Admin(AdminRequest::DescribeGroup { topic: name("t"), group: name("g") }));
     let Reply::Group(info) = group else { panic!("{group:?}") };
     assert_eq!((info.members.len(), info.lag), (3, 0));
 }

@@ -1,38 +1,38 @@
-//! A member's long polls and streams, and everything that can happen to them: each is answered once, or never when
-//! nobody is there to hear it.
+//! Long polls and streams of consumer group members. Each request gets exactly one reply, or none if its
+//! connection closed.
 
-use super::found::two_members;
+use super::regressions::two_members;
 use super::*;
-use crate::event::{StreamAck, Subscribe};
+use crate::api::event::{StreamAck, Subscribe};
 
-impl Bench {
-    /// Sends on a connection of its own.
-    fn on(&mut self, connection: u64, request: Request) -> RequestId {
-        self.next += 1;
-        let id = RequestId { connection: ConnectionId(connection), number: self.next };
-        let session = self.session(&name_of(Permissions { admin: true, ..Permissions::default() }));
+impl TestBroker {
+    /// Sends a request on the given connection and runs the disks.
+    fn send_on(&mut self, connection: u64, request: Request) -> RequestId {
+        self.last_request += 1;
+        let id = RequestId { connection: ConnectionId(connection), number: self.last_request };
+        let session = self.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
         self.step(Event::Request { id, session, request });
-        self.settle();
+        self.run_to_idle();
         id
     }
 
-    fn gone(&mut self, connection: u64) {
-        self.step(Event::Gone(ConnectionId(connection)));
-        self.settle();
+    fn close_connection(&mut self, connection: u64) {
+        self.step(Event::Disconnected(ConnectionId(connection)));
+        self.run_to_idle();
     }
 
-    /// The one answer to a fetch.
+    /// Takes a fetch's reply, asserting that there is exactly one.
     fn only_page(&mut self, id: RequestId) -> Page {
-        let answers = self.replies.iter().filter(|(of, _)| *of == id).count();
-        assert_eq!(answers, 1, "exactly one answer");
+        let replies = self.replies.iter().filter(|(reply_id, _)| *reply_id == id).count();
+        assert_eq!(replies, 1, "exactly one reply");
         match self.reply(id) {
-            Some(Reply::Fetched(fetched)) => Page::of(fetched),
+            Some(Reply::Fetched(fetched)) => Page::decode(fetched),
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn is_answered(&self, id: RequestId) -> bool {
-        self.replies.iter().any(|(of, _)| *of == id)
+    fn has_reply(&self, id: RequestId) -> bool {
+        self.replies.iter().any(|(reply_id, _)| *reply_id == id)
     }
 
     fn members(&self) -> usize {
@@ -40,182 +40,182 @@ impl Bench {
     }
 }
 
-fn waits(who: &'static str) -> Request {
-    Request::Fetch(Fetch { group: name("g"), member: name(who), wait_ms: 9000, ..fetch("t") })
+fn long_poll(member_id: &'static str) -> Request {
+    Request::Fetch(Fetch { group: name("g"), member: name(member_id), wait_ms: 9000, ..fetch("t") })
 }
 
-fn leaves(who: &'static str) -> Request {
-    Request::LeaveGroup(member("g", who))
+fn leave(member_id: &'static str) -> Request {
+    Request::LeaveGroup(member("g", member_id))
 }
 
 fn delete() -> Request {
-    Request::Admin(Admin::DeleteTopic { topic: name("t") })
+    Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })
 }
 
-fn subscribes(who: &'static str) -> Request {
-    Request::Subscribe(Subscribe { who: member("g", who), window: 100, max: 10 })
+fn subscribe(member_id: &'static str) -> Request {
+    Request::Subscribe(Subscribe { consumer: member("g", member_id), window: 100, max: 10 })
 }
 
-/// A topic whose one record is on the disk only, and a member's fetch that waits for the disk.
-fn reading() -> (Bench, RequestId) {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(produce("t", &["0"])), Reply::Stored(1));
-    bench.restart();
-    bench.log.hold_reads = true;
-    let id = bench.on(1, waits("m"));
-    assert!(!bench.is_answered(id));
-    (bench, id)
+/// Sets up a member fetch that is blocked on reading the topic's only record from disk.
+fn fetch_blocked_on_disk() -> (TestBroker, RequestId) {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["0"])), Reply::Stored(1));
+    broker.restart();
+    broker.log.hold_reads = true;
+    let id = broker.send_on(1, long_poll("m"));
+    assert!(!broker.has_reply(id));
+    (broker, id)
 }
 
-impl Bench {
-    fn disk_goes_on(&mut self) {
+impl TestBroker {
+    fn release_reads(&mut self) {
         self.log.hold_reads = false;
-        self.settle();
+        self.run_to_idle();
     }
 }
 
 #[test]
-fn one_member_waits_on_two_connections_and_both_are_answered() {
-    let mut bench = Bench::with_topic();
-    let (first, second) = (bench.on(1, waits("m")), bench.on(2, waits("m")));
-    assert_eq!((bench.node.gauges().parked, bench.members()), (2, 1));
-    bench.on(3, produce("t", &["0"]));
-    assert_eq!(bench.only_page(first), bench.only_page(second));
-    bench.pass(Duration::from_secs(60));
-    assert!(!bench.is_answered(first) && !bench.is_answered(second));
-    assert_eq!((bench.node.gauges().parked, bench.members()), (0, 0));
+fn member_can_long_poll_on_two_connections() {
+    let mut broker = TestBroker::with_topic();
+    let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+    assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (2, 1));
+    broker.send_on(3, produce("t", &["0"]));
+    assert_eq!(broker.only_page(first), broker.only_page(second));
+    broker.advance(Duration::from_secs(60));
+    assert!(!broker.has_reply(first) && !broker.has_reply(second));
+    assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (0, 0));
 }
 
 #[test]
-fn a_connection_that_closes_takes_its_own_long_poll_only() {
-    let mut bench = Bench::with_topic();
-    let (first, second) = (bench.on(1, waits("m")), bench.on(2, waits("m")));
-    bench.gone(1);
-    assert_eq!((bench.node.gauges().parked, bench.members()), (1, 1));
-    bench.on(3, produce("t", &["0"]));
-    assert_eq!(bench.only_page(second).values, ["0"]);
-    assert!(!bench.is_answered(first));
+fn closing_a_connection_cancels_only_its_own_long_poll() {
+    let mut broker = TestBroker::with_topic();
+    let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+    broker.close_connection(1);
+    assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (1, 1));
+    broker.send_on(3, produce("t", &["0"]));
+    assert_eq!(broker.only_page(second).values, ["0"]);
+    assert!(!broker.has_reply(first));
 }
 
 #[test]
-fn whoever_leaves_is_answered_at_once_and_does_not_come_back() {
+fn leaving_completes_long_polls_without_rejoining() {
     for others in [false, true] {
-        let mut bench = Bench::with_topic();
+        let mut broker = TestBroker::with_topic();
         if others {
-            bench.on(4, waits("other"));
+            broker.send_on(4, long_poll("other"));
         }
-        let (first, second) = (bench.on(1, waits("m")), bench.on(2, waits("m")));
-        let left = bench.on(3, leaves("m"));
-        assert_eq!(bench.reply(left), Some(Reply::Left));
-        assert_eq!(bench.only_page(first).values, [""; 0]);
-        assert_eq!(bench.only_page(second).values, [""; 0]);
-        assert_eq!((bench.node.gauges().parked, bench.members()), (others.into(), others.into()));
+        let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+        let left = broker.send_on(3, leave("m"));
+        assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+        assert_eq!(broker.only_page(first).values, [""; 0]);
+        assert_eq!(broker.only_page(second).values, [""; 0]);
+        assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (others.into(), others.into()));
     }
 }
 
 #[test]
-fn a_long_poll_outlives_its_topic_and_hears_of_the_next() {
-    let mut bench = Bench::with_topic();
-    let id = bench.on(1, waits("m"));
-    let deleted = bench.on(2, delete());
-    assert_eq!(bench.reply(deleted), Some(Reply::Done));
-    assert_eq!((bench.is_answered(id), bench.members()), (false, 0));
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    assert_eq!((bench.is_answered(id), bench.members()), (false, 1));
-    bench.on(3, produce("t", &["new"]));
-    assert_eq!(bench.only_page(id).values, ["new"]);
+fn long_poll_survives_topic_recreation() {
+    let mut broker = TestBroker::with_topic();
+    let id = broker.send_on(1, long_poll("m"));
+    let deleted = broker.send_on(2, delete());
+    assert_eq!(broker.reply(deleted), Some(Reply::Done));
+    assert_eq!((broker.has_reply(id), broker.members()), (false, 0));
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!((broker.has_reply(id), broker.members()), (false, 1));
+    broker.send_on(3, produce("t", &["new"]));
+    assert_eq!(broker.only_page(id).values, ["new"]);
 }
 
 #[test]
-fn what_is_read_for_whoever_left_is_answered_and_brings_nobody_back() {
-    let (mut bench, id) = reading();
-    bench.on(2, leaves("m"));
-    assert!(!bench.is_answered(id));
-    bench.disk_goes_on();
-    assert_eq!(bench.only_page(id).values, ["0"]);
-    assert_eq!(bench.members(), 0);
-    // The same when what was read is somebody else's.
-    let (mut bench, id, high) = two_members();
+fn in_flight_read_does_not_rejoin_a_member_that_left() {
+    let (mut broker, id) = fetch_blocked_on_disk();
+    broker.send_on(2, leave("m"));
+    assert!(!broker.has_reply(id));
+    broker.release_reads();
+    assert_eq!(broker.only_page(id).values, ["0"]);
+    assert_eq!(broker.members(), 0);
+    // Repeat with a read that finds only another member's records.
+    let (mut broker, id, high) = two_members();
     let names = ["m0", "m1", "m2", "m3", "m4", "m5", "m6", "m7"];
-    bench.log.hold_reads = true;
-    for who in names.into_iter().filter(|who| *who != high) {
-        bench.on(2, leaves(who));
+    broker.log.hold_reads = true;
+    for member_id in names.into_iter().filter(|member_id| *member_id != high) {
+        broker.send_on(2, leave(member_id));
     }
-    assert_eq!((bench.is_answered(id), bench.members()), (false, 1));
-    bench.disk_goes_on();
-    assert_eq!(bench.only_page(id).values, [""; 0]);
-    assert_eq!((bench.node.gauges().parked, bench.members()), (0, 1));
+    assert_eq!((broker.has_reply(id), broker.members()), (false, 1));
+    broker.release_reads();
+    assert_eq!(broker.only_page(id).values, [""; 0]);
+    assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (0, 1));
 }
 
 #[test]
-fn a_slow_disk_does_not_cost_a_member_its_answer() {
-    let (mut bench, id) = reading();
-    bench.pass(Duration::from_secs(60));
-    assert_eq!((bench.is_answered(id), bench.members()), (false, 0), "taken for gone");
-    bench.disk_goes_on();
-    assert_eq!(bench.only_page(id).values, ["0"]);
+fn member_that_expires_during_a_slow_read_gets_its_reply() {
+    let (mut broker, id) = fetch_blocked_on_disk();
+    broker.advance(Duration::from_secs(60));
+    assert_eq!((broker.has_reply(id), broker.members()), (false, 0), "the member's session expired");
+    broker.release_reads();
+    assert_eq!(broker.only_page(id).values, ["0"]);
 }
 
 #[test]
-fn a_topic_removed_under_a_read_is_answered_once() {
-    let (mut bench, id) = reading();
-    bench.on(2, delete());
-    bench.disk_goes_on();
-    // With the record that was there, or without: the topic is gone either way.
-    assert!(bench.only_page(id).values.len() <= 1);
-    bench.pass(Duration::from_secs(60));
-    assert!(!bench.is_answered(id));
-    assert_eq!((bench.node.gauges().parked, bench.members()), (0, 0));
+fn topic_deleted_during_a_read_gives_one_reply() {
+    let (mut broker, id) = fetch_blocked_on_disk();
+    broker.send_on(2, delete());
+    broker.release_reads();
+    // The reply may or may not contain the record.
+    assert!(broker.only_page(id).values.len() <= 1);
+    broker.advance(Duration::from_secs(60));
+    assert!(!broker.has_reply(id));
+    assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (0, 0));
 }
 
-/// A client whose connection broke subscribed again under its name before the node had heard of the end of the first
-/// connection. That took the member out, whose new stream was left without a share for as long as it was open.
+/// Regression: a client resubscribed before the node saw its old connection close. The close then removed the
+/// member, and the new stream never got an assignment.
 #[test]
-fn a_stream_that_came_back_keeps_its_member_when_the_old_connection_ends() {
-    let mut bench = Bench::with_topic();
-    bench.on(9, waits("other"));
-    bench.on(1, subscribes("m"));
-    bench.on(2, subscribes("m"));
-    bench.gone(1);
-    assert_eq!(bench.members(), 2);
-    let left = bench.on(9, leaves("other"));
-    assert_eq!(bench.reply(left), Some(Reply::Left));
-    bench.on(3, produce("t", &["0"]));
-    assert_eq!(bench.pushes.len(), 1);
-    bench.gone(2);
-    assert_eq!(bench.members(), 0);
+fn resubscribed_member_survives_the_old_connection_closing() {
+    let mut broker = TestBroker::with_topic();
+    broker.send_on(9, long_poll("other"));
+    broker.send_on(1, subscribe("m"));
+    broker.send_on(2, subscribe("m"));
+    broker.close_connection(1);
+    assert_eq!(broker.members(), 2);
+    let left = broker.send_on(9, leave("other"));
+    assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
+    broker.send_on(3, produce("t", &["0"]));
+    assert_eq!(broker.pushes.len(), 1);
+    broker.close_connection(2);
+    assert_eq!(broker.members(), 0);
 }
 
-/// The same for a member that somebody takes out by name while its stream is open.
+/// An explicit leave does not remove a member that has an open stream.
 #[test]
 fn a_member_stays_as_long_as_its_stream_is_open() {
-    let mut bench = Bench::with_topic();
-    bench.on(1, subscribes("m"));
-    bench.on(9, waits("other"));
-    for request in [leaves("m"), leaves("other")] {
-        let left = bench.on(2, request);
-        assert_eq!(bench.reply(left), Some(Reply::Left));
+    let mut broker = TestBroker::with_topic();
+    broker.send_on(1, subscribe("m"));
+    broker.send_on(9, long_poll("other"));
+    for request in [leave("m"), leave("other")] {
+        let left = broker.send_on(2, request);
+        assert_eq!(broker.reply(left), Some(Reply::LeftGroup));
     }
-    assert_eq!(bench.members(), 1);
-    bench.pass(Duration::from_secs(60));
-    bench.on(3, produce("t", &["0"]));
-    assert_eq!(bench.pushes.len(), 1);
+    assert_eq!(broker.members(), 1);
+    broker.advance(Duration::from_secs(60));
+    broker.send_on(3, produce("t", &["0"]));
+    assert_eq!(broker.pushes.len(), 1);
 }
 
 #[test]
-fn an_acknowledgement_on_its_way_is_answered_once_whatever_ends() {
-    for ended in [delete(), leaves("m")] {
-        let mut bench = Bench::with_topic();
-        bench.on(1, subscribes("m"));
-        bench.on(2, produce("t", &["0"]));
-        let cursor = Page::of(bench.pushes.remove(0).1).cursor;
-        let ack = StreamAck { who: member("g", "m"), cursor: Some(cursor), count: 1 };
-        bench.next += 1;
-        let id = RequestId { connection: ConnectionId(1), number: bench.next };
-        let session = bench.session(&name_of(Permissions { admin: true, ..Permissions::default() }));
-        bench.step(Event::Request { id, session, request: Request::StreamAck(ack) });
-        assert!(!bench.is_answered(id), "its positions are on their way");
-        bench.on(3, ended);
-        assert_eq!(bench.replies.iter().filter(|(of, _)| *of == id).count(), 1);
+fn in_flight_ack_gets_one_reply_after_delete_or_leave() {
+    for interruption in [delete(), leave("m")] {
+        let mut broker = TestBroker::with_topic();
+        broker.send_on(1, subscribe("m"));
+        broker.send_on(2, produce("t", &["0"]));
+        let cursor = Page::decode(broker.pushes.remove(0).1).cursor;
+        let ack = StreamAck { consumer: member("g", "m"), cursor: Some(cursor), count: 1 };
+        broker.last_request += 1;
+        let id = RequestId { connection: ConnectionId(1), number: broker.last_request };
+        let session = broker.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
+        broker.step(Event::Request { id, session, request: Request::StreamAck(ack) });
+        assert!(!broker.has_reply(id), "the commit is in flight");
+        broker.send_on(3, interruption);
+        assert_eq!(broker.replies.iter().filter(|(reply_id, _)| *reply_id == id).count(), 1);
     }
 }

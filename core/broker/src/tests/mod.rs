@@ -1,104 +1,107 @@
-//! One node over two disks in memory: what each operation answers, and what survives a restart.
+//! Broker unit tests, and their harness: one node on two in-memory disks.
 
-mod ahead;
+mod auto_split;
 mod cluster;
 mod commit;
+mod corruption;
 mod disk;
 mod fetch;
-mod found;
+mod flush_interval;
 mod groups;
-mod history;
-mod interval;
+mod idempotence;
 mod lag;
-mod left_behind;
-mod life;
 mod members;
-mod once;
-mod orphans;
-mod outcomes;
+mod misbehaving_consumers;
+mod orphan_gc;
 mod policies;
 mod produce;
 mod ranges;
-mod resize;
+mod readahead;
+mod regressions;
 mod retention;
-mod rotten;
+mod round_trip;
 mod scrub;
-mod sequence;
+mod segment_lifecycle;
+mod split_merge_model;
 mod streams;
 mod users;
+mod version_mismatch;
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use metadata::vnode::Command;
 use storage::disk::ErrorKind;
-use types::record::{Record, Walk};
+use types::record::{Record, RecordScanner};
 use types::{Instant, NodeId, WallTime};
 use wire::Reason;
 
-use crate::event::{
-    Admin, Commit, ConnectionId, Event, Fetch, Form, Membership, Produce, Request, RequestId, Volume,
+use crate::api::event::{
+    AdminRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Membership, Produce, Request, RequestId,
+    Volume,
 };
-use crate::{Action, Actions, Config, Fetched, Node, Notice, Permissions, Reply, SeedUser, Session, Stop};
+use crate::{
+    Action, Actions, Config, Fetched, LogEvent, Node, Permissions, Reply, SeedUser, Session, StopReason,
+};
 use disk::Disk;
 
-/// A node, its disks, and what it has said.
-struct Bench {
+/// A node, its disks and its recorded outputs.
+struct TestBroker {
     node: Node,
     config: Config,
     log: Disk,
     raft: Disk,
     now: Instant,
     wall: WallTime,
-    next: u64,
+    last_request: u64,
     replies: Vec<(RequestId, Reply)>,
-    notices: Vec<Notice>,
+    log_events: Vec<LogEvent>,
     pushes: Vec<(RequestId, Fetched)>,
-    ended: Vec<(RequestId, Reason)>,
+    ended_streams: Vec<(RequestId, Reason)>,
     seeded: Vec<String>,
     revoked: Vec<(String, u64)>,
     renewed: Vec<(ConnectionId, Session)>,
     ready: bool,
-    stop: Option<Stop>,
+    stop: Option<StopReason>,
     suspended: bool,
     wake_at: Option<Instant>,
-    /// For other nodes.
+    /// Actions addressed to other nodes.
     outgoing: Vec<Action>,
 }
 
-impl Bench {
-    /// A node that serves.
+impl TestBroker {
+    /// A single node that is ready to serve.
     fn new() -> Self {
         Self::with(|_| {})
     }
 
-    fn with(change: impl FnOnce(&mut Config)) -> Self {
-        let bench = Self::begun(change);
-        assert!(bench.ready, "{:?}", bench.stop);
-        assert!(bench.outgoing.is_empty(), "a node alone has nobody to talk to: {:?}", bench.outgoing);
-        bench
+    fn with(configure: impl FnOnce(&mut Config)) -> Self {
+        let broker = Self::started(configure);
+        assert!(broker.ready, "{:?}", broker.stop);
+        assert!(broker.outgoing.is_empty(), "a single node sent peer messages: {:?}", broker.outgoing);
+        broker
     }
 
-    /// A node that was started.
-    fn begun(change: impl FnOnce(&mut Config)) -> Self {
+    /// Starts a node without requiring it to become ready.
+    fn started(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::new(NodeId(1), 7);
-        config.seed_users = everybody().collect();
-        // Files of a megabyte of zeros each would only cost time here.
+        config.seed_users = test_users().collect();
+        // Preallocating a megabyte per file would only slow the tests.
         config.store.preallocate_bytes = (0, 0);
         config.raft_log.file_bytes = 1024 * 1024;
-        change(&mut config);
-        let mut bench = Self {
+        configure(&mut config);
+        let mut broker = Self {
             node: Node::new(config.clone()),
             config,
             log: Disk::default(),
             raft: Disk::default(),
             now: Instant(1_000_000),
             wall: WallTime(1_700_000_000_000),
-            next: 0,
+            last_request: 0,
             replies: Vec::new(),
-            notices: Vec::new(),
+            log_events: Vec::new(),
             pushes: Vec::new(),
-            ended: Vec::new(),
+            ended_streams: Vec::new(),
             seeded: Vec::new(),
             revoked: Vec::new(),
             renewed: Vec::new(),
@@ -108,26 +111,26 @@ impl Bench {
             wake_at: None,
             outgoing: Vec::new(),
         };
-        bench.step(Event::Start);
-        bench.settle();
-        bench
+        broker.step(Event::Start);
+        broker.run_to_idle();
+        broker
     }
 
-    /// The same with a topic `t`.
+    /// A ready node with a topic `t`.
     fn with_topic() -> Self {
-        let mut bench = Self::new();
-        assert_eq!(bench.ask(create("t")), Reply::Created);
-        bench
+        let mut broker = Self::new();
+        assert_eq!(broker.call(create("t")), Reply::Created);
+        broker
     }
 
-    /// The process ends, whatever was on its way is lost, and another starts over the same directories.
+    /// Restarts the node on the same disks. In-flight jobs and replies are lost.
     fn restart(&mut self) {
-        self.restart_for(0);
-        self.settle();
+        self.restart_and_run_jobs(0);
+        self.run_to_idle();
     }
 
-    /// The same, and the disks do so many jobs.
-    fn restart_for(&mut self, jobs: usize) {
+    /// Restarts the node and runs at most `jobs` disk jobs.
+    fn restart_and_run_jobs(&mut self, jobs: usize) {
         self.log.crash();
         self.raft.crash();
         self.config.seed += 1;
@@ -138,7 +141,7 @@ impl Bench {
         self.run_jobs(jobs);
     }
 
-    /// Lets the disks do so many jobs, fewer when they have nothing to do; gives how many are left.
+    /// Runs at most `jobs` disk jobs and returns the unused budget.
     fn run_jobs(&mut self, mut jobs: usize) -> usize {
         while jobs > 0 {
             let raft = self.raft.run_one().map(|done| Event::Disk(Volume::Raft, done));
@@ -152,7 +155,7 @@ impl Bench {
 
     fn step(&mut self, event: Event) {
         let mut actions = Actions::new();
-        self.node.step(self.now, Event::Wall(self.wall), &mut actions);
+        self.node.step(self.now, Event::WallClock(self.wall), &mut actions);
         self.node.step(self.now, event, &mut actions);
         self.node.flush(&mut actions);
         self.perform(actions);
@@ -168,22 +171,25 @@ impl Bench {
                 Action::Ready => self.ready = true,
                 Action::Suspended => self.suspended = true,
                 Action::Stop(stop) => self.stop = Some(stop),
-                Action::Notice(notice) => self.notices.push(notice),
+                Action::Log(log_event) => self.log_events.push(log_event),
                 Action::Push { stream, fetched } => self.pushes.push((stream, fetched)),
-                Action::StreamEnded { stream, reason } => self.ended.push((stream, reason)),
-                Action::Seeded { user } => self.seeded.push(user.to_string()),
-                Action::Renewed { connection, session } => self.renewed.push((connection, session)),
-                Action::Revoked { user, revision } => self.revoked.push((user.to_string(), revision)),
-                Action::Left => {}
-                Action::Say { .. } | Action::Ask { .. } | Action::Answer { .. } | Action::Peers(_) => {
+                Action::StreamEnded { stream, reason } => self.ended_streams.push((stream, reason)),
+                Action::UserSeeded { user } => self.seeded.push(user.to_string()),
+                Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
+                Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),
+                Action::HandoffComplete => {}
+                Action::Send { .. }
+                | Action::SendRequest { .. }
+                | Action::SendResponse { .. }
+                | Action::SetPeers(_) => {
                     self.outgoing.push(action);
                 }
             }
         }
     }
 
-    /// Lets the disks work until they have nothing to do.
-    fn settle(&mut self) {
+    /// Runs both disks until they are idle.
+    fn run_to_idle(&mut self) {
         loop {
             if let Some(completion) = self.raft.run_one() {
                 self.step(Event::Disk(Volume::Raft, completion));
@@ -195,102 +201,102 @@ impl Bench {
         }
     }
 
-    /// Time passes; every timer that is due fires.
-    fn pass(&mut self, time: Duration) {
+    /// Advances the clock and fires every due timer.
+    fn advance(&mut self, time: Duration) {
         let until = self.now.plus(time);
         while let Some(at) = self.wake_at
             && at <= until
         {
             self.now = self.now.max(at);
             self.step(Event::Timer);
-            self.settle();
+            self.run_to_idle();
         }
         self.now = until;
     }
 
     /// Sends without waiting.
     fn send_as(&mut self, permissions: Permissions, request: Request) -> RequestId {
-        self.next += 1;
-        let id = RequestId { connection: ConnectionId(1), number: self.next };
-        let session = self.session(&name_of(permissions));
+        self.last_request += 1;
+        let id = RequestId { connection: ConnectionId(1), number: self.last_request };
+        let session = self.session(&user_with(permissions));
         self.step(Event::Request { id, session, request });
         id
     }
 
-    /// Sends as a part of a burst, which ends with the next step.
-    fn gather(&mut self, request: Request) -> RequestId {
-        self.next += 1;
-        let id = RequestId { connection: ConnectionId(1), number: self.next };
-        let session = self.session(&name_of(Permissions { admin: true, ..Permissions::default() }));
+    /// Sends a request as part of an event batch, which the next step flushes.
+    fn send_without_flush(&mut self, request: Request) -> RequestId {
+        self.last_request += 1;
+        let id = RequestId { connection: ConnectionId(1), number: self.last_request };
+        let session = self.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
         let mut actions = Actions::new();
         self.node.step(self.now, Event::Request { id, session, request }, &mut actions);
         self.perform(actions);
         id
     }
 
-    /// Of the user as it is now; of nobody when the node does not know it yet.
+    /// A session at the user's current revision, or an invalid one if the node does not know the user yet.
     fn session(&self, user: &str) -> Session {
-        self.node.core.session_of(user).unwrap_or(Session { user: user.into(), revision: 0 })
+        self.node.ctx.session_of(user).unwrap_or(Session { user: user.into(), revision: 0 })
     }
 
     fn send(&mut self, request: Request) -> RequestId {
         self.send_as(Permissions { admin: true, ..Permissions::default() }, request)
     }
 
-    /// The reply, once there is one.
+    /// Takes the reply to `id`, if it has arrived.
     fn reply(&mut self, id: RequestId) -> Option<Reply> {
-        let at = self.replies.iter().position(|(of, _)| *of == id)?;
+        let at = self.replies.iter().position(|(reply_id, _)| *reply_id == id)?;
         Some(self.replies.remove(at).1)
     }
 
-    /// Sends, lets the disks work, and takes the reply.
-    fn ask(&mut self, request: Request) -> Reply {
+    /// Sends a request as an admin, runs the disks and returns the reply.
+    fn call(&mut self, request: Request) -> Reply {
         let id = self.send(request);
-        self.settle();
-        self.reply(id).expect("answered once the disks are done")
+        self.run_to_idle();
+        self.reply(id).expect("the reply arrives once the disks are idle")
     }
 
-    /// Sends in a session, lets the disks work, and takes the reply.
-    fn ask_in(&mut self, session: &Session, request: Request) -> Reply {
-        self.next += 1;
-        let id = RequestId { connection: ConnectionId(1), number: self.next };
+    /// Sends a request in `session`, runs the disks and returns the reply.
+    fn call_in_session(&mut self, session: &Session, request: Request) -> Reply {
+        self.last_request += 1;
+        let id = RequestId { connection: ConnectionId(1), number: self.last_request };
         self.step(Event::Request { id, session: session.clone(), request });
-        self.settle();
-        self.reply(id).expect("answered once the disks are done")
+        self.run_to_idle();
+        self.reply(id).expect("the reply arrives once the disks are idle")
     }
 
-    fn ask_as(&mut self, permissions: Permissions, request: Request) -> Reply {
+    fn call_as(&mut self, permissions: Permissions, request: Request) -> Reply {
         let id = self.send_as(permissions, request);
-        self.settle();
-        self.reply(id).expect("answered once the disks are done")
+        self.run_to_idle();
+        self.reply(id).expect("the reply arrives once the disks are idle")
     }
 
-    /// Decides something that no client can ask for yet.
-    fn decide(&mut self, command: &Command) {
-        self.node.core.propose_unheard(command);
-        let actions = std::mem::take(&mut self.node.core.out);
+    /// Commits a metadata command directly, without a client request.
+    fn apply_command(&mut self, command: &Command) {
+        self.node.ctx.propose_untracked(command);
+        let actions = std::mem::take(&mut self.node.ctx.out);
         self.perform(actions);
-        self.settle();
+        self.run_to_idle();
     }
 
-    /// Has a copy taken out of service, as its store would do itself.
-    fn latch(&mut self, segment: types::SegmentId, reason: storage::store::FailReason) {
-        let latch = storage::store::Request::Latch { segment, reason };
-        let nobody = crate::node::Owner::Heal { step: u64::MAX, bulk: false };
-        self.node.core.ask(nobody, latch);
+    /// Quarantines a replica, as the store would after a failure.
+    fn quarantine(&mut self, segment: types::SegmentId, reason: storage::store::FailReason) {
+        let quarantine = storage::store::Request::Quarantine { segment, reason };
+        let no_waiter = crate::node::StoreWaiter::Repair { step: u64::MAX, bulk: false };
+        self.node.ctx.submit_to_store(no_waiter, quarantine);
         self.step(Event::Timer);
-        self.settle();
+        self.run_to_idle();
     }
 
-    fn page(&mut self, request: Fetch) -> Page {
-        match self.ask(Request::Fetch(request)) {
-            Reply::Fetched(fetched) => Page::of(fetched),
+    fn fetch_page(&mut self, request: Fetch) -> Page {
+        match self.call(Request::Fetch(request)) {
+            Reply::Fetched(fetched) => Page::decode(fetched),
             reply => panic!("{reply:?}"),
         }
     }
 }
 
-/// A fetch's answer with its values taken out.
+/// A fetch reply with its record values decoded.
 #[derive(Debug, PartialEq, Eq)]
 struct Page {
     values: Vec<String>,
@@ -298,10 +304,10 @@ struct Page {
 }
 
 impl Page {
-    fn of(fetched: Fetched) -> Self {
-        let joined: Vec<u8> = fetched.runs.iter().flat_map(|run| run.records.to_vec()).collect();
+    fn decode(fetched: Fetched) -> Self {
+        let joined: Vec<u8> = fetched.slices.iter().flat_map(|slice| slice.records.to_vec()).collect();
         let mut reader = types::codec::Reader::new(joined.clone().into());
-        let values: Vec<String> = Walk::new(&joined)
+        let values: Vec<String> = RecordScanner::new(&joined)
             .map(|_| Record::decode(&mut reader).unwrap())
             .map(|record| String::from_utf8(record.value.to_vec()).unwrap())
             .collect();
@@ -310,20 +316,20 @@ impl Page {
     }
 }
 
-/// One user for each set of permissions, named by it.
-fn everybody() -> impl Iterator<Item = SeedUser> {
+/// One user for each combination of permissions.
+fn test_users() -> impl Iterator<Item = SeedUser> {
     let each = [false, true];
     each.into_iter().flat_map(move |admin| {
         each.into_iter().flat_map(move |produce| {
             each.into_iter().map(move |consume| {
                 let permissions = Permissions { admin, produce, consume };
-                SeedUser { name: name_of(permissions).into(), hash: "$test$".into(), permissions }
+                SeedUser { name: user_with(permissions).into(), hash: "$test$".into(), permissions }
             })
         })
     })
 }
 
-fn name_of(Permissions { admin, produce, consume }: Permissions) -> String {
+fn user_with(Permissions { admin, produce, consume }: Permissions) -> String {
     format!("admin-{admin}-produce-{produce}-consume-{consume}")
 }
 
@@ -353,7 +359,7 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
         records,
         count: u32::try_from(values.len()).unwrap(),
         crc,
-        stamp: None,
+        sequence: None,
     })
 }
 
@@ -373,16 +379,16 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
         records,
         count,
         crc,
-        stamp: None,
+        sequence: None,
     })
 }
 
 fn split(range: u64) -> Request {
-    Request::Admin(Admin::SplitRange { topic: name("t"), range })
+    Request::Admin(AdminRequest::SplitRange { topic: name("t"), range })
 }
 
 fn merge(a: u64, b: u64) -> Request {
-    Request::Admin(Admin::MergeRanges { topic: name("t"), a, b })
+    Request::Admin(AdminRequest::MergeRanges { topic: name("t"), a, b })
 }
 
 fn member(group: &'static str, member: &'static str) -> Membership {
@@ -397,7 +403,7 @@ fn fetch(topic: &'static str) -> Fetch {
         member: None,
         max: 0,
         wait_ms: 0,
-        form: Form::Records,
+        format: FetchFormat::Records,
     }
 }
 
@@ -405,4 +411,4 @@ fn commit(topic: &'static str, group: &'static str, cursor: &Bytes) -> Request {
     Request::Commit(Commit { topic: name(topic), group: name(group), cursor: Some(cursor.clone()) })
 }
 
-const NOBODY: Permissions = Permissions { admin: false, produce: false, consume: false };
+const NO_PERMISSIONS: Permissions = Permissions { admin: false, produce: false, consume: false };

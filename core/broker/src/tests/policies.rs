@@ -1,101 +1,101 @@
-//! Storage policies: who may define and bind them, what is refused, what is told of them.
+//! Storage policies: defining, binding, validation, permissions and effective settings.
 
 use metadata::cluster::{Policy, Setting};
 
 use super::*;
-use crate::action::{Effective, Source, TopicPolicy};
-use crate::event::Policies;
+use crate::api::action::{EffectiveSetting, SettingSource, TopicPolicy};
+use crate::api::event::PolicyRequest;
 
-fn policies(request: Policies) -> Request {
+fn policies(request: PolicyRequest) -> Request {
     Request::Policies(request)
 }
 
-pub(super) fn define(named: &'static str, policy: Policy) -> Request {
-    policies(Policies::Define { name: name(named).unwrap(), policy })
+pub(super) fn define(policy_name: &'static str, policy: Policy) -> Request {
+    policies(PolicyRequest::Define { name: name(policy_name).unwrap(), policy })
 }
 
-pub(super) fn bind(topic: &'static str, named: Option<&'static str>) -> Request {
-    policies(Policies::Bind { topic: name(topic), name: named.and_then(name) })
+pub(super) fn bind(topic: &'static str, policy_name: Option<&'static str>) -> Request {
+    policies(PolicyRequest::Bind { topic: name(topic), name: policy_name.and_then(name) })
 }
 
-fn delete(named: &'static str, force: bool) -> Request {
-    policies(Policies::Delete { name: name(named).unwrap(), force })
+fn delete(policy_name: &'static str, force: bool) -> Request {
+    policies(PolicyRequest::Delete { name: name(policy_name).unwrap(), force })
 }
 
-fn get(bench: &mut Bench, topic: &'static str) -> TopicPolicy {
-    match bench.ask(policies(Policies::Get { topic: name(topic) })) {
+fn get(broker: &mut TestBroker, topic: &'static str) -> TopicPolicy {
+    match broker.call(policies(PolicyRequest::Get { topic: name(topic) })) {
         Reply::Policy(policy) => *policy,
         reply => panic!("{reply:?}"),
     }
 }
 
-fn of<T>(value: Option<T>, source: Source) -> Effective<T> {
-    Effective { value, source }
+fn effective<T>(value: Option<T>, source: SettingSource) -> EffectiveSetting<T> {
+    EffectiveSetting { value, source }
 }
 
 #[test]
-fn a_topic_is_bound_to_what_is_defined_and_shows_it() {
-    let mut bench = Bench::with(|config| {
+fn bound_policy_determines_the_effective_settings() {
+    let mut broker = TestBroker::with(|config| {
         config.retention.bytes_max = Some(7);
         config.placement.spread_by = Some("zone".into());
     });
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    let plain = get(&mut bench, "t");
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    let plain = get(&mut broker, "t");
     assert_eq!((plain.name, plain.is_defined), (None, false));
-    assert_eq!(plain.age_ms_max, of(None, Source::Default));
-    assert_eq!(plain.bytes_max, of(Some(7), Source::Default));
-    assert_eq!(plain.spread_by, of(Some("zone".into()), Source::Default));
+    assert_eq!(plain.age_ms_max, effective(None, SettingSource::Default));
+    assert_eq!(plain.bytes_max, effective(Some(7), SettingSource::Default));
+    assert_eq!(plain.spread_by, effective(Some("zone".into()), SettingSource::Default));
 
-    assert_eq!(bench.ask(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
-    assert_eq!(bench.ask(bind("t", Some(""))), failed(Reason::NoSuchPolicy));
-    assert_eq!(bench.ask(bind("u", None)), failed(Reason::NoSuchTopic));
+    assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
+    assert_eq!(broker.call(bind("t", Some(""))), failed(Reason::NoSuchPolicy));
+    assert_eq!(broker.call(bind("u", None)), failed(Reason::NoSuchTopic));
     let policy = Policy {
         age_ms_max: Setting::Value(5),
         bytes_max: Setting::Off,
         spread_by: Setting::Value("rack".into()),
         ..Policy::default()
     };
-    assert_eq!(bench.ask(define("p", policy.clone())), Reply::Done);
-    assert_eq!(bench.ask(bind("t", Some("p"))), Reply::Done);
-    bench.restart();
-    let bound = get(&mut bench, "t");
+    assert_eq!(broker.call(define("p", policy.clone())), Reply::Done);
+    assert_eq!(broker.call(bind("t", Some("p"))), Reply::Done);
+    broker.restart();
+    let bound = get(&mut broker, "t");
     assert_eq!((bound.name.as_deref(), bound.is_defined), (Some("p"), true));
-    assert_eq!(bound.age_ms_max, of(Some(5), Source::Policy));
-    assert_eq!(bound.bytes_max, of(None, Source::Policy));
-    assert_eq!(bound.unread_age_ms_max, of(None, Source::Default));
-    assert_eq!(bound.spread_by, of(Some("rack".into()), Source::Policy));
-    assert_eq!(bench.ask(policies(Policies::List)), Reply::Policies(vec![("p".to_owned(), policy)]));
+    assert_eq!(bound.age_ms_max, effective(Some(5), SettingSource::Policy));
+    assert_eq!(bound.bytes_max, effective(None, SettingSource::Policy));
+    assert_eq!(bound.unread_age_ms_max, effective(None, SettingSource::Default));
+    assert_eq!(bound.spread_by, effective(Some("rack".into()), SettingSource::Policy));
+    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(vec![("p".to_owned(), policy)]));
 
-    assert_eq!(bench.ask(delete("q", true)), failed(Reason::NoSuchPolicy));
-    assert_eq!(bench.ask(delete("p", false)), failed(Reason::PolicyInUse));
-    assert_eq!(bench.ask(delete("p", true)), Reply::Done);
-    let left = get(&mut bench, "t");
-    assert_eq!((left.name.as_deref(), left.is_defined), (Some("p"), false));
-    assert_eq!(left.bytes_max, of(None, Source::Undefined), "it keeps everything");
-    assert_eq!(bench.ask(bind("t", None)), Reply::Done);
-    assert_eq!(get(&mut bench, "t").bytes_max, of(Some(7), Source::Default));
-    assert_eq!(bench.ask(define("p", Policy::default())), Reply::Done);
-    assert_eq!(bench.ask(delete("p", false)), Reply::Done, "nobody points at it");
+    assert_eq!(broker.call(delete("q", true)), failed(Reason::NoSuchPolicy));
+    assert_eq!(broker.call(delete("p", false)), failed(Reason::PolicyInUse));
+    assert_eq!(broker.call(delete("p", true)), Reply::Done);
+    let dangling = get(&mut broker, "t");
+    assert_eq!((dangling.name.as_deref(), dangling.is_defined), (Some("p"), false));
+    assert_eq!(dangling.bytes_max, effective(None, SettingSource::Undefined), "it keeps everything");
+    assert_eq!(broker.call(bind("t", None)), Reply::Done);
+    assert_eq!(get(&mut broker, "t").bytes_max, effective(Some(7), SettingSource::Default));
+    assert_eq!(broker.call(define("p", Policy::default())), Reply::Done);
+    assert_eq!(broker.call(delete("p", false)), Reply::Done, "no topic is bound to it");
 }
 
 #[test]
-fn what_is_no_policy_is_refused_before_anything_is_proposed() {
-    let mut bench = Bench::with_topic();
-    let before = bench.node.core.meta.cluster().applied();
-    let endless = Policy { read_age_ms_max: Setting::Value(0), ..Policy::default() };
-    let nowhere = Policy { spread_by: Setting::Value("".into()), ..Policy::default() };
-    for request in [define("p", endless), define("p", nowhere), define("", Policy::default())] {
-        assert_eq!(bench.ask(request), failed(Reason::InvalidPolicy));
+fn invalid_or_unauthorized_requests_propose_nothing() {
+    let mut broker = TestBroker::with_topic();
+    let before = broker.node.ctx.meta.cluster().applied();
+    let zero_read_age = Policy { read_age_ms_max: Setting::Value(0), ..Policy::default() };
+    let empty_attribute = Policy { spread_by: Setting::Value("".into()), ..Policy::default() };
+    for request in [define("p", zero_read_age), define("p", empty_attribute), define("", Policy::default())] {
+        assert_eq!(broker.call(request), failed(Reason::InvalidPolicy));
     }
     for request in [
         define("p", Policy::default()),
         delete("p", true),
         bind("t", None),
-        policies(Policies::Get { topic: name("t") }),
-        policies(Policies::List),
+        policies(PolicyRequest::Get { topic: name("t") }),
+        policies(PolicyRequest::List),
     ] {
-        assert_eq!(bench.ask_as(NOBODY, request), failed(Reason::PermissionDenied));
+        assert_eq!(broker.call_as(NO_PERMISSIONS, request), failed(Reason::PermissionDenied));
     }
-    assert_eq!(bench.node.core.meta.cluster().applied(), before);
-    assert_eq!(bench.ask(policies(Policies::List)), Reply::Policies(Vec::new()));
+    assert_eq!(broker.node.ctx.meta.cluster().applied(), before);
+    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(Vec::new()));
 }

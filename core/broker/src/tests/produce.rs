@@ -1,211 +1,222 @@
-//! What `produce` and `create_topic` answer.
+//! Replies to `produce` and `create_topic`.
 
 use types::limits;
 
 use super::*;
-use crate::Cause;
+use crate::SealCause;
 
 #[test]
-fn an_answer_comes_only_after_the_sync() {
-    let mut bench = Bench::with_topic();
-    let id = bench.send(produce("t", &["a", "b"]));
-    assert_eq!(bench.reply(id), None);
-    bench.settle();
-    assert_eq!(bench.reply(id), Some(Reply::Stored(2)));
-    let id = bench.send(produce("t", &["c"]));
-    assert_eq!(bench.reply(id), None, "the segment is open now, and still nothing is promised");
-    bench.settle();
-    assert_eq!(bench.reply(id), Some(Reply::Stored(1)));
+fn produce_is_acked_only_after_fsync() {
+    let mut broker = TestBroker::with_topic();
+    let id = broker.send(produce("t", &["a", "b"]));
+    assert_eq!(broker.reply(id), None);
+    broker.run_to_idle();
+    assert_eq!(broker.reply(id), Some(Reply::Stored(2)));
+    let id = broker.send(produce("t", &["c"]));
+    assert_eq!(broker.reply(id), None, "an open segment also waits for the fsync");
+    broker.run_to_idle();
+    assert_eq!(broker.reply(id), Some(Reply::Stored(1)));
 }
 
 #[test]
-fn requests_that_meet_a_segment_on_its_way_keep_their_order() {
-    let mut bench = Bench::with_topic();
-    let ids: Vec<_> = ["a", "b", "c"].map(|value| bench.send(produce("t", &[value]))).into();
-    bench.settle();
+fn requests_keep_their_order_while_a_segment_opens() {
+    let mut broker = TestBroker::with_topic();
+    let ids: Vec<_> = ["a", "b", "c"].map(|value| broker.send(produce("t", &[value]))).into();
+    broker.run_to_idle();
     for id in ids {
-        assert_eq!(bench.reply(id), Some(Reply::Stored(1)));
+        assert_eq!(broker.reply(id), Some(Reply::Stored(1)));
     }
-    assert_eq!(bench.page(fetch("t")).values, ["a", "b", "c"]);
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
 }
 
 #[test]
 fn nothing_is_created_by_producing() {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(produce("unknown", &["a"])), failed(Reason::NoSuchTopic));
-    assert_eq!(bench.ask(produce("unknown", &[])), failed(Reason::NoSuchTopic));
-    assert_eq!(bench.ask(produce("no/name", &["a"])), failed(Reason::NoSuchTopic));
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("unknown", &["a"])), failed(Reason::NoSuchTopic));
+    assert_eq!(broker.call(produce("unknown", &[])), failed(Reason::NoSuchTopic));
+    assert_eq!(broker.call(produce("no/name", &["a"])), failed(Reason::NoSuchTopic));
     let mut nameless = produce("t", &["a"]);
     let Request::Produce(request) = &mut nameless else { unreachable!() };
     request.topic = None;
-    assert_eq!(bench.ask(nameless), failed(Reason::NoSuchTopic));
-    assert_eq!(bench.ask(produce("t", &[])), Reply::Stored(0));
-    assert!(!bench.log.has_file(".log"), "no record, no segment");
+    assert_eq!(broker.call(nameless), failed(Reason::NoSuchTopic));
+    assert_eq!(broker.call(produce("t", &[])), Reply::Stored(0));
+    assert!(!broker.log.has_file(".log"), "no record, no segment");
 }
 
 #[test]
-fn permissions_are_asked_first() {
-    let mut bench = Bench::with_topic();
-    let consumer = Permissions { consume: true, ..NOBODY };
-    for permissions in [NOBODY, consumer] {
-        assert_eq!(bench.ask_as(permissions, produce("unknown", &["a"])), failed(Reason::PermissionDenied));
-        assert_eq!(bench.ask_as(permissions, create("no/name")), failed(Reason::PermissionDenied));
+fn permissions_are_checked_first() {
+    let mut broker = TestBroker::with_topic();
+    let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
+    for permissions in [NO_PERMISSIONS, consumer] {
+        assert_eq!(broker.call_as(permissions, produce("unknown", &["a"])), failed(Reason::PermissionDenied));
+        assert_eq!(broker.call_as(permissions, create("no/name")), failed(Reason::PermissionDenied));
     }
-    let producer = Permissions { produce: true, ..NOBODY };
-    assert_eq!(bench.ask_as(producer, produce("t", &["a"])), Reply::Stored(1));
+    let producer = Permissions { produce: true, ..NO_PERMISSIONS };
+    assert_eq!(broker.call_as(producer, produce("t", &["a"])), Reply::Stored(1));
 }
 
 #[test]
 fn topics_have_valid_names_and_exist_once() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.ask(create("no/name")), failed(Reason::InvalidTopicName));
+    let mut broker = TestBroker::new();
+    assert_eq!(broker.call(create("no/name")), failed(Reason::InvalidTopicName));
     assert_eq!(
-        bench.ask(Request::CreateTopic { topic: None, keyspace_bits: 16 }),
+        broker.call(Request::CreateTopic { topic: None, keyspace_bits: 16 }),
         failed(Reason::InvalidTopicName)
     );
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    assert_eq!(bench.ask(create("t")), failed(Reason::AlreadyExists));
-    // Any width is accepted: existing clients send what they like.
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), failed(Reason::AlreadyExists));
+    // Any keyspace width is accepted, because existing clients send arbitrary values.
     let odd = |topic, keyspace_bits| Request::CreateTopic { topic: name(topic), keyspace_bits };
-    assert_eq!(bench.ask(odd("zero", 0)), Reply::Created);
-    assert_eq!(bench.ask(odd("huge", 255)), Reply::Created);
+    assert_eq!(broker.call(odd("zero", 0)), Reply::Created);
+    assert_eq!(broker.call(odd("huge", 255)), Reply::Created);
 }
 
 #[test]
-fn a_sealed_topic_takes_nothing_and_stays_readable() {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
-    let topic = bench.node.topic(&Bytes::from_static(b"t")).unwrap();
-    bench.decide(&Command::SealTopic { topic });
-    assert_eq!(bench.ask(produce("t", &["b"])), failed(Reason::Unroutable));
-    assert_eq!(bench.ask(produce("t", &[])), Reply::Stored(0));
-    assert_eq!(bench.page(fetch("t")).values, ["a"]);
+fn sealed_topic_is_read_only() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let topic = broker.node.topic(&Bytes::from_static(b"t")).unwrap();
+    broker.apply_command(&Command::SealTopic { topic });
+    assert_eq!(broker.call(produce("t", &["b"])), failed(Reason::Unroutable));
+    assert_eq!(broker.call(produce("t", &[])), Reply::Stored(0));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
 }
 
 #[test]
-fn too_much_in_flight_is_refused_and_the_rest_is_served() {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(produce("t", &["first"])), Reply::Stored(1));
-    let ids: Vec<_> = (0..limits::PRODUCES_IN_FLIGHT_MAX).map(|_| bench.send(produce("t", &["x"]))).collect();
-    let extra = bench.send(produce("t", &["one too many"]));
-    assert_eq!(bench.reply(extra), Some(failed(Reason::Overloaded)));
-    bench.settle();
-    assert_eq!(bench.replies.len(), ids.len());
-    assert!(bench.replies.iter().all(|(_, reply)| *reply == Reply::Stored(1)));
-    bench.replies.clear();
-    assert_eq!(bench.ask(produce("t", &["y"])), Reply::Stored(1));
+fn produce_over_the_in_flight_limit_is_refused() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["first"])), Reply::Stored(1));
+    let ids: Vec<_> =
+        (0..limits::PRODUCES_IN_FLIGHT_MAX).map(|_| broker.send(produce("t", &["x"]))).collect();
+    let extra = broker.send(produce("t", &["one too many"]));
+    assert_eq!(broker.reply(extra), Some(failed(Reason::Overloaded)));
+    broker.run_to_idle();
+    assert_eq!(broker.replies.len(), ids.len());
+    assert!(broker.replies.iter().all(|(_, reply)| *reply == Reply::Stored(1)));
+    broker.replies.clear();
+    assert_eq!(broker.call(produce("t", &["y"])), Reply::Stored(1));
 }
 
 #[test]
-fn a_full_disk_is_answered_and_the_range_goes_on_in_a_new_segment() {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
-    bench.log.fail_writes = Some(ErrorKind::Full);
-    let ids: Vec<_> = ["b", "c"].map(|value| bench.send(produce("t", &[value]))).into();
-    bench.settle();
+fn full_disk_fails_produces_then_rolls_to_a_new_segment() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    broker.log.fail_writes = Some(ErrorKind::Full);
+    let ids: Vec<_> = ["b", "c"].map(|value| broker.send(produce("t", &[value]))).into();
+    broker.run_to_idle();
     for id in ids {
-        assert_eq!(bench.reply(id), Some(failed(Reason::Storage)));
+        assert_eq!(broker.reply(id), Some(failed(Reason::Storage)));
     }
-    assert_eq!(bench.ask(produce("t", &["d"])), failed(Reason::Storage));
-    assert_eq!(bench.page(fetch("t")).values, ["a"], "what was acknowledged is readable meanwhile");
-    bench.log.fail_writes = None;
-    bench.pass(Duration::from_secs(2));
-    assert_eq!(bench.ask(produce("t", &["e"])), Reply::Stored(1));
-    let values = bench.page(fetch("t")).values;
+    assert_eq!(broker.call(produce("t", &["d"])), failed(Reason::Storage));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a"], "what was acknowledged is readable meanwhile");
+    broker.log.fail_writes = None;
+    broker.advance(Duration::from_secs(2));
+    assert_eq!(broker.call(produce("t", &["e"])), Reply::Stored(1));
+    let values = broker.fetch_page(fetch("t")).values;
     assert!(values.first().unwrap() == "a" && values.last().unwrap() == "e", "{values:?}");
-    let ended = |notice: &Notice| matches!(notice, Notice::SegmentSealed { cause: Cause::Failure, .. });
-    assert_eq!(bench.notices.iter().filter(|notice| ended(notice)).count(), 1, "{:?}", bench.notices);
-    bench.restart();
-    assert_eq!(bench.page(fetch("t")).values, values);
+    let is_failure_seal =
+        |log_event: &LogEvent| matches!(log_event, LogEvent::SegmentSealed { cause: SealCause::Failure, .. });
+    assert_eq!(
+        broker.log_events.iter().filter(|log_event| is_failure_seal(log_event)).count(),
+        1,
+        "{:?}",
+        broker.log_events
+    );
+    broker.restart();
+    assert_eq!(broker.fetch_page(fetch("t")).values, values);
 }
 
 #[test]
-fn a_copy_that_cannot_be_made_is_answered_and_made_later() {
-    let mut bench = Bench::with_topic();
-    bench.log.fail_writes = Some(ErrorKind::Full);
-    assert_eq!(bench.ask(produce("t", &["a"])), failed(Reason::Storage));
-    assert_eq!(bench.ask(produce("t", &["b"])), failed(Reason::Storage));
-    assert_eq!(bench.page(fetch("t")).values, [""; 0]);
-    bench.log.fail_writes = None;
-    bench.pass(Duration::from_secs(2));
-    assert_eq!(bench.ask(produce("t", &["c"])), Reply::Stored(1));
-    assert_eq!(bench.page(fetch("t")).values, ["c"]);
+fn failed_replica_create_is_reported_and_retried() {
+    let mut broker = TestBroker::with_topic();
+    broker.log.fail_writes = Some(ErrorKind::Full);
+    assert_eq!(broker.call(produce("t", &["a"])), failed(Reason::Storage));
+    assert_eq!(broker.call(produce("t", &["b"])), failed(Reason::Storage));
+    assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
+    broker.log.fail_writes = None;
+    broker.advance(Duration::from_secs(2));
+    assert_eq!(broker.call(produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["c"]);
 }
 
 #[test]
-fn without_metadata_no_segment_opens_and_open_ones_go_on() {
-    let mut bench = Bench::with_topic();
-    assert_eq!(bench.ask(create("new")), Reply::Created);
-    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
-    bench.raft.fail_writes = Some(ErrorKind::Io);
-    let reply = bench.ask(create("other"));
+fn metadata_failure_blocks_only_new_segments() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(create("new")), Reply::Created);
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    broker.raft.fail_writes = Some(ErrorKind::Io);
+    let reply = broker.call(create("other"));
     assert_eq!(reply, failed(Reason::Timeout), "the entry may have reached the disk");
-    assert_eq!(bench.ask(create("third")), failed(Reason::Unavailable));
-    assert_eq!(bench.ask(produce("new", &["a"])), failed(Reason::Unavailable));
-    assert_eq!(bench.ask(produce("t", &["b"])), Reply::Stored(1));
-    assert_eq!(bench.page(fetch("t")).values, ["a", "b"]);
-    assert!(bench.notices.iter().any(|notice| matches!(notice, Notice::MetadataStopped { .. })));
+    assert_eq!(broker.call(create("third")), failed(Reason::Unavailable));
+    assert_eq!(broker.call(produce("new", &["a"])), failed(Reason::Unavailable));
+    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
+    assert!(broker.log_events.iter().any(|log_event| matches!(log_event, LogEvent::MetadataStopped { .. })));
 }
 
 #[test]
-fn the_time_of_a_range_never_goes_back() {
-    let mut bench = Bench::with_topic();
-    let times = |bench: &mut Bench| bench.node.ranges.first_key_value().unwrap().1.appended_at;
-    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
-    let before = times(&mut bench);
-    bench.wall = WallTime(bench.wall.0 - 60_000);
-    assert_eq!(bench.ask(produce("t", &["b"])), Reply::Stored(1));
-    assert_eq!(times(&mut bench), before);
-    bench.restart();
-    assert_eq!(bench.ask(produce("t", &["c"])), Reply::Stored(1));
-    assert!(times(&mut bench) >= before);
+fn append_time_is_monotonic() {
+    let mut broker = TestBroker::with_topic();
+    let times = |broker: &mut TestBroker| broker.node.ranges.first_key_value().unwrap().1.appended_at;
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let before = times(&mut broker);
+    broker.wall = WallTime(broker.wall.0 - 60_000);
+    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(times(&mut broker), before);
+    broker.restart();
+    assert_eq!(broker.call(produce("t", &["c"])), Reply::Stored(1));
+    assert!(times(&mut broker) >= before);
 }
 
 #[test]
-fn an_append_the_store_has_no_room_for_is_not_taken_for_an_older_one() {
-    // Found by the simulator: the refusal of the newest append overtakes the answers of older ones.
+fn overload_refusal_is_not_attributed_to_an_earlier_append() {
+    // Regression (simulator): the refusal of the newest append arrives before the replies to older ones.
     let first = ["1", "2", "3", "4"];
     let mut refused = 0;
     for jobs in 0..40 {
-        let mut bench = Bench::with(|config| {
+        let mut broker = TestBroker::with(|config| {
             config.segment_bytes = 200;
             config.store.tail_cache_bytes = 0;
-            config.store.open_copies_max = 1;
+            config.store.open_replicas_max = 1;
             config.store.queue_max = 2;
         });
-        assert_eq!(bench.ask(create("t")), Reply::Created);
+        assert_eq!(broker.call(create("t")), Reply::Created);
         for value in first {
-            assert_eq!(bench.ask(produce("t", &[value])), Reply::Stored(1));
+            assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
         }
-        // To read the first segment, the active one is closed; it is opened again when these arrive.
-        bench.send(Request::Fetch(fetch("t")));
-        bench.run_jobs(jobs);
+        // Reading the first segment closes the active one, which the next produces reopen.
+        broker.send(Request::Fetch(fetch("t")));
+        broker.run_jobs(jobs);
         let values = ["a", "b", "c", "d"];
-        let ids: Vec<_> = values.iter().map(|value| bench.send(produce("t", &[value]))).collect();
-        bench.settle();
-        let replies: Vec<_> = ids.into_iter().map(|id| bench.reply(id).unwrap()).collect();
+        let ids: Vec<_> = values.iter().map(|value| broker.send(produce("t", &[value]))).collect();
+        broker.run_to_idle();
+        let replies: Vec<_> = ids.into_iter().map(|id| broker.reply(id).unwrap()).collect();
         refused += replies.iter().filter(|reply| **reply == failed(Reason::Overloaded)).count();
         let stored = values.iter().zip(&replies).filter(|(_, reply)| **reply == Reply::Stored(1));
         let expected: Vec<&str> = first.into_iter().chain(stored.map(|(value, _)| *value)).collect();
-        assert_eq!(bench.page(fetch("t")).values, expected, "after {jobs} jobs: {replies:?}");
-        bench.restart();
-        assert_eq!(bench.page(fetch("t")).values, expected, "after {jobs} jobs: {replies:?}");
-        assert_eq!(bench.ask(produce("t", &["last"])), Reply::Stored(1));
+        assert_eq!(broker.fetch_page(fetch("t")).values, expected, "after {jobs} jobs: {replies:?}");
+        broker.restart();
+        assert_eq!(broker.fetch_page(fetch("t")).values, expected, "after {jobs} jobs: {replies:?}");
+        assert_eq!(broker.call(produce("t", &["last"])), Reply::Stored(1));
     }
-    assert!(refused > 0, "none of these found the store full");
+    assert!(refused > 0, "no case overloaded the store");
 }
 
-/// Seed 33010109 of the groups world: it was opened as a segment of one copy, and what that took was lost.
+/// Regression (groups world, seed 33010109): such a segment was opened with a single replica, and its records
+/// were lost.
 #[test]
-fn a_segment_that_the_tables_do_not_list_is_not_begun_whatever_was_heard_of_it() {
-    let mut bench = Bench::with_topic();
-    let asked = bench.send(produce("t", &["a"]));
-    let (&range, _) = bench.node.ranges.first_key_value().unwrap();
+fn segment_missing_from_the_metadata_is_never_opened() {
+    let mut broker = TestBroker::with_topic();
+    let request_id = broker.send(produce("t", &["a"]));
+    let (&range, _) = broker.node.ranges.first_key_value().unwrap();
     let segment = types::SegmentId { range, seq: types::SegmentSeq(0) };
-    assert!(!bench.node.core.meta.lists(segment), "its entry is on its way");
-    bench.node.registered(range, Ok(crate::meta::Registered { segment, base: types::Offset::ZERO }));
-    assert_eq!(bench.node.core.copy(segment), None);
-    let told = std::mem::take(&mut bench.node.core.out);
-    bench.perform(told);
-    assert_eq!(bench.reply(asked), Some(Reply::Failed(Reason::Unavailable)));
+    assert!(!broker.node.ctx.meta.contains_segment(segment), "the registration is in flight");
+    broker.node.on_segment_registered(
+        range,
+        Ok(crate::metadata::RegisteredSegment { segment, base: types::Offset::ZERO }),
+    );
+    assert_eq!(broker.node.ctx.local_replica(segment), None);
+    let actions = std::mem::take(&mut broker.node.ctx.out);
+    broker.perform(actions);
+    assert_eq!(broker.reply(request_id), Some(Reply::Failed(Reason::Unavailable)));
 }

@@ -1,112 +1,117 @@
-//! Sealed copies are verified in turn, and what is found is told and kept.
+//! The scrub verifies sealed replicas in turn and records its findings.
 
 use types::SegmentId;
 
 use super::*;
-use crate::upkeep::{Notice as Upkeep, Scrubbed};
+use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, ScrubResult};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Every record is a segment of its own.
-fn bench(segments: usize, change: impl FnOnce(&mut Config)) -> Bench {
-    let mut bench = Bench::with(|config| {
+/// A broker with `segments` single-record segments.
+fn new_broker(segments: usize, configure: impl FnOnce(&mut Config)) -> TestBroker {
+    let mut broker = TestBroker::with(|config| {
         config.segment_bytes = 1;
-        change(config);
+        configure(config);
     });
-    assert_eq!(bench.ask(create("t")), Reply::Created);
+    assert_eq!(broker.call(create("t")), Reply::Created);
     for _ in 0..segments {
-        assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
     }
-    bench
+    broker
 }
 
-impl Bench {
-    /// What was verified, in order.
-    fn verified(&self) -> Vec<(SegmentId, Scrubbed)> {
-        let verified = |notice: &Notice| match notice {
-            Notice::Upkeep(Upkeep::Scrubbed { segment, result }) => Some((*segment, *result)),
+impl TestBroker {
+    /// The scrub results, in order.
+    fn verified(&self) -> Vec<(SegmentId, ScrubResult)> {
+        let verified = |log_event: &LogEvent| match log_event {
+            LogEvent::Maintenance(MaintenanceEvent::Scrubbed { segment, result }) => {
+                Some((*segment, *result))
+            }
             _ => None,
         };
-        self.notices.iter().filter_map(verified).collect()
+        self.log_events.iter().filter_map(verified).collect()
     }
 
     fn damaged(&self) -> usize {
-        let damaged =
-            |notice: &&Notice| matches!(notice, Notice::Upkeep(Upkeep::CopyDamaged { alone: true, .. }));
-        self.notices.iter().filter(damaged).count()
+        let damaged = |log_event: &&LogEvent| {
+            matches!(
+                log_event,
+                LogEvent::Maintenance(MaintenanceEvent::ReplicaDamaged { only_replica: true, .. })
+            )
+        };
+        self.log_events.iter().filter(damaged).count()
     }
 }
 
 #[test]
-fn every_sealed_copy_has_its_turn_before_any_has_another() {
-    let mut bench = bench(3, |_| {});
-    bench.pass(6 * MINUTE);
-    let verified = bench.verified();
+fn sealed_replicas_are_scrubbed_round_robin() {
+    let mut broker = new_broker(3, |_| {});
+    broker.advance(6 * MINUTE);
+    let verified = broker.verified();
     let seqs: Vec<u64> = verified.iter().map(|(segment, _)| segment.seq.0).collect();
     assert_eq!(seqs, [0, 1, 2, 0, 1, 2]);
-    assert!(verified.iter().all(|(_, result)| *result == Scrubbed::Verified));
+    assert!(verified.iter().all(|(_, result)| *result == ScrubResult::Verified));
 }
 
 #[test]
-fn a_scrub_reads_no_more_than_it_may_and_can_be_off() {
-    let mut slow = bench(8, |config| {
-        config.scrub.copies_per_pass = 100;
+fn scrub_is_rate_limited_and_can_be_disabled() {
+    let mut slow = new_broker(8, |config| {
+        config.scrub.replicas_per_pass = 100;
         config.scrub.bytes_per_second = 1;
     });
-    slow.pass(3 * MINUTE);
+    slow.advance(3 * MINUTE);
     let count = slow.verified().len();
-    assert!((1..=3).contains(&count), "{count} copies of about a hundred bytes in two minutes");
-    let mut off = bench(3, |config| config.scrub.every = None);
-    off.pass(60 * MINUTE);
+    assert!((1..=3).contains(&count), "{count} replicas of about 100 bytes in two minutes");
+    let mut off = new_broker(3, |config| config.scrub.interval = None);
+    off.advance(60 * MINUTE);
     assert_eq!(off.verified(), []);
 }
 
 #[test]
-fn damage_is_counted_each_time_told_once_and_deletes_nothing() {
-    let mut bench = bench(2, |_| {});
-    bench.log.flip(".log", 20);
-    bench.pass(5 * MINUTE);
-    let results: Vec<Scrubbed> = bench.verified().into_iter().map(|(_, result)| result).collect();
-    use Scrubbed::{Unrepairable, Verified};
+fn damage_is_counted_each_pass_logged_once_and_kept() {
+    let mut broker = new_broker(2, |_| {});
+    broker.log.flip(".log", 20);
+    broker.advance(5 * MINUTE);
+    let results: Vec<ScrubResult> = broker.verified().into_iter().map(|(_, result)| result).collect();
+    use ScrubResult::{Unrepairable, Verified};
     assert_eq!(results, [Unrepairable, Verified, Unrepairable, Verified, Unrepairable]);
-    assert_eq!((bench.damaged(), bench.node.scrub.damaged().count()), (1, 1));
-    assert_eq!(bench.kept(), 2);
+    assert_eq!((broker.damaged(), broker.node.scrub.damaged().count()), (1, 1));
+    assert_eq!(broker.stored_replicas(), 2);
 }
 
 /// Intact checksums are not enough: whole records may be missing at the end.
 #[test]
-fn a_copy_that_holds_less_than_was_recorded_is_not_whole() {
-    let mut bench = bench(2, |_| {});
-    let (segment, _) = bench.node.core.store().copies().next().unwrap();
+fn replica_size_must_match_the_metadata() {
+    let mut broker = new_broker(2, |_| {});
+    let (segment, _) = broker.node.ctx.store().replicas().next().unwrap();
     let report = |records, bytes| Ok(storage::store::Report { records, bytes, damage: None });
-    let listed = bench.node.core.meta.of(segment.range.topic).segment(segment).unwrap();
-    let bytes = listed.sealed_bytes();
+    let segment_meta = broker.node.ctx.meta.state_for(segment.range.topic).segment(segment).unwrap();
+    let bytes = segment_meta.sealed_bytes();
     for (records, bytes) in [(0, 0), (1, bytes - 1), (2, bytes)] {
-        bench.node.scrubbed(segment, report(records, bytes));
-        assert!(bench.node.scrub.finding(segment).is_some(), "{records} records in {bytes}");
+        broker.node.on_scrub_completed(segment, report(records, bytes));
+        assert!(broker.node.scrub.finding(segment).is_some(), "{records} records in {bytes}");
     }
-    bench.node.scrubbed(segment, report(1, bytes));
-    assert_eq!(bench.node.scrub.finding(segment), None);
-    let actions = std::mem::take(&mut bench.node.core.out);
-    bench.perform(actions);
-    let results: Vec<Scrubbed> = bench.verified().into_iter().map(|(_, result)| result).collect();
-    use Scrubbed::{Repaired, Unrepairable};
+    broker.node.on_scrub_completed(segment, report(1, bytes));
+    assert_eq!(broker.node.scrub.finding(segment), None);
+    let actions = std::mem::take(&mut broker.node.ctx.out);
+    broker.perform(actions);
+    let results: Vec<ScrubResult> = broker.verified().into_iter().map(|(_, result)| result).collect();
+    use ScrubResult::{Repaired, Unrepairable};
     assert_eq!(results, [Unrepairable, Unrepairable, Unrepairable, Repaired]);
-    assert_eq!(bench.damaged(), 1);
+    assert_eq!(broker.damaged(), 1);
 }
 
-/// A failed read is the best reason to look.
 #[test]
-fn what_a_read_failed_on_is_looked_at_first() {
-    let mut bench = bench(3, |config| {
-        config.scrub.every = None;
+fn failed_read_triggers_an_immediate_scrub() {
+    let mut broker = new_broker(3, |config| {
+        config.scrub.interval = None;
         config.store.tail_cache_bytes = 0;
     });
-    bench.log.fail_reads = Some(ErrorKind::Io);
-    assert_eq!(bench.ask(Request::Fetch(fetch("t"))), failed(Reason::Storage));
-    bench.log.fail_reads = None;
-    bench.pass(MINUTE);
-    let verified = bench.verified();
+    broker.log.fail_reads = Some(ErrorKind::Io);
+    assert_eq!(broker.call(Request::Fetch(fetch("t"))), failed(Reason::Storage));
+    broker.log.fail_reads = None;
+    broker.advance(MINUTE);
+    let verified = broker.verified();
     assert_eq!(verified.len(), 1, "{verified:?}");
     assert_eq!(verified[0].0.seq.0, 0);
 }

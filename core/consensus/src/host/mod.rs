@@ -1,17 +1,18 @@
-//! The groups of one node.
+//! The host of all Raft groups on one node.
 //!
-//! Routes what comes to the group it is for, and what a group asks for to the log, to another node or to the caller.
-//! How a replica comes and goes is in `roster`, the log's answers are in `ledger`, messages in `mail`.
+//! Routes input to each group, and each group's output to the log, a peer or the caller. `lifecycle` creates
+//! and removes replicas, `persistence` talks to the log, and `messaging` to peers.
 
-mod ledger;
-mod mail;
-mod roster;
+mod lifecycle;
+mod messaging;
+mod persistence;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft::{
-    Change, Group, Persist, PersistId, ProposalId, ReadId, Recovered, Refusal, ReplicaId, Role, SnapshotOrder,
+    Change, Group, Persist, PersistId, ProposalId, ReadId, Recovered, Refusal, ReplicaId, Role,
+    SnapshotRequest,
 };
 use storage::disk::Completion;
 use storage::raft_log::{self, RaftLog};
@@ -19,120 +20,118 @@ use storage::store::RequestId;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use crate::action::Action;
-#[cfg(feature = "planted")]
-use crate::planted::Bug;
+#[cfg(feature = "mutants")]
+use crate::mutants::Mutant;
 use crate::registry::Registry;
-use ledger::Purpose;
-use mail::Departed;
+use messaging::Departed;
+use persistence::LogRequest;
 
-/// Entries read at once.
+/// Maximum number of entries returned by one read.
 const READ_ENTRIES_MAX: u64 = 1024;
 
-/// What the groups of a node must be told.
+/// Settings shared by all groups of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// Election timeouts are drawn from it; different for each process.
+    /// Seeds the election timeouts. Must differ between processes.
     pub seed: u64,
-    /// A follower that hears from no leader for between one and two times this many ticks stands for election.
+    /// A follower starts an election after between one and two times this many ticks without a leader.
     pub election_ticks: u32,
-    /// A leader is heard of this often, in ticks; less than half of `election_ticks`.
+    /// The heartbeat interval in ticks. Must be less than half of `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// A group's machine is saved when the entries applied since hold this many bytes.
+    /// A group takes a snapshot after applying this many bytes of entries.
     pub snapshot_bytes: u64,
-    /// Or when there are this many of them.
+    /// A group takes a snapshot after applying this many entries.
     pub snapshot_entries: u64,
-    /// The log's.
     pub log: raft_log::Config,
-    /// A bug put in on purpose.
-    #[cfg(feature = "planted")]
-    pub bug: Option<Bug>,
+    #[cfg(feature = "mutants")]
+    pub mutant: Option<Mutant>,
 }
 
 impl Config {
-    /// With the settings of most nodes.
+    /// The default settings.
     #[must_use]
     pub fn new(node: NodeId, seed: u64) -> Self {
-        let of_most = raft::Config::joining(node);
+        let defaults = raft::Config::joining(node);
         Self {
             node,
             seed,
-            election_ticks: of_most.election_ticks,
-            heartbeat_ticks: of_most.heartbeat_ticks,
-            snapshot_bytes: of_most.snapshot_bytes,
-            snapshot_entries: of_most.snapshot_entries,
+            election_ticks: defaults.election_ticks,
+            heartbeat_ticks: defaults.heartbeat_ticks,
+            snapshot_bytes: defaults.snapshot_bytes,
+            snapshot_entries: defaults.snapshot_entries,
             log: raft_log::Config { seed, ..raft_log::Config::default() },
-            #[cfg(feature = "planted")]
-            bug: None,
+            #[cfg(feature = "mutants")]
+            mutant: None,
         }
     }
 }
 
-/// All groups of a node.
+/// Runs all Raft groups of a node.
 #[derive(Debug)]
 pub struct Host {
     config: Config,
     log: RaftLog,
     registry: Registry,
     slots: BTreeMap<VnodeId, Slot>,
-    /// What each request of the log is for.
-    purposes: BTreeMap<RequestId, Purpose>,
+    /// In-flight log requests.
+    log_requests: BTreeMap<RequestId, LogRequest>,
     next_request: u64,
-    /// Counts slots, so that what was asked for an earlier one of the same group is known.
-    lives: u64,
-    /// The next entry of the registry.
+    /// Incremented for each new slot, to recognize completions meant for an earlier slot of the same group.
+    last_incarnation: u64,
+    /// Index of the next registry entry.
     registry_next: RaftIndex,
-    registry_saved: RaftIndex,
+    registry_snapshot_index: RaftIndex,
     log_actions: Vec<raft_log::Action>,
-    waiting: VecDeque<Waiting>,
-    outbox: BTreeMap<NodeId, mail::Pile>,
-    /// The list of groups was read.
-    is_listed: bool,
-    /// The log takes no more writes.
+    queue: VecDeque<QueuedAction>,
+    outbox: BTreeMap<NodeId, messaging::PeerOutbox>,
+    /// Whether the registry has been read.
+    is_loaded: bool,
+    /// Whether the log has stopped accepting writes.
     has_failed: bool,
 }
 
-/// The node's part in one group, in this process.
+/// The in-memory state of one local replica.
 #[derive(Debug)]
 struct Slot {
-    life: u64,
+    incarnation: u64,
     replica: ReplicaId,
     stage: Stage,
-    /// A snapshot is on its way to the disk; what comes after it waits.
+    /// The rest of a write whose snapshot is being saved. Later writes wait in `persists`.
     installing: Option<Persist>,
     persists: VecDeque<Persist>,
-    /// The snapshot the caller was asked to take.
-    ordered: Option<RaftIndex>,
+    /// Index of the snapshot that the caller was asked to take.
+    requested_snapshot: Option<RaftIndex>,
     departed: Departed,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// Something must be durable first.
+    /// Waiting for storage.
     Preparing,
-    /// Waits to be allowed to begin.
-    Found(Box<Found>),
+    /// Waiting for the caller to start it.
+    Loaded(Box<LoadedReplica>),
     Running(Box<Group>),
-    /// Cannot take part any more.
+    /// The data is corrupt or missing, so the replica cannot participate.
     Lost,
 }
 
 #[derive(Debug)]
-struct Found {
-    founders: Vec<NodeId>,
+struct LoadedReplica {
+    initial_members: Vec<NodeId>,
     recovered: Recovered,
 }
 
-/// What was said and not acted on yet.
+/// An action from a group (with its slot's incarnation) or from the host, waiting for `next_action`.
 #[derive(Debug)]
-enum Waiting {
+enum QueuedAction {
     Group(VnodeId, u64, raft::Action),
-    Told(Action),
+    Host(Action),
 }
 
 impl Host {
-    /// Groups of a node whose log was not read yet.
+    /// Creates a host. Call [`Host::start`] to read the log.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -140,197 +139,197 @@ impl Host {
             config,
             registry: Registry::default(),
             slots: BTreeMap::new(),
-            purposes: BTreeMap::new(),
+            log_requests: BTreeMap::new(),
             next_request: 0,
-            lives: 0,
+            last_incarnation: 0,
             registry_next: RaftIndex(1),
-            registry_saved: RaftIndex::ZERO,
+            registry_snapshot_index: RaftIndex::ZERO,
             log_actions: Vec::new(),
-            waiting: VecDeque::new(),
+            queue: VecDeque::new(),
             outbox: BTreeMap::new(),
-            is_listed: false,
+            is_loaded: false,
             has_failed: false,
         }
     }
 
-    /// Reads the log. Each group this node is a replica of is [`Action::Found`] or [`Action::Lost`], then
-    /// [`Action::Listed`] is told.
+    /// Reads the log. Emits [`Action::ReplicaLoaded`] or [`Action::ReplicaLost`] for each local replica, then
+    /// [`Action::Loaded`].
     pub fn start(&mut self) {
         self.log.start(&mut self.log_actions);
-        self.settle_log();
+        self.drain_log_actions();
     }
 
-    /// Takes a completion of a job of the log's.
+    /// Handles the completion of a disk job.
     pub fn complete(&mut self, completion: Completion) {
         self.log.complete(completion, &mut self.log_actions);
-        self.settle_log();
+        self.drain_log_actions();
     }
 
-    /// Time goes on by one tick. Needed only while [`Host::needs_ticks`].
+    /// Advances time by one tick. Needed only while [`Host::needs_ticks`] is true.
     pub fn tick(&mut self) {
         let mut out = Vec::new();
-        let mut reminding = Vec::new();
+        let mut with_departed = Vec::new();
         for (group, slot) in &mut self.slots {
             let Stage::Running(running) = &mut slot.stage else { continue };
-            if !is_alone(running) {
+            if !is_sole_member(running) {
                 running.step(raft::Event::Tick, &mut out);
-                let life = slot.life;
-                self.waiting.extend(out.drain(..).map(|action| Waiting::Group(*group, life, action)));
+                let incarnation = slot.incarnation;
+                self.queue
+                    .extend(out.drain(..).map(|action| QueuedAction::Group(*group, incarnation, action)));
             }
             if !slot.departed.is_empty() {
-                reminding.push(*group);
+                with_departed.push(*group);
             }
         }
-        reminding.into_iter().for_each(|group| self.remind_departed(group));
+        with_departed.into_iter().for_each(|group| self.remind_departed(group));
     }
 
-    /// Before a tick: which nodes cannot be reached. Groups that one of them leads do not wait until it has been silent
-    /// for long.
-    pub fn miss(&mut self, is_away: impl Fn(NodeId) -> bool) {
+    /// Lets groups whose leader is unreachable campaign without waiting for a full election timeout. Call
+    /// before a tick.
+    pub fn mark_unreachable_leaders(&mut self, is_unreachable: impl Fn(NodeId) -> bool) {
         let mut out = Vec::new();
         for slot in self.slots.values_mut() {
             let Stage::Running(running) = &mut slot.stage else { continue };
-            if running.followed().is_some_and(&is_away) {
-                running.step(raft::Event::LeaderAway, &mut out);
+            if running.last_known_leader().is_some_and(&is_unreachable) {
+                running.step(raft::Event::LeaderUnreachable, &mut out);
             }
         }
-        debug_assert!(out.is_empty(), "nothing is done before the tick");
+        debug_assert!(out.is_empty(), "groups act only on the following tick");
     }
 
-    /// A tick more, for the groups alone whose leader cannot be reached or that are in an election.
-    pub fn hurry(&mut self, is_away: impl Fn(NodeId) -> bool) {
-        self.miss(&is_away);
-        let has_no_leader =
-            |group: &Group| group.followed().map_or(group.role() == Role::Candidate, &is_away);
-        for group in self.running() {
+    /// Gives an extra tick to the groups whose leader is unreachable or that are holding an election.
+    pub fn tick_leaderless(&mut self, is_unreachable: impl Fn(NodeId) -> bool) {
+        self.mark_unreachable_leaders(&is_unreachable);
+        let has_no_leader = |group: &Group| {
+            group.last_known_leader().map_or(group.role() == Role::Candidate, &is_unreachable)
+        };
+        for group in self.running_groups() {
             if self.group(group).is_some_and(has_no_leader) {
                 self.step(group, raft::Event::Tick);
             }
         }
     }
 
-    /// Whether time means anything to a group: one that is alone needs none.
+    /// Whether any group needs ticks. Single-member groups do not.
     #[must_use]
     pub fn needs_ticks(&self) -> bool {
         self.slots.values().any(|slot| match &slot.stage {
-            Stage::Running(group) => !is_alone(group) || !slot.departed.is_empty(),
-            Stage::Preparing | Stage::Found(_) | Stage::Lost => false,
+            Stage::Running(group) => !is_sole_member(group) || !slot.departed.is_empty(),
+            Stage::Preparing | Stage::Loaded(_) | Stage::Lost => false,
         })
     }
 
-    /// Lets the log's last flush be testified for while nothing happens. For a few times a second.
-    pub fn mark(&mut self) {
-        self.log.mark(&mut self.log_actions);
-        self.settle_log();
+    /// Lets an idle log record that its last flush is durable. Call a few times per second.
+    pub fn mark_durable(&mut self) {
+        self.log.write_mark(&mut self.log_actions);
+        self.drain_log_actions();
     }
 
-    /// What the log holds.
     #[must_use]
     pub fn gauges(&self) -> raft_log::Gauges {
         self.log.gauges()
     }
 
-    /// A replica of this node that takes part.
+    /// The running local replica of `group`.
     #[must_use]
     pub fn group(&self, group: VnodeId) -> Option<&Group> {
         match &self.slots.get(&group)?.stage {
             Stage::Running(group) => Some(group),
-            Stage::Preparing | Stage::Found(_) | Stage::Lost => None,
+            Stage::Preparing | Stage::Loaded(_) | Stage::Lost => None,
         }
     }
 
-    /// Every replica of this node that takes part, in the order of the groups.
+    /// All running local replicas, in group order.
     pub fn groups(&self) -> impl Iterator<Item = (VnodeId, &Group)> {
         self.slots.keys().filter_map(|group| Some((*group, self.group(*group)?)))
     }
 
-    /// Whether this node is a replica of the group, or about to be.
+    /// Whether this node has, or is creating, a replica of `group`.
     #[must_use]
-    pub fn has(&self, group: VnodeId) -> bool {
+    pub fn has_replica(&self, group: VnodeId) -> bool {
         self.slots.contains_key(&group)
     }
 
-    /// Whether this node's replica of the group cannot take part any more, and waits for another to follow it.
+    /// Whether the local replica has lost its data and is waiting to be replaced.
     #[must_use]
-    pub fn has_lost(&self, group: VnodeId) -> bool {
+    pub fn has_lost_replica(&self, group: VnodeId) -> bool {
         self.slots.get(&group).is_some_and(|slot| matches!(slot.stage, Stage::Lost))
     }
 
-    /// Groups of which this node's replica cannot take part any more.
-    pub fn lost(&self) -> impl Iterator<Item = VnodeId> {
+    /// The groups whose local replica has lost its data.
+    pub fn lost_groups(&self) -> impl Iterator<Item = VnodeId> {
         self.slots.iter().filter(|(_, slot)| matches!(slot.stage, Stage::Lost)).map(|(group, _)| *group)
     }
 
-    /// Whether this node is and was a replica of no group. Known once the log was read.
+    /// Whether this node has never had a replica. Valid once the log has been read.
     #[must_use]
     pub fn is_new(&self) -> bool {
-        self.registry.parts().next().is_none()
+        self.registry.iter().next().is_none()
     }
 
-    /// Whether this node began the group, without any other.
+    /// Whether this node created `group` as its only member.
     #[must_use]
-    pub fn founded_alone(&self, group: VnodeId) -> bool {
-        self.founders(group) == [self.config.node]
+    pub fn is_sole_initial_member(&self, group: VnodeId) -> bool {
+        self.initial_members(group) == [self.config.node]
     }
 
-    /// Which replica of the group this node is, or is about to be or not to be; also of one that is lost.
+    /// The id of the local replica, including one that is joining, leaving or lost.
     #[must_use]
     pub fn replica(&self, group: VnodeId) -> Option<ReplicaId> {
         self.slots.get(&group).map(|slot| slot.replica)
     }
 
-    /// What the log holds of a group, changes on their way to the disk included.
+    /// The log's view of `group`, including writes still in flight.
     #[must_use]
     pub fn stored(&self, group: VnodeId) -> Option<raft_log::GroupView> {
         self.log.group(group)
     }
 
-    /// The term of an entry the log holds, or of its snapshot's last.
+    /// The term of a stored entry, or of the last entry covered by the snapshot.
     #[must_use]
     pub fn stored_term(&self, group: VnodeId, index: RaftIndex) -> Option<Term> {
         self.log.term_at(group, index)
     }
 
-    /// Requests that the log has not answered yet.
     #[must_use]
-    pub fn requests_waiting(&self) -> usize {
-        self.purposes.len()
+    pub fn pending_log_requests(&self) -> usize {
+        self.log_requests.len()
     }
 
-    /// Lets a replica that was found take part. Its machine must be made by now: entries are applied from here on.
-    pub fn begin(&mut self, group: VnodeId) {
+    /// Starts a loaded replica. Its state machine must be ready, because entries are applied from now on.
+    pub fn start_group(&mut self, group: VnodeId) {
         let Some(slot) = self.slots.get_mut(&group) else { return };
-        let found = match std::mem::replace(&mut slot.stage, Stage::Preparing) {
-            Stage::Found(found) => found,
+        let loaded = match std::mem::replace(&mut slot.stage, Stage::Preparing) {
+            Stage::Loaded(loaded) => loaded,
             stage @ (Stage::Preparing | Stage::Running(_) | Stage::Lost) => {
                 slot.stage = stage;
                 return;
             }
         };
-        let mixed =
-            self.config.seed ^ group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ slot.life.rotate_left(40);
+        let seed =
+            self.config.seed ^ group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ slot.incarnation.rotate_left(40);
         let config = raft::Config {
-            voters: found.founders,
+            voters: loaded.initial_members,
             replica: Some(slot.replica),
-            seed: mixed,
+            seed,
             election_ticks: self.config.election_ticks,
             heartbeat_ticks: self.config.heartbeat_ticks,
             snapshot_bytes: self.config.snapshot_bytes,
             snapshot_entries: self.config.snapshot_entries,
             ..raft::Config::joining(self.config.node)
         };
-        match Group::new(config, found.recovered) {
-            Ok(made) => {
-                slot.departed = Departed::since(made.members());
-                slot.stage = Stage::Running(Box::new(made));
+        match Group::new(config, loaded.recovered) {
+            Ok(raft_group) => {
+                slot.departed = Departed::new(raft_group.members());
+                slot.stage = Stage::Running(Box::new(raft_group));
                 self.step(group, raft::Event::Start);
             }
-            Err(_) => self.lose(group),
+            Err(_) => self.mark_lost(group),
         }
     }
 
-    /// Has an entry put into a group's log. Exactly one outcome follows: [`Action::Apply`], [`Action::Refused`] or
-    /// [`Action::Unknown`] with this id.
+    /// Proposes an entry. Exactly one [`Action::Apply`], [`Action::Refused`] or [`Action::OutcomeUnknown`]
+    /// follows with this id.
     pub fn propose(&mut self, group: VnodeId, id: ProposalId, data: Bytes) {
         if self.group(group).is_some() {
             self.step(group, raft::Event::Propose { id, data });
@@ -339,7 +338,8 @@ impl Host {
         }
     }
 
-    /// Has a group's members changed; the outcome as for [`Host::propose`], success as [`Action::MembersChanged`].
+    /// Proposes a membership change. Succeeds with [`Action::MembersChanged`], or fails like
+    /// [`Host::propose`].
     pub fn reconfigure(&mut self, group: VnodeId, id: ProposalId, change: Change) {
         if self.group(group).is_some() {
             self.step(group, raft::Event::Reconfigure { id, change });
@@ -350,56 +350,60 @@ impl Host {
 
     fn refuse(&mut self, group: VnodeId, id: ProposalId) {
         let reason = Refusal::NotLeader { leader: None };
-        self.waiting.push_back(Waiting::Told(Action::Refused { group, id, reason }));
+        self.queue.push_back(QueuedAction::Host(Action::Refused { group, id, reason }));
     }
 
-    /// Has the lead of a group handed over; nothing is told when that does not come about.
+    /// Starts a leadership transfer. A failure is not reported.
     pub fn transfer(&mut self, group: VnodeId, to: NodeId) {
         self.step(group, raft::Event::Transfer { to });
     }
 
-    /// Asks when what is committed now is applied here: [`Action::ReadReady`] or [`Action::ReadRefused`].
+    /// Starts a linearizable read. [`Action::ReadReady`] or [`Action::ReadRefused`] follows.
     pub fn read(&mut self, group: VnodeId, id: ReadId) {
         if self.group(group).is_some() {
             return self.step(group, raft::Event::Read { id });
         }
         let reason = Refusal::NotLeader { leader: None };
-        self.waiting.push_back(Waiting::Told(Action::ReadRefused { group, id, reason }));
+        self.queue.push_back(QueuedAction::Host(Action::ReadRefused { group, id, reason }));
     }
 
-    /// Stores the machine's state as of an [`Action::TakeSnapshot`].
-    pub fn save(&mut self, group: VnodeId, order: &SnapshotOrder, state: &[u8]) {
+    /// Saves the state requested by an [`Action::TakeSnapshot`].
+    pub fn save_snapshot(&mut self, group: VnodeId, request: &SnapshotRequest, state: &[u8]) {
         let Some(slot) = self.slots.get_mut(&group) else { return };
-        // What an earlier replica was asked for would become this one's log.
-        if slot.ordered.take_if(|index| *index == order.mark.index).is_none() {
+        // Ignore a snapshot requested by an earlier replica. It would replace this one's log.
+        if slot.requested_snapshot.take_if(|index| *index == request.mark.index).is_none() {
             return;
         }
-        let life = slot.life;
-        let id = self.request(Purpose::Save(group, life, order.mark.index));
-        let mark = raft_log::SnapshotMark { index: order.mark.index, term: order.mark.term };
-        self.log.save_snapshot(id, group, mark, order.image(state), &mut self.log_actions);
-        self.settle_log();
+        let incarnation = slot.incarnation;
+        let id = self.track_request(LogRequest::SaveSnapshot(group, incarnation, request.mark.index));
+        let mark = raft_log::SnapshotMark { index: request.mark.index, term: request.mark.term };
+        self.log.save_snapshot(id, group, mark, request.image(state), &mut self.log_actions);
+        self.drain_log_actions();
     }
 
-    /// The machine has no state that could be saved.
-    pub fn not_saved(&mut self, group: VnodeId, order: &SnapshotOrder) {
+    /// Declines an [`Action::TakeSnapshot`] because the state cannot be saved.
+    pub fn skip_snapshot(&mut self, group: VnodeId, request: &SnapshotRequest) {
         let Some(slot) = self.slots.get_mut(&group) else { return };
-        if slot.ordered.take_if(|index| *index == order.mark.index).is_some() {
-            self.step(group, raft::Event::SnapshotFailed { index: order.mark.index });
+        if slot.requested_snapshot.take_if(|index| *index == request.mark.index).is_some() {
+            self.step(group, raft::Event::SnapshotFailed { index: request.mark.index });
         }
     }
 
-    /// The next thing to do or to know. Ask until there is none after whatever was told to the host.
+    /// Returns the next action. After any input to the host, call this until it returns `None`.
     pub fn next_action(&mut self) -> Option<Action> {
-        while let Some(waiting) = self.waiting.pop_front() {
-            match waiting {
-                Waiting::Told(action) => return Some(action),
-                Waiting::Group(group, life, action) => {
-                    let is_current = self.slots.get(&group).is_some_and(|slot| slot.life == life);
-                    let told =
-                        if is_current { self.act(group, life, action) } else { of_the_past(group, action) };
-                    if told.is_some() {
-                        return told;
+        while let Some(queued) = self.queue.pop_front() {
+            match queued {
+                QueuedAction::Host(action) => return Some(action),
+                QueuedAction::Group(group, incarnation, action) => {
+                    let is_current =
+                        self.slots.get(&group).is_some_and(|slot| slot.incarnation == incarnation);
+                    let output = if is_current {
+                        self.handle_group_action(group, incarnation, action)
+                    } else {
+                        from_retired_replica(group, action)
+                    };
+                    if output.is_some() {
+                        return output;
                     }
                 }
             }
@@ -407,47 +411,52 @@ impl Host {
         None
     }
 
-    /// Does what a group asks for, or gives it to the caller.
-    fn act(&mut self, group: VnodeId, life: u64, action: raft::Action) -> Option<Action> {
+    /// Performs a group's action, or translates it for the caller.
+    fn handle_group_action(
+        &mut self,
+        group: VnodeId,
+        incarnation: u64,
+        action: raft::Action,
+    ) -> Option<Action> {
         match action {
             raft::Action::Persist(persist) => self.persist(group, persist),
-            raft::Action::Send { to, message } => self.post_message(to, group, message),
+            raft::Action::Send { to, message } => self.send_message(to, group, message),
             raft::Action::LoadSnapshot { mark } => {
-                let id = self.request(Purpose::Load(group, life, mark));
+                let id = self.track_request(LogRequest::LoadSnapshot(group, incarnation, mark));
                 self.log.load_snapshot(id, group, &mut self.log_actions);
-                self.settle_log();
+                self.drain_log_actions();
             }
             raft::Action::Apply { entry, proposal } => {
                 return Some(Action::Apply { group, entry, proposal });
             }
             raft::Action::Restore { mark, state, members } => {
-                self.note_departures(group, &members);
+                self.record_departures(group, &members);
                 return Some(Action::Restore { group, index: mark.index, state });
             }
-            raft::Action::TakeSnapshot(order) => {
+            raft::Action::TakeSnapshot(request) => {
                 if let Some(slot) = self.slots.get_mut(&group) {
-                    slot.ordered = Some(order.mark.index);
+                    slot.requested_snapshot = Some(request.mark.index);
                 }
-                return Some(Action::TakeSnapshot { group, order });
+                return Some(Action::TakeSnapshot { group, order: request });
             }
             raft::Action::MembersChanged { index, members, proposal } => {
-                self.note_departures(group, &members);
+                self.record_departures(group, &members);
                 return Some(Action::MembersChanged { group, index, members, proposal });
             }
             raft::Action::RoleChanged { role, term } => {
                 return Some(Action::RoleChanged { group, role, term });
             }
             raft::Action::Refused { id, reason } => return Some(Action::Refused { group, id, reason }),
-            raft::Action::Unknown { id } => return Some(Action::Unknown { group, id }),
+            raft::Action::OutcomeUnknown { id } => return Some(Action::OutcomeUnknown { group, id }),
             raft::Action::ReadReady { id } => return Some(Action::ReadReady { group, id }),
             raft::Action::ReadRefused { id, reason } => {
                 return Some(Action::ReadRefused { group, id, reason });
             }
-            raft::Action::Contradiction(what) => {
-                if what == raft::Contradiction::Lacking {
-                    self.lose(group);
+            raft::Action::SafetyViolation(contradiction) => {
+                if contradiction == raft::SafetyViolation::MissingEntries {
+                    self.mark_lost(group);
                 }
-                return Some(Action::Contradiction { group, what });
+                return Some(Action::Contradiction { group, contradiction });
             }
         }
         None
@@ -458,32 +467,32 @@ impl Host {
         let Stage::Running(running) = &mut slot.stage else { return };
         let mut out = Vec::new();
         running.step(event, &mut out);
-        let life = slot.life;
-        self.waiting.extend(out.into_iter().map(|action| Waiting::Group(group, life, action)));
+        let incarnation = slot.incarnation;
+        self.queue.extend(out.into_iter().map(|action| QueuedAction::Group(group, incarnation, action)));
     }
 
-    /// Ends a replica in this process: whoever waits for it is told. What is on its way to the log stays so.
-    fn retire(&mut self, group: VnodeId) {
+    /// Stops a replica and fails its pending proposals and reads. In-flight log writes continue.
+    fn stop_replica(&mut self, group: VnodeId) {
         self.step(group, raft::Event::PersistFailed(PersistId(u64::MAX)));
     }
 
-    /// The log takes no more writes: nobody goes on as if it did.
+    /// Stops all replicas after a log write has failed.
     fn fail(&mut self, detail: String) {
         if self.has_failed {
             return;
         }
         self.has_failed = true;
-        self.tell(Action::Failed { detail });
-        self.running().into_iter().for_each(|group| self.retire(group));
+        self.emit(Action::Failed { detail });
+        self.running_groups().into_iter().for_each(|group| self.stop_replica(group));
     }
 
-    fn running(&self) -> Vec<VnodeId> {
+    fn running_groups(&self) -> Vec<VnodeId> {
         self.groups().map(|(group, _)| group).collect()
     }
 
-    /// Commands that this node's replica of a group has applied, each with the term of its entry, one for each index
-    /// from `from` on, up to so many bytes or one entry; an empty one stands for an entry without a command. `None`
-    /// when the replica does not take part or a snapshot covers `from`.
+    /// The terms and commands of consecutive applied entries starting at `from`, limited to `bytes_max`
+    /// unless the first alone exceeds it. An entry without a command yields empty bytes. Returns `None` if
+    /// the replica is not running or `from` has been compacted.
     #[must_use]
     pub fn applied_entries(
         &self,
@@ -503,7 +512,7 @@ impl Host {
         Some(entries)
     }
 
-    /// What a proposer is told of a group: who leads it as far as known here, and in which term.
+    /// The last known leader of `group`, and the current term.
     #[must_use]
     pub fn leader(&self, group: VnodeId) -> Option<(NodeId, Term)> {
         let group = self.group(group)?;
@@ -511,20 +520,21 @@ impl Host {
     }
 }
 
-/// What a replica that is none any more had still to say to those that wait for it.
-fn of_the_past(group: VnodeId, action: raft::Action) -> Option<Action> {
+/// Translates a leftover action of a replaced replica, so that its pending proposals and reads still get an
+/// outcome.
+fn from_retired_replica(group: VnodeId, action: raft::Action) -> Option<Action> {
     match action {
         raft::Action::Apply { proposal, .. } | raft::Action::MembersChanged { proposal, .. } => {
-            proposal.map(|id| Action::Unknown { group, id })
+            proposal.map(|id| Action::OutcomeUnknown { group, id })
         }
-        raft::Action::Unknown { id } => Some(Action::Unknown { group, id }),
+        raft::Action::OutcomeUnknown { id } => Some(Action::OutcomeUnknown { group, id }),
         raft::Action::Refused { id, reason } => Some(Action::Refused { group, id, reason }),
         raft::Action::ReadReady { id } => {
             let reason = Refusal::NotLeader { leader: None };
             Some(Action::ReadRefused { group, id, reason })
         }
         raft::Action::ReadRefused { id, reason } => Some(Action::ReadRefused { group, id, reason }),
-        raft::Action::Contradiction(what) => Some(Action::Contradiction { group, what }),
+        raft::Action::SafetyViolation(contradiction) => Some(Action::Contradiction { group, contradiction }),
         raft::Action::Persist(_)
         | raft::Action::Send { .. }
         | raft::Action::Restore { .. }
@@ -534,6 +544,6 @@ fn of_the_past(group: VnodeId, action: raft::Action) -> Option<Action> {
     }
 }
 
-fn is_alone(group: &Group) -> bool {
+fn is_sole_member(group: &Group) -> bool {
     group.role() == Role::Leader && group.members().len() == 1
 }

@@ -1,4 +1,4 @@
-//! A perfect disk in memory.
+//! An in-memory disk on which every write is immediately durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,24 +6,24 @@ use bytes::Bytes;
 use storage::disk::{Completion, Entry, Error, ErrorKind, FileId, Job, Output, Path, Step};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct MemoryDisk {
     names: BTreeMap<String, u64>,
     contents: BTreeMap<u64, Vec<u8>>,
     open: BTreeMap<FileId, u64>,
-    /// Files of snapshots cannot be made.
+    /// Creating a snapshot file fails as if the disk were full.
     pub(super) refuses_snapshots: bool,
-    /// Nothing is written.
+    /// Every write fails.
     pub(super) is_broken: bool,
 }
 
-impl Memory {
+impl MemoryDisk {
     pub(super) fn run(&mut self, job: Job) -> Completion {
         let mut output = Output::Done;
-        for (step, what) in job.steps.into_iter().enumerate() {
-            match self.step(what) {
-                Ok(given) => output = given,
+        for (step, operation) in job.steps.into_iter().enumerate() {
+            match self.step(operation) {
+                Ok(result) => output = result,
                 Err(kind) => {
-                    let error = Error { kind, step, detail: "planned".to_owned() };
+                    let error = Error { kind, step, detail: "injected".to_owned() };
                     return Completion { job: job.id, result: Err(error) };
                 }
             }
@@ -31,16 +31,16 @@ impl Memory {
         Completion { job: job.id, result: Ok(output) }
     }
 
-    /// The process ends.
+    /// Simulates a process exit.
     pub(super) fn close(&mut self) {
         self.open.clear();
-        let named: BTreeSet<u64> = self.names.values().copied().collect();
-        self.contents.retain(|inode, _| named.contains(inode));
+        let linked: BTreeSet<u64> = self.names.values().copied().collect();
+        self.contents.retain(|inode, _| linked.contains(inode));
     }
 
-    /// Every name with those letters in it.
-    pub(super) fn names(&self, part: &str) -> Vec<String> {
-        self.names.keys().filter(|name| name.contains(part)).cloned().collect()
+    /// The file names that contain `pattern`.
+    pub(super) fn names(&self, pattern: &str) -> Vec<String> {
+        self.names.keys().filter(|name| name.contains(pattern)).cloned().collect()
     }
 
     pub(super) fn bytes(&mut self, name: &str) -> &mut Vec<u8> {

@@ -1,4 +1,4 @@
-//! Replicas that come, go, and come back as others, with the process ending between any two durable steps.
+//! Adding, removing and replacing replicas, with crashes between any two durable steps.
 
 use raft::{Change, ReplicaId};
 use types::{NodeId, VnodeId};
@@ -7,130 +7,129 @@ use super::world::{GROUP, World, node};
 
 fn three_of_four() -> World {
     let mut world = World::new(4);
-    world.found(&[node(1), node(2), node(3)]);
+    world.create_group(&[node(1), node(2), node(3)]);
     world.propose("a");
     world
 }
 
-/// A member that does not lead.
 fn follower(world: &mut World) -> NodeId {
-    let leader = world.lead();
+    let leader = world.await_leader();
     [node(1), node(2), node(3)].into_iter().find(|id| *id != leader).unwrap()
 }
 
 #[test]
-fn a_node_becomes_a_replica_by_a_message_and_gets_its_vote() {
+fn node_joins_on_first_message_and_is_promoted() {
     let mut world = three_of_four();
-    world.add(node(4));
+    world.add_voter(node(4));
     assert_eq!(world.replica(node(4)), Some(ReplicaId(4)));
     world.propose("b");
     world.ticks(5);
-    assert_eq!(world.texts(node(4)), "a b");
-    let leader = world.lead();
+    assert_eq!(world.applied(node(4)), "a b");
+    let leader = world.await_leader();
     assert_eq!(world.node(leader).host.group(GROUP).unwrap().members().voters().count(), 4);
 }
 
 #[test]
-fn a_removed_replica_is_told_and_forgets() {
+fn removed_replica_deletes_its_state() {
     let mut world = three_of_four();
     let removed = follower(&mut world);
-    world.change(Change::Remove(removed));
+    world.change_members(Change::Remove(removed));
     world.ticks(30);
-    assert!(!world.node(removed).host.has(GROUP));
-    assert!(world.nodes[&removed].told.iter().any(|told| told.starts_with("left")));
+    assert!(!world.node(removed).host.has_replica(GROUP));
+    assert!(world.nodes[&removed].events.iter().any(|event| event.starts_with("left")));
     assert_eq!(world.node(removed).host.stored(GROUP), None);
-    // Also after a restart, and whoever founds it again.
+    // The removal survives a restart and an attempt to create the group again.
     world.restart(removed);
-    world.ask(removed, |host| host.found_group(GROUP, &[removed]));
-    world.settle();
-    assert!(!world.node(removed).host.has(GROUP));
+    world.with_host(removed, |host| host.create_group(GROUP, &[removed]));
+    world.run_until_idle();
+    assert!(!world.node(removed).host.has_replica(GROUP));
 }
 
 #[test]
-fn one_removed_and_added_again_while_it_is_away_comes_back_as_another() {
+fn node_readded_while_partitioned_gets_a_new_replica_id() {
     let mut world = three_of_four();
     let moved = follower(&mut world);
     let before = world.replica(moved).unwrap();
-    world.away.insert(moved);
+    world.partitioned.insert(moved);
     world.ticks(40);
-    world.change(Change::Remove(moved));
+    world.change_members(Change::Remove(moved));
     world.propose("b");
-    world.change(Change::AddLearner(moved));
-    world.away.clear();
+    world.change_members(Change::AddLearner(moved));
+    world.partitioned.clear();
     world.ticks(60);
     assert_eq!(world.replica(moved), Some(ReplicaId(4)));
     assert!(world.replica(moved) > Some(before));
-    world.change(Change::Promote(moved));
+    world.change_members(Change::Promote(moved));
     world.propose("c");
     world.ticks(5);
-    assert_eq!(world.texts(moved), "a b c");
+    assert_eq!(world.applied(moved), "a b c");
     world.restart(moved);
     world.ticks(40);
-    assert_eq!((world.replica(moved), world.texts(moved)), (Some(ReplicaId(4)), "a b c".to_owned()));
+    assert_eq!((world.replica(moved), world.applied(moved)), (Some(ReplicaId(4)), "a b c".to_owned()));
 }
 
 #[test]
-fn one_that_left_while_it_was_away_is_told_when_it_asks() {
+fn replica_removed_while_partitioned_learns_it_by_probing() {
     let mut world = three_of_four();
-    world.change(Change::AddLearner(node(4)));
+    world.change_members(Change::AddLearner(node(4)));
     world.ticks(5);
-    // A learner never asks for votes, so nobody hears of it by itself.
-    world.away.insert(node(4));
-    world.change(Change::Remove(node(4)));
+    // A learner never campaigns, so it sends nothing that would prompt a `Forget`.
+    world.partitioned.insert(node(4));
+    world.change_members(Change::Remove(node(4)));
     world.ticks(300);
-    world.away.clear();
+    world.partitioned.clear();
     world.ticks(60);
-    assert!(world.node(node(4)).host.has(GROUP));
-    world.ask(node(4), |host| host.ask_around(&[node(1), node(2), node(3), node(4)]));
-    world.settle();
-    assert!(!world.node(node(4)).host.has(GROUP));
+    assert!(world.node(node(4)).host.has_replica(GROUP));
+    world.with_host(node(4), |host| host.probe_membership(&[node(1), node(2), node(3), node(4)]));
+    world.run_until_idle();
+    assert!(!world.node(node(4)).host.has_replica(GROUP));
 }
 
-/// Ends the process after each number of jobs on the way from one replica to its successor.
+/// Crashes after each possible number of disk jobs during the replacement.
 #[test]
-fn the_way_to_a_successor_can_be_cut_anywhere() {
-    let mut was_cut = 0;
-    for cut in 0..12 {
+fn replica_replacement_survives_a_crash_at_any_step() {
+    let mut interrupted = 0;
+    for crash_after in 0..12 {
         let mut world = three_of_four();
         let moved = follower(&mut world);
-        world.away.insert(moved);
+        world.partitioned.insert(moved);
         world.ticks(40);
-        world.change(Change::Remove(moved));
-        world.change(Change::AddLearner(moved));
-        world.away.clear();
-        // The leader speaks until the node hears that it is another replica now.
-        let leader = world.lead();
-        let letter = raft::Message {
+        world.change_members(Change::Remove(moved));
+        world.change_members(Change::AddLearner(moved));
+        world.partitioned.clear();
+        // A heartbeat for the new replica id starts the replacement.
+        let leader = world.await_leader();
+        let message = raft::Message {
             from: member(&mut world, leader),
             to: ReplicaId(4),
             term: world.node(leader).host.group(GROUP).unwrap().term(),
             body: raft::Body::Heartbeat { commit: types::RaftIndex(0), round: None },
         };
-        world.tell(leader, moved, GROUP, &crate::Letter::Message(letter));
-        for _ in 0..cut {
+        world.deliver(leader, moved, GROUP, &crate::RaftEnvelope::Message(message));
+        for _ in 0..crash_after {
             world.run_job(moved);
         }
-        was_cut += usize::from(world.node(moved).host.requests_waiting() > 0);
+        interrupted += usize::from(world.node(moved).host.pending_log_requests() > 0);
         world.restart(moved);
         world.ticks(60);
-        assert_eq!(world.replica(moved), Some(ReplicaId(4)), "cut {cut}");
+        assert_eq!(world.replica(moved), Some(ReplicaId(4)), "crash after {crash_after} jobs");
         world.propose("b");
         world.ticks(5);
-        assert_eq!(world.texts(moved), "a b", "cut {cut}");
+        assert_eq!(world.applied(moved), "a b", "crash after {crash_after} jobs");
     }
-    assert!(was_cut >= 3, "it takes several writes to become another replica: {was_cut}");
+    assert!(interrupted >= 3, "a replacement takes several writes, but only {interrupted} were interrupted");
 }
 
-/// Nothing more is sent to a learner that has everything, so nothing more can tell that it has.
+/// A caught-up learner gets no further appends, so no later reply can report its progress.
 #[test]
-fn a_learner_that_came_by_a_snapshot_gets_its_vote_while_nothing_happens() {
+fn learner_caught_up_by_snapshot_is_promoted_in_an_idle_group() {
     let mut world = World::with_snapshots_after(4, 4);
-    world.found(&[node(1), node(2), node(3)]);
-    world.away.insert(node(4));
-    world.change(Change::AddLearner(node(4)));
+    world.create_group(&[node(1), node(2), node(3)]);
+    world.partitioned.insert(node(4));
+    world.change_members(Change::AddLearner(node(4)));
     world.ticks(30);
     // The snapshot covers everything, the entry that adds the learner included.
-    let leader = world.lead();
+    let leader = world.await_leader();
     for number in 0..40 {
         world.propose(&number.to_string());
         let view = world.node(leader).host.stored(GROUP).unwrap();
@@ -138,15 +137,15 @@ fn a_learner_that_came_by_a_snapshot_gets_its_vote_while_nothing_happens() {
             break;
         }
     }
-    // That it has the snapshot is heard of before that it has arrived.
-    world.loses_part_replies = true;
-    world.away.clear();
+    // The leader learns that the snapshot is installed before the last chunk is acknowledged.
+    world.drops_chunk_replies = true;
+    world.partitioned.clear();
     world.ticks(5);
-    world.loses_part_replies = false;
+    world.drops_chunk_replies = false;
     world.ticks(30);
-    assert!(world.nodes[&node(4)].told.iter().any(|told| told.starts_with("restored")));
-    world.change(Change::Promote(node(4)));
-    let leader = world.lead();
+    assert!(world.nodes[&node(4)].events.iter().any(|event| event.starts_with("restored")));
+    world.change_members(Change::Promote(node(4)));
+    let leader = world.await_leader();
     assert_eq!(world.node(leader).host.group(GROUP).unwrap().members().voters().count(), 4);
 }
 
@@ -154,33 +153,32 @@ fn member(world: &mut World, id: NodeId) -> raft::Member {
     raft::Member { replica: world.replica(id).unwrap(), node: id }
 }
 
-/// The same on the way out.
 #[test]
-fn the_way_out_can_be_cut_anywhere() {
-    for cut in 0..6 {
+fn replica_removal_survives_a_crash_at_any_step() {
+    for crash_after in 0..6 {
         let mut world = three_of_four();
         let removed = follower(&mut world);
         let replica = world.replica(removed).unwrap();
-        world.change(Change::Remove(removed));
-        world.tell(node(1), removed, GROUP, &crate::Letter::Forget(replica));
-        for _ in 0..cut {
+        world.change_members(Change::Remove(removed));
+        world.deliver(node(1), removed, GROUP, &crate::RaftEnvelope::Forget(replica));
+        for _ in 0..crash_after {
             world.run_job(removed);
         }
         world.restart(removed);
         world.ticks(60);
-        assert!(!world.node(removed).host.has(GROUP), "cut {cut}");
-        assert_eq!(world.node(removed).host.stored(GROUP), None, "cut {cut}");
+        assert!(!world.node(removed).host.has_replica(GROUP), "crash after {crash_after} jobs");
+        assert_eq!(world.node(removed).host.stored(GROUP), None, "crash after {crash_after} jobs");
     }
 }
 
 #[test]
-fn the_list_is_written_as_a_whole_now_and_then() {
+fn registry_is_snapshotted_periodically() {
     let mut world = World::new(1);
     for group in 0..600 {
-        world.ask(node(1), |host| host.found_group(VnodeId(group), &[node(1)]));
-        world.settle();
+        world.with_host(node(1), |host| host.create_group(VnodeId(group), &[node(1)]));
+        world.run_until_idle();
     }
-    assert!(world.node(node(1)).disk.names("snap").len() == 1, "the list's own");
+    assert!(world.node(node(1)).disk.names("snap").len() == 1, "only the registry has a snapshot");
     world.restart(node(1));
     assert_eq!(world.node(node(1)).host.groups().count(), 600);
     world.ticks(1);

@@ -1,12 +1,11 @@
-//! Hosts driven step by step; the tests play the disks, the network and the clock.
+//! Deterministic tests that drive hosts with an in-memory disk, network and clock.
 
 #![allow(clippy::unwrap_used)]
-#![allow(clippy::wildcard_enum_match_arm, reason = "a test names what it looks for")]
 
 mod damage;
 mod disk;
-mod life;
+mod invalid_messages;
+mod lifecycle;
 mod members;
 mod outcomes;
-mod strangers;
 mod world;

@@ -1,4 +1,4 @@
-//! Nodes with a host and a disk each, and letters between them that arrive at once.
+//! A test cluster: one host and disk per node, with instant message delivery.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,8 +7,8 @@ use raft::{Change, ProposalId, ReadId, ReplicaId, Role};
 use storage::disk::Job;
 use types::{NodeId, VnodeId};
 
-use super::disk::Memory;
-use crate::{Action, Config, Host, Letter};
+use super::disk::MemoryDisk;
+use crate::{Action, Config, Host, RaftEnvelope};
 
 pub(super) const GROUP: VnodeId = VnodeId(7);
 
@@ -18,24 +18,24 @@ pub(super) fn node(number: u128) -> NodeId {
 
 pub(super) struct Node {
     pub(super) host: Host,
-    pub(super) disk: Memory,
+    pub(super) disk: MemoryDisk,
     jobs: VecDeque<Job>,
-    /// Everything told since it was looked at, in words; what the disk must do is not among it.
-    pub(super) told: Vec<String>,
-    /// The texts each group's machine has seen.
+    /// A text log of the host's actions, excluding disk jobs.
+    pub(super) events: Vec<String>,
+    /// The commands applied to each group's state machine.
     pub(super) machines: BTreeMap<VnodeId, Vec<String>>,
-    /// What is begun by itself when it is found.
-    pub(super) begins: bool,
+    /// Whether loaded replicas are started automatically.
+    pub(super) auto_start: bool,
 }
 
 pub(super) struct World {
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    letters: VecDeque<(NodeId, NodeId, VnodeId, Bytes)>,
-    /// Nodes nothing comes from or goes to.
-    pub(super) away: BTreeSet<NodeId>,
-    /// Nobody hears how much of a snapshot has arrived.
-    pub(super) loses_part_replies: bool,
-    numbers: u64,
+    envelopes: VecDeque<(NodeId, NodeId, VnodeId, Bytes)>,
+    /// Nodes that can neither send nor receive.
+    pub(super) partitioned: BTreeSet<NodeId>,
+    /// Drops the acknowledgements of snapshot chunks.
+    pub(super) drops_chunk_replies: bool,
+    counter: u64,
     snapshot_entries: u64,
 }
 
@@ -47,45 +47,45 @@ impl World {
     pub(super) fn with_snapshots_after(count: u128, snapshot_entries: u64) -> Self {
         let mut world = Self {
             nodes: BTreeMap::new(),
-            letters: VecDeque::new(),
-            away: BTreeSet::new(),
-            loses_part_replies: false,
-            numbers: 0,
+            envelopes: VecDeque::new(),
+            partitioned: BTreeSet::new(),
+            drops_chunk_replies: false,
+            counter: 0,
             snapshot_entries,
         };
         for number in 1..=count {
-            world.start_on(node(number), Memory::default());
+            world.start_on(node(number), MemoryDisk::default());
         }
-        world.settle();
+        world.run_until_idle();
         world
     }
 
-    fn start_on(&mut self, id: NodeId, disk: Memory) {
-        self.numbers += 1;
-        let config = Config { snapshot_entries: self.snapshot_entries, ..Config::new(id, self.numbers) };
+    fn start_on(&mut self, id: NodeId, disk: MemoryDisk) {
+        self.counter += 1;
+        let config = Config { snapshot_entries: self.snapshot_entries, ..Config::new(id, self.counter) };
         let log = storage::raft_log::Config { file_bytes: 4096, files_max: 3, ..config.log.clone() };
         let mut host = Host::new(Config { log, ..config });
         host.start();
-        let (jobs, told, machines) = (VecDeque::new(), Vec::new(), BTreeMap::new());
-        self.nodes.insert(id, Node { host, disk, jobs, told, machines, begins: true });
+        let (jobs, events, machines) = (VecDeque::new(), Vec::new(), BTreeMap::new());
+        self.nodes.insert(id, Node { host, disk, jobs, events, machines, auto_start: true });
         self.drain(id);
     }
 
-    /// The process ends and another starts; jobs that were not run are lost.
+    /// Restarts a node. Disk jobs that have not run are lost.
     pub(super) fn restart(&mut self, id: NodeId) {
-        self.restart_unread(id);
-        self.settle();
+        self.restart_without_loading(id);
+        self.run_until_idle();
     }
 
-    /// Somebody puts an older copy of a node's files back.
-    pub(super) fn restart_from(&mut self, id: NodeId, mut older: Memory) {
+    /// Restarts a node from an older backup of its disk.
+    pub(super) fn restart_from(&mut self, id: NodeId, mut older: MemoryDisk) {
         older.close();
         self.start_on(id, older);
-        self.settle();
+        self.run_until_idle();
     }
 
-    /// The same, and the disk has done nothing yet.
-    pub(super) fn restart_unread(&mut self, id: NodeId) {
+    /// Restarts a node without running any disk job.
+    pub(super) fn restart_without_loading(&mut self, id: NodeId) {
         let mut disk = self.nodes[&id].disk.clone();
         disk.close();
         self.start_on(id, disk);
@@ -95,86 +95,86 @@ impl World {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    /// Does something with a host and takes what comes of it, without running its disk.
-    pub(super) fn ask(&mut self, id: NodeId, ask: impl FnOnce(&mut Host)) {
-        ask(&mut self.node(id).host);
+    /// Calls into a node's host and handles the resulting actions, without running its disk.
+    pub(super) fn with_host(&mut self, id: NodeId, operation: impl FnOnce(&mut Host)) {
+        operation(&mut self.node(id).host);
         self.drain(id);
     }
 
-    pub(super) fn found(&mut self, ids: &[NodeId]) {
+    pub(super) fn create_group(&mut self, ids: &[NodeId]) {
         for id in ids {
-            self.ask(*id, |host| host.found_group(GROUP, ids));
+            self.with_host(*id, |host| host.create_group(GROUP, ids));
         }
-        self.settle();
+        self.run_until_idle();
         for _ in 0..100 {
             self.tick();
             if self.leader().is_some() {
                 return;
             }
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     fn drain(&mut self, id: NodeId) {
         while let Some(action) = self.node(id).host.next_action() {
-            self.act(id, action);
+            self.handle_action(id, action);
         }
-        let mail: Vec<_> = self.node(id).host.take_mail().collect();
-        for (to, letters) in mail {
-            self.letters.extend(letters.into_iter().map(|(group, letter)| (id, to, group, letter)));
+        let outbox: Vec<_> = self.node(id).host.take_outbox().collect();
+        for (to, envelopes) in outbox {
+            self.envelopes.extend(envelopes.into_iter().map(|(group, envelope)| (id, to, group, envelope)));
         }
     }
 
-    fn act(&mut self, id: NodeId, action: Action) {
+    fn handle_action(&mut self, id: NodeId, action: Action) {
         let node = self.node(id);
         match action {
             Action::Disk(job) => node.jobs.push_back(job),
-            Action::Found { group, state, is_blank } => {
+            Action::ReplicaLoaded { group, state, is_blank } => {
                 let text = |state: Bytes| String::from_utf8(state.to_vec()).unwrap();
                 let machine = state.map(text).unwrap_or_default();
                 node.machines.insert(group, machine.split_terminator(' ').map(str::to_owned).collect());
-                node.told.push(format!("found {group} blank {is_blank}"));
-                if node.begins {
-                    node.host.begin(group);
+                node.events.push(format!("recovered {group} blank {is_blank}"));
+                if node.auto_start {
+                    node.host.start_group(group);
                 }
             }
             Action::Apply { group, entry, proposal } => {
                 let text = String::from_utf8(entry.data.to_vec()).unwrap();
                 node.machines.get_mut(&group).unwrap().push(text);
                 if let Some(proposal) = proposal {
-                    node.told.push(format!("applied {}", proposal.0));
+                    node.events.push(format!("applied {}", proposal.0));
                 }
             }
             Action::Restore { group, state, .. } => {
                 let text = String::from_utf8(state.to_vec()).unwrap();
                 node.machines.insert(group, text.split_terminator(' ').map(str::to_owned).collect());
-                node.told.push(format!("restored {group}"));
+                node.events.push(format!("restored {group}"));
             }
             Action::TakeSnapshot { group, order } => {
                 let state: String = node.machines[&group].iter().map(|text| format!("{text} ")).collect();
-                node.host.save(group, &order, state.as_bytes());
+                node.host.save_snapshot(group, &order, state.as_bytes());
             }
             Action::MembersChanged { proposal: Some(proposal), .. } => {
-                node.told.push(format!("changed {}", proposal.0));
+                node.events.push(format!("changed {}", proposal.0));
             }
-            Action::MembersChanged { .. } | Action::Notice(_) => {}
-            Action::Listed => node.told.push("listed".to_owned()),
-            Action::Left { group } => node.told.push(format!("left {group}")),
+            Action::MembersChanged { .. } | Action::LogEvent(_) => {}
+            Action::Loaded => node.events.push("loaded".to_owned()),
+            Action::Left { group } => node.events.push(format!("left {group}")),
             Action::MemberLost { group, node: lost } => {
-                node.told.push(format!("member lost {group} {}", lost.0))
+                node.events.push(format!("member lost {group} {}", lost.0))
             }
-            Action::Lost { group, replica } => node.told.push(format!("lost {group} {}", replica.0)),
-            Action::RoleChanged { role, .. } => node.told.push(format!("{role:?}")),
-            Action::Refused { id, .. } => node.told.push(format!("refused {}", id.0)),
-            Action::Unknown { id, .. } => node.told.push(format!("unknown {}", id.0)),
-            Action::ReadReady { id, .. } => node.told.push(format!("read {}", id.0)),
-            Action::ReadRefused { id, .. } => node.told.push(format!("read refused {}", id.0)),
-            Action::Contradiction { what: raft::Contradiction::Lacking, .. } => {
-                node.told.push("lacking".to_owned());
+            Action::ReplicaLost { group, replica } => node.events.push(format!("lost {group} {}", replica.0)),
+            Action::RoleChanged { role, .. } => node.events.push(format!("{role:?}")),
+            Action::Refused { id, .. } => node.events.push(format!("refused {}", id.0)),
+            Action::OutcomeUnknown { id, .. } => node.events.push(format!("unknown {}", id.0)),
+            Action::ReadReady { id, .. } => node.events.push(format!("read {}", id.0)),
+            Action::ReadRefused { id, .. } => node.events.push(format!("read refused {}", id.0)),
+            Action::Contradiction { contradiction: raft::SafetyViolation::MissingEntries, .. } => {
+                node.events.push("missing entries".to_owned());
             }
-            Action::Contradiction { what, .. } => panic!("{what}"),
-            Action::Failed { .. } => node.told.push("failed".to_owned()),
-            Action::Stop(stop) => node.told.push(format!("stop: {stop}")),
+            Action::Contradiction { contradiction, .. } => panic!("{contradiction}"),
+            Action::Failed { .. } => node.events.push("failed".to_owned()),
+            Action::Stop(stop) => node.events.push(format!("stop: {stop}")),
         }
     }
 
@@ -183,133 +183,142 @@ impl World {
         let node = self.node(id);
         let Some(job) = node.jobs.pop_front() else { return false };
         let completion = node.disk.run(job);
-        self.ask(id, |host| host.complete(completion));
+        self.with_host(id, |host| host.complete(completion));
         true
     }
 
-    /// Runs everything that is on its way to the end.
-    pub(super) fn settle(&mut self) {
+    /// Runs disk jobs and delivers messages until none remain.
+    pub(super) fn run_until_idle(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for _ in 0..100_000 {
             let mut worked = false;
             for id in &ids {
                 worked |= self.run_job(*id);
             }
-            if let Some((from, to, group, letter)) = self.letters.pop_front() {
+            if let Some((from, to, group, envelope)) = self.envelopes.pop_front() {
                 worked = true;
-                let is_lost = self.loses_part_replies && is_part_reply(&letter);
-                let arrives = !self.away.contains(&from) && !self.away.contains(&to) && !is_lost;
+                let is_lost = self.drops_chunk_replies && is_chunk_reply(&envelope);
+                let arrives =
+                    !self.partitioned.contains(&from) && !self.partitioned.contains(&to) && !is_lost;
                 if arrives && self.nodes.contains_key(&to) {
-                    self.ask(to, |host| assert!(host.receive(from, group, letter)));
+                    self.with_host(to, |host| assert!(host.receive(from, group, envelope)));
                 }
             }
             if !worked {
                 return;
             }
         }
-        panic!("the nodes never come to rest");
+        panic!("the cluster never became idle");
     }
 
     pub(super) fn tick(&mut self) {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.ask(id, Host::tick);
+            self.with_host(id, Host::tick);
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn ticks(&mut self, count: u32) {
         (0..count).for_each(|_| self.tick());
     }
 
-    /// The node that leads in the latest term and can be asked.
+    /// The reachable, ready leader with the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leads = |(id, node): (&NodeId, &Node)| {
             let group = node.host.group(GROUP)?;
-            (group.role() == Role::Leader && group.is_ready() && !self.away.contains(id))
+            (group.role() == Role::Leader && group.is_ready() && !self.partitioned.contains(id))
                 .then(|| (group.term(), *id))
         };
         self.nodes.iter().filter_map(leads).max().map(|(_, id)| id)
     }
 
-    pub(super) fn lead(&mut self) -> NodeId {
+    pub(super) fn await_leader(&mut self) -> NodeId {
         for _ in 0..200 {
             if let Some(leader) = self.leader() {
                 return leader;
             }
             self.tick();
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     pub(super) fn propose(&mut self, text: &str) -> u64 {
-        let leader = self.lead();
+        let leader = self.await_leader();
         let id = self.propose_at(leader, text);
-        self.settle();
+        self.run_until_idle();
         id
     }
 
     pub(super) fn propose_at(&mut self, id: NodeId, text: &str) -> u64 {
-        self.numbers += 1;
-        let (number, data) = (self.numbers, Bytes::from(text.to_owned()));
-        self.ask(id, |host| host.propose(GROUP, ProposalId(number), data));
+        self.counter += 1;
+        let (number, data) = (self.counter, Bytes::from(text.to_owned()));
+        self.with_host(id, |host| host.propose(GROUP, ProposalId(number), data));
         number
     }
 
     pub(super) fn read_at(&mut self, id: NodeId) -> u64 {
-        self.numbers += 1;
-        let number = self.numbers;
-        self.ask(id, |host| host.read(GROUP, ReadId(number)));
+        self.counter += 1;
+        let number = self.counter;
+        self.with_host(id, |host| host.read(GROUP, ReadId(number)));
         number
     }
 
     /// Changes the members and waits until it is done.
-    pub(super) fn change(&mut self, change: Change) {
+    pub(super) fn change_members(&mut self, change: Change) {
         for _ in 0..50 {
-            let leader = self.lead();
-            self.numbers += 1;
-            let number = self.numbers;
-            self.ask(leader, |host| host.reconfigure(GROUP, ProposalId(number), change));
-            self.settle();
-            if self.node(leader).told.contains(&format!("changed {number}")) {
+            let leader = self.await_leader();
+            self.counter += 1;
+            let number = self.counter;
+            self.with_host(leader, |host| host.reconfigure(GROUP, ProposalId(number), change));
+            self.run_until_idle();
+            if self.node(leader).events.contains(&format!("changed {number}")) {
                 return;
             }
             self.tick();
         }
-        panic!("{change:?} does not happen");
+        panic!("{change:?} never completed");
     }
 
-    pub(super) fn add(&mut self, id: NodeId) {
-        self.change(Change::AddLearner(id));
+    pub(super) fn add_voter(&mut self, id: NodeId) {
+        self.change_members(Change::AddLearner(id));
         self.ticks(3);
-        self.change(Change::Promote(id));
+        self.change_members(Change::Promote(id));
         self.ticks(3);
     }
 
-    pub(super) fn tell(&mut self, from: NodeId, to: NodeId, group: VnodeId, letter: &Letter) -> bool {
-        let mut is_taken = false;
-        self.ask(to, |host| is_taken = host.receive(from, group, letter.encode()));
-        is_taken
+    pub(super) fn deliver(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        group: VnodeId,
+        envelope: &RaftEnvelope,
+    ) -> bool {
+        let mut accepted = false;
+        self.with_host(to, |host| accepted = host.receive(from, group, envelope.encode()));
+        accepted
     }
 
-    pub(super) fn texts(&self, id: NodeId) -> String {
-        self.nodes[&id].machines.get(&GROUP).map(|texts| texts.join(" ")).unwrap_or_default()
+    pub(super) fn applied(&self, id: NodeId) -> String {
+        self.nodes[&id].machines.get(&GROUP).map(|applied| applied.join(" ")).unwrap_or_default()
     }
 
     pub(super) fn replica(&self, id: NodeId) -> Option<ReplicaId> {
         self.nodes[&id].host.replica(GROUP)
     }
 
-    pub(super) fn has_told(&self, id: NodeId, what: &str) -> bool {
-        self.nodes[&id].told.iter().any(|told| told == what)
+    pub(super) fn has_event(&self, id: NodeId, expected: &str) -> bool {
+        self.nodes[&id].events.iter().any(|event| event == expected)
     }
 
-    /// How often it was told.
-    pub(super) fn times_told(&self, id: NodeId, what: &str) -> usize {
-        self.nodes[&id].told.iter().filter(|told| *told == what).count()
+    pub(super) fn event_count(&self, id: NodeId, expected: &str) -> usize {
+        self.nodes[&id].events.iter().filter(|event| *event == expected).count()
     }
 }
 
-fn is_part_reply(letter: &Bytes) -> bool {
-    let letter = Letter::decode(letter.clone());
-    matches!(letter, Ok(Letter::Message(raft::Message { body: raft::Body::PartReply { .. }, .. })))
+fn is_chunk_reply(envelope: &Bytes) -> bool {
+    let envelope = RaftEnvelope::decode(envelope.clone());
+    matches!(
+        envelope,
+        Ok(RaftEnvelope::Message(raft::Message { body: raft::Body::SnapshotChunkReply { .. }, .. }))
+    )
 }

@@ -1,8 +1,8 @@
-//! Time as this node lived it, and what is due when.
+//! A clock that excludes process pauses, and the engine's timers.
 //!
-//! A process that was stopped, or a machine that slept, wakes up with every deadline passed and the answers it waited
-//! for still in its socket's buffer. Taking the time it missed for time the others did not answer would declare all
-//! of them dead at once. So the time by which a wake-up is late is not counted.
+//! A process that resumes after a stop or a suspend finds every deadline expired, while the acks it was
+//! waiting for are still in its socket buffer. Counting that time would declare all peers dead at once, so
+//! the delay of a late wakeup is subtracted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,32 +12,32 @@ use types::Instant;
 use crate::engine::Timer;
 use crate::event::Action;
 
-/// A wake-up may be that late without anything being wrong.
-const LATE: Duration = Duration::from_millis(250);
+/// A wakeup later than this indicates a pause.
+const PAUSE_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// The time that was lived.
+/// Measures running time: real time minus detected pauses.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    missed: Duration,
+    paused: Duration,
     wake_at: Option<Instant>,
 }
 
 impl Clock {
-    /// The lived time at `real`, which is when something happens.
-    pub(super) fn lived(&mut self, real: Instant) -> Instant {
+    /// Converts the real time of an event to running time, first accounting for any new pause.
+    pub(super) fn running_time(&mut self, real: Instant) -> Instant {
         if let Some(wake_at) = self.wake_at {
-            let late = real.since(wake_at);
-            if late > LATE {
-                self.missed += late;
+            let delay = real.since(wake_at);
+            if delay > PAUSE_THRESHOLD {
+                self.paused += delay;
                 self.wake_at = Some(real);
             }
         }
-        Instant(real.0.saturating_sub(u64::try_from(self.missed.as_micros()).unwrap_or(u64::MAX)))
+        Instant(real.0.saturating_sub(u64::try_from(self.paused.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    /// Asks to be woken at the lived time `due`.
-    pub(super) fn wake(&mut self, due: Option<Instant>, out: &mut Vec<Action>) {
-        let wake_at = due.map(|due| due.plus(self.missed));
+    /// Requests a wakeup at running time `due`.
+    pub(super) fn schedule_wake(&mut self, due: Option<Instant>, out: &mut Vec<Action>) {
+        let wake_at = due.map(|due| due.plus(self.paused));
         if self.wake_at != wake_at {
             self.wake_at = wake_at;
             out.extend(wake_at.map(Action::WakeAt));
@@ -45,19 +45,19 @@ impl Clock {
     }
 }
 
-/// What the engine wants to be reminded of. At most one of each kind: a new one of a kind ends the old one.
+/// The engine's pending timers. A new timer replaces any earlier one of the same kind.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     due: BTreeMap<(Instant, u64), Timer>,
-    number: u64,
+    sequence: u64,
 }
 
 impl Timers {
     pub(super) fn set(&mut self, at: Instant, timer: Timer) {
         let kind = std::mem::discriminant(&timer);
         self.due.retain(|_, other| std::mem::discriminant(other) != kind);
-        self.number += 1;
-        self.due.insert((at, self.number), timer);
+        self.sequence += 1;
+        self.due.insert((at, self.sequence), timer);
     }
 
     pub(super) fn next(&self) -> Option<Instant> {
@@ -65,8 +65,8 @@ impl Timers {
     }
 
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Timer> {
-        let (&(at, number), _) = self.due.first_key_value()?;
-        if at > now { None } else { self.due.remove(&(at, number)) }
+        let (&(at, sequence), _) = self.due.first_key_value()?;
+        if at > now { None } else { self.due.remove(&(at, sequence)) }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -83,23 +83,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_that_was_missed_is_not_counted() {
+    fn paused_time_is_not_counted() {
         let mut clock = Clock::default();
         let mut out = Vec::new();
-        assert_eq!(clock.lived(Instant(1_000_000)), Instant(1_000_000));
-        clock.wake(Some(Instant(1_500_000)), &mut out);
-        // A little late is on time.
-        assert_eq!(clock.lived(Instant(1_700_000)), Instant(1_700_000));
-        // Ten seconds are not, and are missed once.
-        assert_eq!(clock.lived(Instant(11_500_000)), Instant(1_500_000));
-        assert_eq!(clock.lived(Instant(11_500_001)), Instant(1_500_001));
-        clock.wake(Some(Instant(2_000_000)), &mut out);
+        assert_eq!(clock.running_time(Instant(1_000_000)), Instant(1_000_000));
+        clock.schedule_wake(Some(Instant(1_500_000)), &mut out);
+        // A small delay is not a pause.
+        assert_eq!(clock.running_time(Instant(1_700_000)), Instant(1_700_000));
+        // Ten seconds is a pause, and is subtracted only once.
+        assert_eq!(clock.running_time(Instant(11_500_000)), Instant(1_500_000));
+        assert_eq!(clock.running_time(Instant(11_500_001)), Instant(1_500_001));
+        clock.schedule_wake(Some(Instant(2_000_000)), &mut out);
         let wakes: [u64; 2] = [1_500_000, 12_000_000];
         assert_eq!(out, wakes.map(|at| Action::WakeAt(Instant(at))));
     }
 
     #[test]
-    fn a_timer_ends_an_earlier_one_of_its_kind() {
+    fn timer_replaces_an_earlier_one_of_its_kind() {
         let mut timers = Timers::default();
         timers.set(Instant(5), foca::Timer::ProbeRandomMember(0));
         timers.set(Instant(7), foca::Timer::PeriodicGossip(0));

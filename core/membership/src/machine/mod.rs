@@ -1,12 +1,12 @@
-//! The machine: what every event does.
+//! The membership state machine.
 //!
-//! Owns the engine, what is known of each member, and the order of things: an event is looked at, the engine is called,
-//! and what it asked for and learned is settled, until nothing is left.
+//! Each step validates an event, calls the SWIM engine, performs the effects it requested and updates the
+//! member table from the engine's state.
 
 mod clock;
-mod duty;
-mod known;
-mod life;
+mod lifecycle;
+mod member;
+mod periodic;
 mod receive;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,94 +17,93 @@ use rand_engine::{RngExt, SeedableRng};
 use types::{Incarnation, Instant, NodeId, limits};
 
 use self::clock::{Clock, Timers};
-use self::known::Known;
+use self::member::MemberEntry;
 use crate::address::Address;
 use crate::config::Config;
-use crate::digest::{About, Abouts, Digest};
-use crate::engine::{Asked, Engine, Identity, engine};
+use crate::digest::{Digest, MemberInfo, MemberInfoTable};
+use crate::engine::{Engine, EngineOutput, Identity, engine};
 use crate::event::{Action, Event, MemberView, Status};
-use crate::packet::{Envelope, Packet, Sealer};
+use crate::packet::{Envelope, Packet, PacketCodec};
 
-/// What came and went, counted since the start.
+/// Cumulative protocol counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct Counters {
     /// Packets sent.
     pub sent: u64,
-    /// Their bytes.
     pub sent_bytes: u64,
-    /// Packets that were taken.
+    /// Packets accepted.
     pub received: u64,
-    /// Packets that are none of ours, or of another version.
+    /// Packets with an unknown magic, version or kind, or an invalid size.
     pub foreign: u64,
-    /// Packets of another cluster.
+    /// Packets from another cluster.
     pub other_control_plane: u64,
-    /// Packets not made with the cluster's key.
+    /// Packets with an invalid MAC.
     pub wrong_key: u64,
-    /// Packets made with the key that make no sense; none in a cluster of sound builds.
+    /// Authenticated packets that failed to decode. Zero unless a node has a bug.
     pub malformed: u64,
-    /// Packets received before, or meant for an earlier life.
-    pub repeated: u64,
-    /// Suspicions of this node that it answered.
+    /// Packets that were replayed or addressed to an earlier incarnation.
+    pub stale: u64,
+    /// Suspicions of this node that it refuted.
     pub refuted: u64,
-    /// Members this node declared dead by itself.
-    pub declared: u64,
+    /// Members that this node declared dead after its own suspicion timeout.
+    pub declared_dead: u64,
 }
 
-/// What is kept in memory, counted.
+/// The sizes of the in-memory tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct TableSizes {
     /// Members, dead ones included.
     pub members: usize,
-    /// Digests.
     pub digests: usize,
-    /// Timers of the engine.
+    /// Pending engine timers.
     pub timers: usize,
-    /// News that is still being sent.
-    pub news: usize,
+    /// Updates that are still being gossiped.
+    pub pending_updates: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     New,
     Running,
-    /// Left, or superseded: takes no further part.
-    Ended,
+    /// The node left or was superseded, and ignores all events.
+    Stopped,
 }
 
-/// One node's view of who is alive.
+/// One node's view of cluster membership.
 pub struct Membership {
     config: Config,
     phase: Phase,
     rng: SmallRng,
-    sealer: Sealer,
+    codec: PacketCodec,
     engine: Engine,
-    /// Who this node is now.
-    own: Identity,
+    /// This node's current identity.
+    local: Identity,
     ceiling: Incarnation,
-    /// A higher ceiling was asked for.
+    /// Whether a higher ceiling is being persisted.
     reserving: bool,
-    /// The incarnation this node must go on as, as soon as it may.
-    renewal: Option<Incarnation>,
+    /// The incarnation to adopt as soon as the ceiling allows it.
+    pending_incarnation: Option<Incarnation>,
     clock: Clock,
     timers: Timers,
-    known: BTreeMap<NodeId, Known>,
-    abouts: Abouts,
-    about_number: u32,
+    members: BTreeMap<NodeId, MemberEntry>,
+    infos: MemberInfoTable,
+    info_version: u32,
     digest: Digest,
     seeds: Vec<Address>,
-    /// Since when others may know much that this node does not: its start, or its return.
-    young_since: Instant,
-    /// When others are looked for next.
-    look_at: Option<Instant>,
-    /// Which of the dead is asked next.
-    reach_after: Option<NodeId>,
+    /// When this node started or rejoined. For a while afterwards it syncs more often.
+    joined_at: Instant,
+    /// When to run the next discovery round.
+    next_discovery_at: Option<Instant>,
+    /// The last dead member contacted, for round-robin.
+    dead_cursor: Option<NodeId>,
     duplicates: VecDeque<(NodeId, Address, Address)>,
     sequence: u64,
-    tally: Tally,
+    counters: Counters,
 }
 
 impl Membership {
-    /// A node that does nothing before [`Event::Start`]. Two processes should not have one `seed`.
+    /// Creates a state machine that is idle until [`Event::Start`]. Each process should use a different
+    /// `seed`.
     #[must_use]
     pub fn new(mut config: Config, seed: u64) -> Self {
         while config.name.len() > limits::NODE_NAME_BYTES_MAX {
@@ -114,211 +113,209 @@ impl Membership {
         }
         let mut rng = SmallRng::seed_from_u64(seed);
         let (node, address) = (config.node, config.address.clone());
-        let own = Identity { node, incarnation: config.incarnation, address };
-        let sealer = Sealer { key: config.key, control_plane: config.control_plane };
+        let local = Identity { node, incarnation: config.incarnation, address };
+        let codec = PacketCodec { key: config.key, control_plane: config.control_plane };
         Self {
             phase: Phase::New,
-            sealer,
-            engine: engine(own.clone(), &config.tuning, rng.random()),
+            codec,
+            engine: engine(local.clone(), &config.tuning, rng.random()),
             rng,
             ceiling: config.ceiling.max(config.incarnation),
-            own,
+            local,
             reserving: false,
-            renewal: None,
+            pending_incarnation: None,
             clock: Clock::default(),
             timers: Timers::default(),
-            known: BTreeMap::new(),
-            abouts: Abouts::default(),
-            about_number: 0,
+            members: BTreeMap::new(),
+            infos: MemberInfoTable::default(),
+            info_version: 0,
             digest: Digest::default(),
             seeds: Vec::new(),
-            young_since: Instant::default(),
-            look_at: None,
-            reach_after: None,
+            joined_at: Instant::default(),
+            next_discovery_at: None,
+            dead_cursor: None,
             duplicates: VecDeque::new(),
             sequence: 0,
-            tally: Tally::default(),
+            counters: Counters::default(),
             config,
         }
     }
 
-    /// Feeds one event and appends what the node must do about it.
+    /// Processes one event and appends the resulting actions to `out`.
     pub fn step(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        if self.phase == Phase::Ended {
+        if self.phase == Phase::Stopped {
             return;
         }
-        let now = self.clock.lived(now);
+        let now = self.clock.running_time(now);
         match event {
             Event::Start => self.start(now, out),
             Event::Packet(bytes) => self.receive(now, bytes, out),
-            Event::Timer => self.do_due(now, out),
-            Event::SetOwn(digest) => self.set_own(digest),
-            Event::Seeds(seeds) => self.set_seeds(now, seeds),
-            Event::Forget(node) => self.unlist(now, node),
-            Event::Reserved(ceiling) => self.reserved(now, ceiling, out),
+            Event::Timer => self.on_timer(now, out),
+            Event::SetDigest(digest) => self.set_digest(digest),
+            Event::SetSeeds(seeds) => self.set_seeds(now, seeds),
+            Event::Forget(node) => self.mark_removed(now, node),
+            Event::Reserved(ceiling) => self.on_reserved(now, ceiling, out),
             Event::Leave => self.leave(now, out),
         }
         let next = if self.phase == Phase::Running { self.next_due() } else { None };
-        self.clock.wake(next, out);
+        self.clock.schedule_wake(next, out);
     }
 
-    /// What is known of every member but this node, in the order of their ids.
+    /// Returns all members except this node, ordered by id.
     pub fn members(&self) -> impl Iterator<Item = MemberView> {
-        self.known.keys().filter_map(|node| self.member(*node))
+        self.members.keys().filter_map(|node| self.member(*node))
     }
 
-    /// What is known of one member.
+    /// Returns one member, if it is known.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<MemberView> {
-        let known = self.known.get(&node)?;
-        // What it said in an earlier life is not what it says now.
-        let about = self.abouts.of(node).filter(|about| about.incarnation >= known.identity.incarnation);
+        let entry = self.members.get(&node)?;
+        // Ignore a digest from an earlier incarnation.
+        let info = self.infos.get(node).filter(|info| info.incarnation >= entry.identity.incarnation);
         Some(MemberView {
             node,
-            name: self.abouts.of(node).map_or_else(|| "".into(), |about| about.name.clone()),
-            address: known.identity.address.clone(),
-            incarnation: known.identity.incarnation,
-            status: known.status,
-            digest: about.map(|about| about.digest),
+            name: self.infos.get(node).map_or_else(|| "".into(), |info| info.name.clone()),
+            address: entry.identity.address.clone(),
+            incarnation: entry.identity.incarnation,
+            status: entry.status,
+            digest: info.map(|info| info.digest),
         })
     }
 
-    /// The incarnation this node goes by now. Only grows.
+    /// This node's current incarnation. Never decreases.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.own.incarnation
+        self.local.incarnation
     }
 
-    /// What came and went.
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn counters(&self) -> Counters {
+        self.counters
     }
 
-    /// What is kept.
     #[must_use]
-    pub fn load(&self) -> Load {
-        Load {
-            members: self.known.len(),
-            digests: self.abouts.count(),
+    pub fn table_sizes(&self) -> TableSizes {
+        TableSizes {
+            members: self.members.len(),
+            digests: self.infos.count(),
             timers: self.timers.count(),
-            news: self.engine.updates_backlog(),
+            pending_updates: self.engine.updates_backlog(),
         }
     }
 
-    /// Members that are not dead.
+    /// The number of alive or suspect members.
     fn active_count(&self) -> usize {
-        self.known.values().filter(|known| known.status != Status::Down).count()
+        self.members.values().filter(|entry| entry.status != Status::Down).count()
     }
 
-    fn set_own(&mut self, digest: Digest) {
-        if digest != self.digest || self.about_number == 0 {
+    fn set_digest(&mut self, digest: Digest) {
+        if digest != self.digest || self.info_version == 0 {
             self.digest = digest;
-            self.speak();
+            self.publish_info();
         }
     }
 
-    /// Says what is true of this node now.
-    fn speak(&mut self) {
-        self.about_number = self.about_number.saturating_add(1);
-        self.abouts.learn(About {
-            node: self.own.node,
-            incarnation: self.own.incarnation,
-            number: self.about_number,
+    /// Publishes a new version of this node's name and digest.
+    fn publish_info(&mut self) {
+        self.info_version = self.info_version.saturating_add(1);
+        self.infos.merge(MemberInfo {
+            node: self.local.node,
+            incarnation: self.local.incarnation,
+            version: self.info_version,
             name: self.config.name.clone(),
             digest: self.digest,
         });
     }
 
-    /// Calls the engine, and settles what it asked for and learned.
-    fn engage(
+    /// Calls the engine, then applies its timers, membership changes and sends.
+    fn with_engine(
         &mut self,
         now: Instant,
-        call: impl FnOnce(&mut Engine, &mut Asked) -> Result<(), foca::Error>,
+        call: impl FnOnce(&mut Engine, &mut EngineOutput) -> Result<(), foca::Error>,
         out: &mut Vec<Action>,
     ) {
-        let mut asked = Asked::default();
-        // What it complains about is a packet's fault, which was screened, or a probe that was cut short by a pause,
-        // from which it recovers by itself.
-        if call(&mut self.engine, &mut asked).is_err() {
-            self.tally.malformed += 1;
+        let mut output = EngineOutput::default();
+        // An error means a bad packet (already filtered) or a probe interrupted by a pause. The engine
+        // recovers from both.
+        if call(&mut self.engine, &mut output).is_err() {
+            self.counters.malformed += 1;
         }
-        for (after, timer) in asked.timers {
+        for (delay, timer) in output.timers {
             match timer {
-                // Deadlines of suspects and the end of the dead are ours.
+                // This crate handles suspicion timeouts and the removal of dead members itself.
                 foca::Timer::ChangeSuspectToDown { .. } | foca::Timer::RemoveDown(_) => {}
                 foca::Timer::ProbeRandomMember(_)
                 | foca::Timer::SendIndirectProbe { .. }
                 | foca::Timer::PeriodicAnnounce(_)
                 | foca::Timer::PeriodicAnnounceDown(_)
-                | foca::Timer::PeriodicGossip(_) => self.timers.set(now.plus(after), timer),
+                | foca::Timer::PeriodicGossip(_) => self.timers.set(now.plus(delay), timer),
             }
         }
-        self.learn(now, out);
-        for (to, bytes) in asked.sends {
-            self.send_news(&to, bytes, out);
+        self.sync_from_engine(now, out);
+        for (to, bytes) in output.sends {
+            self.send_gossip(&to, bytes, out);
         }
-        if asked.is_defunct && self.phase == Phase::Running {
-            self.want(now, self.own.incarnation.next(), out);
+        if output.is_defunct && self.phase == Phase::Running {
+            self.request_incarnation(now, self.local.incarnation.next(), out);
         }
     }
 
-    fn send_news(&mut self, to: &Identity, engine: bytes::Bytes, out: &mut Vec<Action>) {
+    fn send_gossip(&mut self, to: &Identity, engine: bytes::Bytes, out: &mut Vec<Action>) {
         let suspect = self
-            .known
+            .members
             .get(&to.node)
-            .filter(|known| known.status == Status::Suspect && known.identity.incarnation == to.incarnation);
-        let accused = suspect.map(|known| known.refutations);
-        let abouts = self.abouts.next(self.own.node, &mut self.rng);
-        let envelope = Envelope { sequence: self.sequence, accused, engine, abouts };
+            .filter(|entry| entry.status == Status::Suspect && entry.identity.incarnation == to.incarnation);
+        let suspected = suspect.map(|entry| entry.refutations);
+        let infos = self.infos.select(self.local.node, &mut self.rng);
+        let envelope = Envelope { sequence: self.sequence, suspected, engine, infos };
         self.sequence += 1;
-        self.send(&to.address, &Packet::News(envelope), out);
+        self.send(&to.address, &Packet::Gossip(envelope), out);
     }
 
     fn send(&mut self, to: &Address, packet: &Packet, out: &mut Vec<Action>) {
-        let bytes = self.sealer.seal(packet);
-        self.tally.sent += 1;
-        self.tally.sent_bytes += bytes.len() as u64;
+        let bytes = self.codec.encode(packet);
+        self.counters.sent += 1;
+        self.counters.sent_bytes += bytes.len() as u64;
         out.push(Action::Send { to: to.clone(), bytes });
     }
 
-    /// Compares what the engine knows with what was known.
-    fn learn(&mut self, now: Instant, out: &mut Vec<Action>) {
+    /// Applies the differences between the engine's member list and the member table.
+    fn sync_from_engine(&mut self, now: Instant, out: &mut Vec<Action>) {
         let changed: Vec<Member<Identity>> =
-            self.engine.iter_membership_state().filter(|member| self.is_news(member)).cloned().collect();
+            self.engine.iter_membership_state().filter(|member| self.has_changed(member)).cloned().collect();
         for member in changed {
-            self.take_news(now, &member, out);
+            self.apply_change(now, &member, out);
         }
     }
 
-    fn is_news(&self, member: &Member<Identity>) -> bool {
-        self.known.get(&member.id().node).is_none_or(|known| {
-            known.identity != *member.id()
-                || known.refutations != member.incarnation()
-                || known.status != status(member.state())
+    fn has_changed(&self, member: &Member<Identity>) -> bool {
+        self.members.get(&member.id().node).is_none_or(|entry| {
+            entry.identity != *member.id()
+                || entry.refutations != member.incarnation()
+                || entry.status != status(member.state())
         })
     }
 
-    fn take_news(&mut self, now: Instant, member: &Member<Identity>, out: &mut Vec<Action>) {
+    fn apply_change(&mut self, now: Instant, member: &Member<Identity>, out: &mut Vec<Action>) {
         let node = member.id().node;
         let before = self.member(node);
-        let suspicion = self.config.tuning.suspicion_of(self.active_count() + 1);
-        let known = self.known.entry(node).or_insert_with(|| Known::new(member.id().clone(), now));
-        if known.identity != *member.id() {
-            known.identity = member.id().clone();
-            known.since = now;
-            known.is_unlisted = false;
+        let timeout = self.config.tuning.suspicion_timeout_for(self.active_count() + 1);
+        let entry = self.members.entry(node).or_insert_with(|| MemberEntry::new(member.id().clone(), now));
+        if entry.identity != *member.id() {
+            entry.identity = member.id().clone();
+            entry.since = now;
+            entry.is_removed = false;
         }
-        known.refutations = member.incarnation();
-        known.status = status(member.state());
-        (known.deadline, known.ask_at) = match known.status {
+        entry.refutations = member.incarnation();
+        entry.status = status(member.state());
+        (entry.deadline, entry.next_probe_at) = match entry.status {
             Status::Alive => (None, None),
-            // However it came to be suspected: by this node's probe or by what others said.
-            Status::Suspect => (Some(now.plus(suspicion)), Some(now)),
+            // The deadline applies whether the suspicion came from a local probe or from gossip.
+            Status::Suspect => (Some(now.plus(timeout)), Some(now)),
             Status::Down => (Some(now.plus(self.config.tuning.forget_after)), None),
         };
-        if known.is_unlisted && known.status == Status::Down {
-            known.deadline = Some(now.plus(life::UNLISTED_AFTER));
+        if entry.is_removed && entry.status == Status::Down {
+            entry.deadline = Some(now.plus(lifecycle::FORGET_REMOVED_AFTER));
         }
         let after = self.member(node);
         if before != after {

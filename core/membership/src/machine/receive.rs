@@ -1,7 +1,7 @@
-//! Packets: what they may say before the engine hears it.
+//! Validates incoming packets before the engine sees them.
 //!
-//! The engine believes whoever talks to it. So a packet is decoded whole, and what claims an id that is somebody
-//! else's, or tells of a life that is over, is taken out of it.
+//! The engine trusts its input. Each packet is therefore fully decoded first, and updates with a conflicting
+//! identity or a stale incarnation are removed.
 
 use std::iter;
 
@@ -11,24 +11,24 @@ use types::{Instant, NodeId, limits};
 
 use super::{Membership, Phase};
 use crate::address::Address;
-use crate::digest::About;
+use crate::digest::MemberInfo;
 use crate::engine::Identity;
 use crate::event::{Action, Status};
-use crate::packet::{Envelope, News, Notice, Packet, Refused};
-#[cfg(feature = "planted")]
-use crate::planted::Bug;
+#[cfg(feature = "mutants")]
+use crate::mutants::Mutant;
+use crate::packet::{Conflict, EngineMessage, Envelope, Packet, PacketError};
 
-/// For so long after a member came back elsewhere, packets of its earlier life may still be on their way.
-const STRAYS: std::time::Duration = std::time::Duration::from_secs(30);
+/// How long packets from a member's previous incarnation may still arrive after it moved to a new address.
+const STALE_PACKET_GRACE: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// How somebody who claims an id compares with whom we know by it.
+/// How a claimed identity compares with the one known for that node id.
 enum Claim {
-    /// Nobody is known by it, it is the one we know, or a later life of it.
-    Fine,
-    /// An earlier life.
-    Earlier,
-    /// The same or an earlier one, at another address.
-    Elsewhere,
+    /// The id is unknown, or the claim is the known identity or a higher incarnation.
+    Valid,
+    /// A lower incarnation at the same address.
+    Stale,
+    /// An equal or lower incarnation at another address.
+    Conflict,
 }
 
 impl Membership {
@@ -36,134 +36,140 @@ impl Membership {
         if self.phase != Phase::Running {
             return;
         }
-        #[cfg(feature = "planted")]
-        let any_key = self.config.has_bug(Bug::TakeAnyKey);
-        #[cfg(not(feature = "planted"))]
-        let any_key = false;
-        match self.sealer.open(bytes, any_key) {
-            Ok(Packet::News(envelope)) => self.receive_news(now, envelope, out),
-            Ok(Packet::Notice(notice)) => self.receive_notice(now, &notice, out),
-            Err(Refused::Foreign) => self.tally.foreign += 1,
-            Err(Refused::ControlPlane) => self.tally.other_control_plane += 1,
-            Err(Refused::Mac) => self.tally.wrong_key += 1,
-            Err(Refused::Malformed(_)) => self.tally.malformed += 1,
+        #[cfg(feature = "mutants")]
+        let skip_mac = self.config.has_mutant(Mutant::AcceptAnyKey);
+        #[cfg(not(feature = "mutants"))]
+        let skip_mac = false;
+        match self.codec.decode(bytes, skip_mac) {
+            Ok(Packet::Gossip(envelope)) => self.receive_gossip(now, envelope, out),
+            Ok(Packet::Conflict(conflict)) => self.receive_conflict(now, &conflict, out),
+            Err(PacketError::Foreign) => self.counters.foreign += 1,
+            Err(PacketError::ControlPlane) => self.counters.other_control_plane += 1,
+            Err(PacketError::Mac) => self.counters.wrong_key += 1,
+            Err(PacketError::Malformed(_)) => self.counters.malformed += 1,
         }
     }
 
-    fn receive_news(&mut self, now: Instant, envelope: Envelope, out: &mut Vec<Action>) {
-        let Ok(mut news) = News::decode(envelope.engine, &self.own) else {
-            self.tally.malformed += 1;
+    fn receive_gossip(&mut self, now: Instant, envelope: Envelope, out: &mut Vec<Action>) {
+        let Ok(mut message) = EngineMessage::decode(envelope.engine, &self.local) else {
+            self.counters.malformed += 1;
             return;
         };
-        let source = news.header.src.clone();
-        if source.node == self.own.node {
-            self.meet_own_id(&source, out);
+        let source = message.header.src.clone();
+        if source.node == self.local.node {
+            self.on_own_id_claimed(&source, out);
             return;
         }
-        // What was meant for an earlier life is old, but for a question, which may come from one who knows no other.
-        let dst = &news.header.dst;
-        let is_meant = dst.node == self.own.node
-            && (dst.incarnation == self.own.incarnation || news.header.message == Message::Announce);
-        if !is_meant || !self.admit(now, &source, out) || !self.is_first(&source, envelope.sequence) {
-            self.tally.repeated += 1;
+        // Drop packets addressed to another incarnation. An announce is exempt, because its sender may know
+        // only an old one.
+        let dst = &message.header.dst;
+        let is_for_us = dst.node == self.local.node
+            && (dst.incarnation == self.local.incarnation || message.header.message == Message::Announce);
+        if !is_for_us
+            || !self.check_sender(now, &source, out)
+            || !self.check_replay(&source, envelope.sequence)
+        {
+            self.counters.stale += 1;
             return;
         }
-        self.tally.received += 1;
-        if !self.make_room(now, &source, out) {
+        self.counters.received += 1;
+        if !self.ensure_capacity(now, &source, out) {
             return;
         }
-        // The sender may need a place itself.
-        let is_stranger = !self.known.contains_key(&source.node);
-        let mut room = limits::MEMBERS_MAX.saturating_sub(self.known.len() + usize::from(is_stranger));
-        let mut members = std::mem::take(&mut news.members);
-        members.retain(|member| self.screen(now, member, &mut room, out));
+        // Reserve a slot for the sender itself.
+        let is_unknown = !self.members.contains_key(&source.node);
+        let mut free_slots = limits::MEMBERS_MAX.saturating_sub(self.members.len() + usize::from(is_unknown));
+        let mut members = std::mem::take(&mut message.members);
+        members.retain(|member| self.filter_update(now, member, &mut free_slots, out));
         if self.phase != Phase::Running {
             return;
         }
-        news.members = members;
-        if news.header.dst.incarnation == self.own.incarnation {
-            self.answer_accusation(now, envelope.accused, out);
+        message.members = members;
+        if message.header.dst.incarnation == self.local.incarnation {
+            self.refute_suspicion(now, envelope.suspected, out);
         }
-        let bytes = news.encode();
-        self.engage(now, |engine, asked| engine.handle_data(&bytes, asked), out);
-        // Whoever was unknown is known now, and its packet counts once.
-        self.is_first(&source, envelope.sequence);
-        for about in envelope.abouts {
-            self.hear(about, out);
+        let bytes = message.encode();
+        self.with_engine(now, |engine, output| engine.handle_data(&bytes, output), out);
+        // A previously unknown sender has a replay window only now, so record the packet in it.
+        self.check_replay(&source, envelope.sequence);
+        for info in envelope.infos {
+            self.merge_info(info, out);
         }
     }
 
-    /// Whether the sender is a member or can become one; the oldest of the dead makes room for somebody who speaks.
-    fn make_room(&mut self, now: Instant, source: &Identity, out: &mut Vec<Action>) -> bool {
-        if self.known.contains_key(&source.node) || self.known.len() < limits::MEMBERS_MAX {
+    /// Returns whether the member table has a slot for the sender, evicting the oldest dead member if
+    /// necessary.
+    fn ensure_capacity(&mut self, now: Instant, source: &Identity, out: &mut Vec<Action>) -> bool {
+        if self.members.contains_key(&source.node) || self.members.len() < limits::MEMBERS_MAX {
             return true;
         }
-        let dead = self.known.iter().filter(|(_, known)| known.status == Status::Down);
-        let oldest = dead.min_by_key(|(_, known)| known.deadline).map(|(node, _)| *node);
+        let dead = self.members.iter().filter(|(_, entry)| entry.status == Status::Down);
+        let oldest = dead.min_by_key(|(_, entry)| entry.deadline).map(|(node, _)| *node);
         if let Some(oldest) = oldest {
             self.forget(now, oldest, out);
         }
         oldest.is_some()
     }
 
-    /// Whether this packet of a member counts. One of a stranger always does.
-    fn is_first(&mut self, source: &Identity, sequence: u64) -> bool {
-        let Some(known) = self.known.get_mut(&source.node) else { return true };
-        let is_first = known.window.take(source.incarnation.0, sequence);
-        #[cfg(feature = "planted")]
-        let is_first = is_first || self.config.has_bug(Bug::TakeReplays);
-        is_first
+    /// Returns `false` for a replayed packet. Packets from unknown senders always pass.
+    fn check_replay(&mut self, source: &Identity, sequence: u64) -> bool {
+        let Some(entry) = self.members.get_mut(&source.node) else { return true };
+        let is_new = entry.window.accept(source.incarnation.0, sequence);
+        #[cfg(feature = "mutants")]
+        let is_new = is_new || self.config.has_mutant(Mutant::AcceptReplays);
+        is_new
     }
 
-    /// Whether the sender is who it claims to be, as far as is known. One who is not is told.
-    fn admit(&mut self, now: Instant, source: &Identity, out: &mut Vec<Action>) -> bool {
-        let claim = self.compare(source);
-        let Some(known) = self.known.get(&source.node) else { return true };
-        let (kept, since) = (known.identity.clone(), known.since);
+    /// Returns whether the sender's identity is valid. If not, sends it a conflict packet.
+    fn check_sender(&mut self, now: Instant, source: &Identity, out: &mut Vec<Action>) -> bool {
+        let claim = self.classify_claim(source);
+        let Some(entry) = self.members.get(&source.node) else { return true };
+        let (kept, since) = (entry.identity.clone(), entry.since);
         match claim {
-            Claim::Fine => return true,
-            Claim::Earlier => {}
-            Claim::Elsewhere => {
-                let may_be_stray = source.incarnation < kept.incarnation && now.since(since) < STRAYS;
-                if !may_be_stray {
-                    self.report(source.node, &kept.address, &source.address, out);
+            Claim::Valid => return true,
+            Claim::Stale => {}
+            Claim::Conflict => {
+                let may_be_delayed =
+                    source.incarnation < kept.incarnation && now.since(since) < STALE_PACKET_GRACE;
+                if !may_be_delayed {
+                    self.report_duplicate(source.node, &kept.address, &source.address, out);
                 }
             }
         }
-        self.notify(source, &kept, out);
+        self.send_conflict(source, &kept, out);
         false
     }
 
-    fn compare(&self, claimant: &Identity) -> Claim {
-        #[cfg(feature = "planted")]
-        if self.config.has_bug(Bug::TakeEarlier) {
-            return Claim::Fine;
+    fn classify_claim(&self, claimant: &Identity) -> Claim {
+        #[cfg(feature = "mutants")]
+        if self.config.has_mutant(Mutant::AcceptStaleIncarnation) {
+            return Claim::Valid;
         }
-        let Some(known) = self.known.get(&claimant.node) else { return Claim::Fine };
-        let is_same_place = known.identity.address == claimant.address;
-        if claimant.incarnation > known.identity.incarnation {
-            Claim::Fine
-        } else if !is_same_place {
-            Claim::Elsewhere
-        } else if claimant.incarnation < known.identity.incarnation {
-            Claim::Earlier
+        let Some(entry) = self.members.get(&claimant.node) else { return Claim::Valid };
+        let is_same_address = entry.identity.address == claimant.address;
+        if claimant.incarnation > entry.identity.incarnation {
+            Claim::Valid
+        } else if !is_same_address {
+            Claim::Conflict
+        } else if claimant.incarnation < entry.identity.incarnation {
+            Claim::Stale
         } else {
-            Claim::Fine
+            Claim::Valid
         }
     }
 
-    fn notify(&mut self, refused: &Identity, kept: &Identity, out: &mut Vec<Action>) {
-        let notice = Notice {
+    fn send_conflict(&mut self, refused: &Identity, kept: &Identity, out: &mut Vec<Action>) {
+        let conflict = Conflict {
             node: refused.node,
             incarnation: refused.incarnation,
             kept_incarnation: kept.incarnation,
             kept: kept.address.clone(),
         };
-        self.send(&refused.address, &Packet::Notice(notice), out);
+        self.send(&refused.address, &Packet::Conflict(conflict), out);
     }
 
-    /// Two claim one id: told once.
-    fn report(&mut self, node: NodeId, kept: &Address, refused: &Address, out: &mut Vec<Action>) {
+    /// Reports a duplicate node id, once per pair of addresses.
+    fn report_duplicate(&mut self, node: NodeId, kept: &Address, refused: &Address, out: &mut Vec<Action>) {
         let pair = (node, kept.clone(), refused.clone());
         if self.duplicates.contains(&pair) {
             return;
@@ -175,102 +181,104 @@ impl Membership {
         out.push(Action::Duplicate { node, kept: kept.clone(), refused: refused.clone() });
     }
 
-    /// A packet came from somebody with this node's id. That it talks to us says that it lives.
-    fn meet_own_id(&mut self, other: &Identity, out: &mut Vec<Action>) {
-        let own = self.own.clone();
-        if other.address == own.address {
-            // Its own packet, because it is its own seed; or one of an earlier life.
-            self.tally.repeated += 1;
-        } else if other.incarnation > own.incarnation {
-            self.end(other.address.clone(), other.incarnation, out);
+    /// Handles a packet whose sender has this node's id. A direct packet proves that the sender is alive.
+    fn on_own_id_claimed(&mut self, other: &Identity, out: &mut Vec<Action>) {
+        let local = self.local.clone();
+        if other.address == local.address {
+            // Either this node is its own seed, or the packet is from its earlier incarnation.
+            self.counters.stale += 1;
+        } else if other.incarnation > local.incarnation {
+            self.supersede(other.address.clone(), other.incarnation, out);
         } else {
-            self.report(own.node, &own.address, &other.address, out);
-            self.notify(other, &own, out);
+            self.report_duplicate(local.node, &local.address, &other.address, out);
+            self.send_conflict(other, &local, out);
         }
     }
 
-    fn receive_notice(&mut self, now: Instant, notice: &Notice, out: &mut Vec<Action>) {
-        let is_meant = notice.node == self.own.node && notice.incarnation == self.own.incarnation;
-        if !is_meant || notice.kept_incarnation < self.own.incarnation {
-            self.tally.repeated += 1;
+    fn receive_conflict(&mut self, now: Instant, conflict: &Conflict, out: &mut Vec<Action>) {
+        let is_for_us = conflict.node == self.local.node && conflict.incarnation == self.local.incarnation;
+        if !is_for_us || conflict.kept_incarnation < self.local.incarnation {
+            self.counters.stale += 1;
             return;
         }
-        self.tally.received += 1;
-        if notice.kept == self.own.address {
-            // Its own earlier life: it lost count.
-            self.want(now, notice.kept_incarnation.next(), out);
+        self.counters.received += 1;
+        if conflict.kept == self.local.address {
+            // The peer remembers a higher incarnation at this address, so this node lost its incarnation
+            // state.
+            self.request_incarnation(now, conflict.kept_incarnation.next(), out);
         } else {
-            self.end(notice.kept.clone(), notice.kept_incarnation, out);
+            self.supersede(conflict.kept.clone(), conflict.kept_incarnation, out);
         }
     }
 
-    /// Whether the engine may hear this.
-    fn screen(
+    /// Returns whether a gossiped update may be passed to the engine.
+    fn filter_update(
         &mut self,
         now: Instant,
         member: &Member<Identity>,
-        room: &mut usize,
+        free_slots: &mut usize,
         out: &mut Vec<Action>,
     ) -> bool {
         let claimant = member.id();
-        if claimant.node == self.own.node {
-            return self.screen_own(now, claimant, out);
+        if claimant.node == self.local.node {
+            return self.filter_self_update(now, claimant, out);
         }
-        if !self.known.contains_key(&claimant.node) {
-            let fits = *room > 0;
-            *room = room.saturating_sub(1);
+        if !self.members.contains_key(&claimant.node) {
+            let fits = *free_slots > 0;
+            *free_slots = free_slots.saturating_sub(1);
             return fits;
         }
-        match self.compare(claimant) {
-            Claim::Fine => true,
-            // Old news; nobody is to blame.
-            Claim::Earlier => false,
-            Claim::Elsewhere => {
-                let known = &self.known[&claimant.node].identity;
-                if known.incarnation == claimant.incarnation && member.state() != State::Down {
-                    let kept = known.address.clone();
-                    self.report(claimant.node, &kept, &claimant.address, out);
+        match self.classify_claim(claimant) {
+            Claim::Valid => true,
+            // Stale gossip, not a conflict.
+            Claim::Stale => false,
+            Claim::Conflict => {
+                let current = &self.members[&claimant.node].identity;
+                if current.incarnation == claimant.incarnation && member.state() != State::Down {
+                    let kept = current.address.clone();
+                    self.report_duplicate(claimant.node, &kept, &claimant.address, out);
                 }
                 false
             }
         }
     }
 
-    /// What others say about this node. The engine answers what concerns its present life.
-    fn screen_own(&mut self, now: Instant, claimant: &Identity, out: &mut Vec<Action>) -> bool {
-        let own = self.own.clone();
-        if *claimant == own {
+    /// Filters an update about this node. Only updates about its current identity reach the engine.
+    fn filter_self_update(&mut self, now: Instant, claimant: &Identity, out: &mut Vec<Action>) -> bool {
+        let local = self.local.clone();
+        if *claimant == local {
             return true;
         }
-        if claimant.incarnation > own.incarnation {
-            if claimant.address == own.address {
-                self.want(now, claimant.incarnation.next(), out);
+        if claimant.incarnation > local.incarnation {
+            if claimant.address == local.address {
+                self.request_incarnation(now, claimant.incarnation.next(), out);
             } else {
-                self.end(claimant.address.clone(), claimant.incarnation, out);
+                self.supersede(claimant.address.clone(), claimant.incarnation, out);
             }
-        } else if claimant.incarnation == own.incarnation {
-            self.report(own.node, &own.address, &claimant.address, out);
+        } else if claimant.incarnation == local.incarnation {
+            self.report_duplicate(local.node, &local.address, &claimant.address, out);
         }
         false
     }
 
-    fn answer_accusation(&mut self, now: Instant, accused: Option<u16>, out: &mut Vec<Action>) {
-        let Some(refutations) = accused else { return };
-        let suspicion = Member::new(self.own.clone(), refutations, State::Suspect);
-        self.tally.refuted += 1;
-        self.engage(now, |engine, asked| engine.apply_many(iter::once(suspicion), true, asked), out);
+    fn refute_suspicion(&mut self, now: Instant, suspected: Option<u16>, out: &mut Vec<Action>) {
+        let Some(refutations) = suspected else { return };
+        let suspicion = Member::new(self.local.clone(), refutations, State::Suspect);
+        self.counters.refuted += 1;
+        self.with_engine(now, |engine, output| engine.apply_many(iter::once(suspicion), true, output), out);
     }
 
-    /// Takes what a member said about itself, whoever brought it.
-    fn hear(&mut self, about: About, out: &mut Vec<Action>) {
-        let node = about.node;
-        let is_known = self.known.get(&node).is_some_and(|known| known.status != Status::Down);
-        // Of a stranger it would have to be kept for ever: it comes round again once it is a member.
-        if !is_known || node == self.own.node {
+    /// Merges a member's name and digest, whichever node relayed them.
+    fn merge_info(&mut self, info: MemberInfo, out: &mut Vec<Action>) {
+        let node = info.node;
+        let is_known = self.members.get(&node).is_some_and(|entry| entry.status != Status::Down);
+        // An entry for an unknown node would never be evicted. It will be gossiped again once the node is a
+        // member.
+        if !is_known || node == self.local.node {
             return;
         }
         let before = self.member(node);
-        if self.abouts.learn(about) {
+        if self.infos.merge(info) {
             let after = self.member(node);
             if before != after {
                 out.extend(after.map(Action::Changed));

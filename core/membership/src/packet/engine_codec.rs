@@ -1,15 +1,15 @@
-//! The bytes the engine sends and reads.
+//! The encoding of the SWIM engine's messages.
 //!
 //! ```text
 //!   header    source: identity  refutations:u16  destination: node:u128 incarnation:u64  kind:u8  fields
-//!   then nothing, or a count:u16 of
-//!   news      identity  refutations:u16  state:u8
+//!   optionally followed by count:u16 and that many of
+//!   update    identity  refutations:u16  state:u8
 //!   identity  node:u128 incarnation:u64 address: length:u16 bytes
 //! ```
 //!
-//! A packet is decoded whole by [`News`] before the engine sees it: what it is given was encoded by us. Destinations
-//! carry no address: a node knows its own. A destination of zero is for whoever is there, which only a first
-//! question (announce) may be.
+//! An incoming message is fully decoded as an [`EngineMessage`] and re-encoded, so the engine reads only
+//! bytes that this node produced. The destination has no address, since the receiver knows its own.
+//! Destination id zero is a wildcard, valid only in an announce.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use foca::{Header, Member, Message, State};
@@ -36,8 +36,8 @@ const ALIVE: u8 = 1;
 const SUSPECT: u8 = 2;
 const DOWN: u8 = 3;
 
-/// Whoever is there.
-pub(crate) const ANYBODY: NodeId = NodeId(0);
+/// The wildcard destination, for a seed whose id is not known yet.
+pub(crate) const ANY_NODE: NodeId = NodeId(0);
 
 /// Writes `length:u16` and the text.
 pub(crate) fn put_address(bytes: &mut impl BufMut, address: &Address) {
@@ -67,7 +67,7 @@ fn put_identity(bytes: &mut impl BufMut, identity: &Identity) {
 
 fn get_identity(reader: &mut Reader) -> Result<Identity, Error> {
     let node = NodeId(reader.u128()?);
-    if node == ANYBODY {
+    if node == ANY_NODE {
         return Err(Error::Invalid("a node id"));
     }
     Ok(Identity { node, incarnation: get_incarnation(reader)?, address: get_address(reader)? })
@@ -131,17 +131,17 @@ fn put_header(bytes: &mut impl BufMut, header: &Header<Identity>) {
     }
 }
 
-fn get_header(reader: &mut Reader, own: &Identity) -> Result<Header<Identity>, Error> {
+fn get_header(reader: &mut Reader, local: &Identity) -> Result<Header<Identity>, Error> {
     let src = get_identity(reader)?;
     let src_incarnation = reader.u16()?;
     let node = NodeId(reader.u128()?);
     let incarnation = get_incarnation(reader)?;
     let kind = reader.u8()?;
-    let is_for_anybody = node == ANYBODY && kind == ANNOUNCE;
-    let dst = if is_for_anybody {
-        own.clone()
+    let is_wildcard = node == ANY_NODE && kind == ANNOUNCE;
+    let dst = if is_wildcard {
+        local.clone()
     } else {
-        Identity { node, incarnation, address: own.address.clone() }
+        Identity { node, incarnation, address: local.address.clone() }
     };
     let message = match kind {
         PING => Message::Ping(reader.u8()?),
@@ -166,24 +166,24 @@ fn get_header(reader: &mut Reader, own: &Identity) -> Result<Header<Identity>, E
         FEED => Message::Feed,
         GOSSIP => Message::Gossip,
         TURN_UNDEAD => Message::TurnUndead,
-        // The engine has such a message; nobody here sends it.
+        // This includes foca's `Broadcast`, which this crate never sends.
         _ => return Err(Error::Invalid("a message's kind")),
     };
     Ok(Header { src, src_incarnation, dst, message })
 }
 
-/// One packet of the engine's, decoded whole.
+/// A fully decoded engine message: the header and piggybacked member updates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct EngineMessage {
     pub(crate) header: Header<Identity>,
     pub(crate) members: Vec<Member<Identity>>,
 }
 
-impl News {
-    /// Reads all of `bytes`, as the node `own`.
-    pub(crate) fn decode(bytes: Bytes, own: &Identity) -> Result<Self, Error> {
+impl EngineMessage {
+    /// Decodes all of `bytes` as received by the node `local`.
+    pub(crate) fn decode(bytes: Bytes, local: &Identity) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
-        let header = get_header(&mut reader, own)?;
+        let header = get_header(&mut reader, local)?;
         let mut members = Vec::new();
         let has_members = !matches!(header.message, Message::Announce | Message::TurnUndead);
         if has_members && reader.remaining() > 0 {
@@ -195,12 +195,12 @@ impl News {
         Ok(Self { header, members })
     }
 
-    /// The bytes for the engine.
+    /// Encodes the message for the engine.
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(limits::MEMBER_NEWS_BYTES_MAX);
+        let mut bytes = BytesMut::with_capacity(limits::MEMBER_GOSSIP_BYTES_MAX);
         put_header(&mut bytes, &self.header);
         if !matches!(self.header.message, Message::Announce | Message::TurnUndead) {
-            bytes.put_u16(u16::try_from(self.members.len()).expect("they were counted in 16 bits"));
+            bytes.put_u16(u16::try_from(self.members.len()).expect("the count was decoded from a u16"));
             for member in &self.members {
                 put_member(&mut bytes, member);
             }
@@ -209,11 +209,11 @@ impl News {
     }
 }
 
-/// The engine's way to all this.
+/// The `foca::Codec` implementation for this encoding.
 #[derive(Clone, Debug)]
 pub(crate) struct EngineCodec {
-    /// Fills in what destinations leave out.
-    pub(crate) own: Identity,
+    /// This node's identity, which supplies the omitted destination address.
+    pub(crate) local: Identity,
 }
 
 impl EngineCodec {
@@ -221,7 +221,7 @@ impl EngineCodec {
         let mut bytes = BytesMut::with_capacity(128);
         put(&mut bytes);
         if to.remaining_mut() < bytes.len() {
-            return Err(Error::Short);
+            return Err(Error::Truncated);
         }
         to.put(bytes);
         Ok(())
@@ -234,9 +234,9 @@ impl EngineCodec {
     ) -> Result<T, Error> {
         let mut reader = Reader::new(Bytes::copy_from_slice(from.chunk()));
         let before = reader.remaining();
-        let got = get(&mut reader)?;
+        let value = get(&mut reader)?;
         from.advance(before - reader.remaining());
-        Ok(got)
+        Ok(value)
     }
 }
 
@@ -248,7 +248,7 @@ impl foca::Codec<Identity> for EngineCodec {
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Identity>, Error> {
-        self.read(buf, |reader| get_header(reader, &self.own))
+        self.read(buf, |reader| get_header(reader, &self.local))
     }
 
     fn encode_member(&mut self, member: &Member<Identity>, buf: impl BufMut) -> Result<(), Error> {

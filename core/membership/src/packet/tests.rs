@@ -1,4 +1,4 @@
-//! Packets there and back, and their golden bytes.
+//! Round-trip and golden-byte tests for packets.
 
 use bytes::Bytes;
 use foca::{Header, Member, Message, State};
@@ -14,8 +14,8 @@ fn identity(node: u128) -> Identity {
     Identity { node: NodeId(node), incarnation: Incarnation(40 + u64::try_from(node).unwrap()), address }
 }
 
-fn sealer() -> Sealer {
-    Sealer { key: Key::of_secret(b"secret", 9), control_plane: 9 }
+fn codec() -> PacketCodec {
+    PacketCodec { key: Key::from_secret(b"secret", 9), control_plane: 9 }
 }
 
 fn message() -> impl Strategy<Value = Message<Identity>> {
@@ -38,85 +38,86 @@ fn message() -> impl Strategy<Value = Message<Identity>> {
     ]
 }
 
-fn about() -> impl Strategy<Value = About> {
+fn info() -> impl Strategy<Value = MemberInfo> {
     (1_u128..9, 0_u64..100, any::<u32>(), "[a-z]{0,20}", any::<u64>()).prop_map(
-        |(node, incarnation, number, name, hash)| About {
+        |(node, incarnation, version, name, hash)| MemberInfo {
             node: NodeId(node),
             incarnation: Incarnation(incarnation),
-            number,
+            version,
             name: name.into(),
-            digest: Digest { attributes: hash, led_count: number, ..Digest::default() },
+            digest: Digest { attributes: hash, led_count: version, ..Digest::default() },
         },
     )
 }
 
 proptest! {
     #[test]
-    fn news_is_read_as_it_was_written(message in message(), states in proptest::collection::vec((1_u128..9, any::<u16>(), 0_usize..3), 0..9)) {
-        let own = identity(1);
-        let header = Header { src: identity(2), src_incarnation: 3, dst: own.clone(), message };
+    fn engine_message_round_trips(message in message(), states in proptest::collection::vec((1_u128..9, any::<u16>(), 0_usize..3), 0..9)) {
+        let local = identity(1);
+        let header = Header { src: identity(2), src_incarnation: 3, dst: local.clone(), message };
         let members = states.into_iter().map(|(node, refutations, state)| {
             Member::new(identity(node), refutations, [State::Alive, State::Suspect, State::Down][state])
         });
         let has_members = !matches!(header.message, Message::Announce | Message::TurnUndead);
         let members = members.filter(|_| has_members).collect();
-        let news = News { header, members };
-        prop_assert_eq!(News::decode(news.encode(), &own), Ok(news));
+        let engine_message = EngineMessage { header, members };
+        prop_assert_eq!(EngineMessage::decode(engine_message.encode(), &local), Ok(engine_message));
     }
 
     #[test]
-    fn envelopes_are_read_as_they_were_written(sequence in any::<u64>(), accused in any::<Option<u16>>(), engine in proptest::collection::vec(any::<u8>(), 0..900), abouts in proptest::collection::vec(about(), 0..4)) {
-        let packet = Packet::News(Envelope { sequence, accused, engine: engine.into(), abouts });
-        prop_assert_eq!(sealer().open(sealer().seal(&packet), false), Ok(packet));
+    fn envelope_round_trips(sequence in any::<u64>(), suspected in any::<Option<u16>>(), engine in proptest::collection::vec(any::<u8>(), 0..900), infos in proptest::collection::vec(info(), 0..4)) {
+        let packet = Packet::Gossip(Envelope { sequence, suspected, engine: engine.into(), infos });
+        prop_assert_eq!(codec().decode(codec().encode(&packet), false), Ok(packet));
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let _ = sealer().open(Bytes::from(bytes.clone()), true);
-        let _ = News::decode(bytes.into(), &identity(1));
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        let _ = codec().decode(Bytes::from(bytes.clone()), true);
+        let _ = EngineMessage::decode(bytes.into(), &identity(1));
     }
 }
 
 #[test]
-fn a_first_question_may_be_for_anybody_and_nothing_else_may() {
-    let own = identity(1);
-    let nobody = Identity { node: ANYBODY, ..identity(1) };
-    let news = |message| News {
-        header: Header { src: identity(2), src_incarnation: 0, dst: nobody.clone(), message },
+fn wildcard_destination_is_valid_only_for_announce() {
+    let local = identity(1);
+    let wildcard = Identity { node: ANY_NODE, ..identity(1) };
+    let engine_message = |message| EngineMessage {
+        header: Header { src: identity(2), src_incarnation: 0, dst: wildcard.clone(), message },
         members: vec![],
     };
-    let read = News::decode(news(Message::Announce).encode(), &own).unwrap();
-    assert_eq!(read.header.dst, own);
-    let read = News::decode(news(Message::Gossip).encode(), &own).unwrap();
-    assert_eq!(read.header.dst.node, ANYBODY);
+    let decoded = EngineMessage::decode(engine_message(Message::Announce).encode(), &local).unwrap();
+    assert_eq!(decoded.header.dst, local);
+    let decoded = EngineMessage::decode(engine_message(Message::Gossip).encode(), &local).unwrap();
+    assert_eq!(decoded.header.dst.node, ANY_NODE);
 }
 
 #[test]
-fn a_notice_has_golden_bytes() {
-    let notice = Notice {
+fn conflict_packet_matches_golden_bytes() {
+    let conflict = Conflict {
         node: NodeId(2),
         incarnation: Incarnation(3),
         kept_incarnation: Incarnation(4),
         kept: Address::new(b"a:1").unwrap(),
     };
-    let bytes = sealer().seal(&Packet::Notice(notice.clone()));
-    let said = b"ML\x01\x02\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\
+    let bytes = codec().encode(&Packet::Conflict(conflict.clone()));
+    let expected = b"ML\x01\x02\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\
         \0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x03a:1";
-    assert_eq!(bytes[..bytes.len() - MAC_BYTES], said[..]);
+    assert_eq!(bytes[..bytes.len() - MAC_BYTES], expected[..]);
     assert_eq!(hex(&bytes[bytes.len() - MAC_BYTES..]), "9a602797c684a3e66d89c422779bc404");
-    assert_eq!(sealer().open(bytes, false), Ok(Packet::Notice(notice)));
+    assert_eq!(codec().decode(bytes, false), Ok(Packet::Conflict(conflict)));
 }
 
 #[test]
-fn news_has_golden_bytes() {
+fn gossip_packet_matches_golden_bytes() {
     let header = Header { src: identity(2), src_incarnation: 1, dst: identity(1), message: Message::Ping(7) };
-    let engine = News { header, members: vec![Member::new(identity(3), 5, State::Suspect)] }.encode();
+    let engine =
+        EngineMessage { header, members: vec![Member::new(identity(3), 5, State::Suspect)] }.encode();
     let name = "n".into();
     let digest = Digest { ring_version: 1, attributes: 2, capabilities: 3, led_count: 4, led: 5 };
-    let about = About { node: NodeId(2), incarnation: Incarnation(42), number: 6, name, digest };
-    let packet = Packet::News(Envelope { sequence: 8, accused: Some(9), engine, abouts: vec![about] });
-    let bytes = sealer().seal(&packet);
-    let said = [
+    let info = MemberInfo { node: NodeId(2), incarnation: Incarnation(42), version: 6, name, digest };
+    let packet = Packet::Gossip(Envelope { sequence: 8, suspected: Some(9), engine, infos: vec![info] });
+    let bytes = codec().encode(&packet);
+    let expected = [
         "0000000000000008",
         "010009",
         "006b",
@@ -133,8 +134,8 @@ fn news_has_golden_bytes() {
         "016e",
         "000000000000000100000000000000020000000000000003000000040000000000000005",
     ];
-    assert_eq!(hex(&bytes[20..bytes.len() - MAC_BYTES]), said.concat());
-    assert_eq!(sealer().open(bytes, false), Ok(packet));
+    assert_eq!(hex(&bytes[20..bytes.len() - MAC_BYTES]), expected.concat());
+    assert_eq!(codec().decode(bytes, false), Ok(packet));
 }
 
 fn hex(bytes: &[u8]) -> String {

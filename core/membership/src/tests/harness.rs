@@ -1,4 +1,4 @@
-//! A few nodes on a network that does what it is told, and a clock that moves when it is told.
+//! An in-memory cluster with a controllable network and clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,27 +15,27 @@ pub(super) fn address(name: &str) -> Address {
 }
 
 pub(super) fn key() -> Key {
-    Key::of_secret(b"secret", CONTROL_PLANE)
+    Key::from_secret(b"secret", CONTROL_PLANE)
 }
 
-/// A node with a name for each of its processes.
-pub(super) fn config(node: u128, at: &str, incarnation: u64) -> Config {
+/// The configuration of one process of `node`, at address `addr`.
+pub(super) fn config(node: u128, addr: &str, incarnation: u64) -> Config {
     Config {
         node: NodeId(node),
         name: format!("node-{node}").into(),
-        address: address(at),
+        address: address(addr),
         incarnation: Incarnation(incarnation),
         ceiling: Incarnation(incarnation + 1023),
         control_plane: CONTROL_PLANE,
         key: key(),
         tuning: Tuning::default(),
-        #[cfg(feature = "planted")]
-        bug: None,
+        #[cfg(feature = "mutants")]
+        mutant: None,
     }
 }
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     Deliver(Address, Bytes),
     Wake(Address, Instant),
 }
@@ -45,109 +45,105 @@ enum Happening {
 pub(super) struct Cluster {
     pub(super) now: u64,
     pub(super) processes: BTreeMap<Address, Membership>,
-    /// What each was told, but for packets and wake-ups.
-    pub(super) told: BTreeMap<Address, Vec<Action>>,
-    /// Addresses nothing reaches and nothing leaves.
-    pub(super) cut: BTreeSet<Address>,
-    /// Processes that do not run.
-    pub(super) stopped: BTreeSet<Address>,
-    /// Whether what was asked for is recorded at once.
-    pub(super) records: bool,
+    /// The actions that each process emitted, except sends and wakeups.
+    pub(super) actions: BTreeMap<Address, Vec<Action>>,
+    /// Addresses that can neither send nor receive.
+    pub(super) isolated: BTreeSet<Address>,
+    /// Processes whose events are held back.
+    pub(super) paused: BTreeSet<Address>,
+    /// Whether `Action::Reserve` completes immediately.
+    pub(super) auto_persist: bool,
     wake_at: BTreeMap<Address, Instant>,
-    queue: BTreeMap<(u64, u64), Happening>,
-    number: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    sequence: u64,
 }
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        Self { now: 1_000_000, records: true, ..Self::default() }
+        Self { now: 1_000_000, auto_persist: true, ..Self::default() }
     }
 
-    /// So many nodes, which all look for the first one, at `a1:1`, `a2:1` and so on, as incarnation 10; they know each
-    /// other.
-    pub(super) fn of(count: u128) -> Self {
+    /// Starts `count` nodes at `a1:1`, `a2:1`, ... with incarnation 10 and the first as seed, and runs until
+    /// they converge.
+    pub(super) fn with_nodes(count: u128) -> Self {
         let mut cluster = Self::new();
         for node in 1..=count {
             cluster.start(config(node, &format!("a{node}:1"), 10), &["a1:1"]);
         }
         cluster.run_until(30, |cluster| {
-            let others = usize::try_from(count).unwrap() - 1;
+            let peer_count = usize::try_from(count).unwrap() - 1;
             cluster.processes.values().all(|process| {
                 process.members().filter(|m| m.status == Status::Alive && m.digest.is_some()).count()
-                    == others
+                    == peer_count
             })
         });
         cluster
     }
 
     pub(super) fn start(&mut self, config: Config, seeds: &[&str]) {
-        let at = config.address.clone();
-        self.number += 1;
-        self.processes.insert(at.clone(), Membership::new(config, self.number));
-        self.feed(&at, Event::Seeds(seeds.iter().map(|seed| address(seed)).collect()));
-        self.feed(&at, Event::Start);
+        let addr = config.address.clone();
+        self.sequence += 1;
+        self.processes.insert(addr.clone(), Membership::new(config, self.sequence));
+        self.feed(&addr, Event::SetSeeds(seeds.iter().map(|seed| address(seed)).collect()));
+        self.feed(&addr, Event::Start);
     }
 
-    pub(super) fn kill(&mut self, at: &str) {
-        self.processes.remove(&address(at)).expect("it runs");
+    pub(super) fn kill(&mut self, addr: &str) {
+        self.processes.remove(&address(addr)).expect("the process is running");
     }
 
-    pub(super) fn feed(&mut self, at: &Address, event: Event) -> Vec<Action> {
+    pub(super) fn feed(&mut self, addr: &Address, event: Event) -> Vec<Action> {
         let now = Instant(self.now);
-        let Some(process) = self.processes.get_mut(at) else { return vec![] };
+        let Some(process) = self.processes.get_mut(addr) else { return vec![] };
         let mut out = Vec::new();
         process.step(now, event, &mut out);
         for action in out.clone() {
             match action {
                 Action::Send { to, bytes } => {
-                    if !self.cut.contains(at) && !self.cut.contains(&to) {
-                        self.later(self.now + 500, Happening::Deliver(to, bytes));
+                    if !self.isolated.contains(addr) && !self.isolated.contains(&to) {
+                        self.schedule(self.now + 500, SimEvent::Deliver(to, bytes));
                     }
                 }
                 Action::WakeAt(due) => {
-                    self.wake_at.insert(at.clone(), due);
-                    self.later(due.0.max(self.now), Happening::Wake(at.clone(), due));
+                    self.wake_at.insert(addr.clone(), due);
+                    self.schedule(due.0.max(self.now), SimEvent::Wake(addr.clone(), due));
                 }
                 Action::Reserve(ceiling) => {
-                    self.told.entry(at.clone()).or_default().push(action);
-                    if self.records {
-                        self.feed(at, Event::Reserved(ceiling));
+                    self.actions.entry(addr.clone()).or_default().push(action);
+                    if self.auto_persist {
+                        self.feed(addr, Event::Reserved(ceiling));
                     }
                 }
-                Action::Changed(_)
-                | Action::Forgotten(_)
-                | Action::Renewed(_)
-                | Action::Duplicate { .. }
-                | Action::Superseded { .. } => self.told.entry(at.clone()).or_default().push(action),
+                _ => self.actions.entry(addr.clone()).or_default().push(action),
             }
         }
         out
     }
 
-    fn later(&mut self, at: u64, happening: Happening) {
-        self.number += 1;
-        self.queue.insert((at, self.number), happening);
+    fn schedule(&mut self, time: u64, sim_event: SimEvent) {
+        self.sequence += 1;
+        self.queue.insert((time, self.sequence), sim_event);
     }
 
     pub(super) fn run(&mut self, duration: Duration) {
         let end = Instant(self.now).plus(duration).0;
-        while let Some((&(at, number), _)) = self.queue.first_key_value() {
-            if at > end {
+        while let Some((&(time, sequence), _)) = self.queue.first_key_value() {
+            if time > end {
                 break;
             }
-            let happening = self.queue.remove(&(at, number)).unwrap();
-            self.now = self.now.max(at);
-            let (Happening::Deliver(to, _) | Happening::Wake(to, _)) = &happening;
-            if self.stopped.contains(to) {
-                // It is told when it goes on.
-                self.later(end.max(at) + 1, happening);
+            let sim_event = self.queue.remove(&(time, sequence)).unwrap();
+            self.now = self.now.max(time);
+            let (SimEvent::Deliver(to, _) | SimEvent::Wake(to, _)) = &sim_event;
+            if self.paused.contains(to) {
+                // Deliver it after the process resumes.
+                self.schedule(end.max(time) + 1, sim_event);
                 continue;
             }
-            match happening {
-                Happening::Deliver(to, bytes) => {
+            match sim_event {
+                SimEvent::Deliver(to, bytes) => {
                     self.feed(&to, Event::Packet(bytes));
                 }
-                Happening::Wake(to, due) => {
+                SimEvent::Wake(to, due) => {
                     if self.wake_at.get(&to) == Some(&due) {
                         self.feed(&to, Event::Timer);
                     }
@@ -157,33 +153,33 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Runs until `done`, and at most for so many seconds; says how many milliseconds it took.
+    /// Runs until `done` holds and returns the elapsed milliseconds. Panics after `seconds`.
     #[track_caller]
     pub(super) fn run_until(&mut self, seconds: u64, done: impl Fn(&Self) -> bool) -> u64 {
-        let began = self.now;
+        let started_at = self.now;
         while !done(self) {
-            assert!(self.now < began + seconds * 1_000_000, "it does not come to that");
+            assert!(self.now < started_at + seconds * 1_000_000, "timed out waiting for the condition");
             self.run(Duration::from_millis(10));
         }
-        (self.now - began) / 1000
+        (self.now - started_at) / 1000
     }
 
-    pub(super) fn view(&self, at: &str, of: u128) -> Option<MemberView> {
-        self.processes[&address(at)].member(NodeId(of))
+    pub(super) fn view(&self, addr: &str, member: u128) -> Option<MemberView> {
+        self.processes[&address(addr)].member(NodeId(member))
     }
 
-    pub(super) fn status(&self, at: &str, of: u128) -> Option<Status> {
-        self.view(at, of).map(|view| view.status)
+    pub(super) fn status(&self, addr: &str, member: u128) -> Option<Status> {
+        self.view(addr, member).map(|view| view.status)
     }
 
-    pub(super) fn told(&self, at: &str) -> &[Action] {
-        self.told.get(&address(at)).map_or(&[], Vec::as_slice)
+    pub(super) fn actions(&self, addr: &str) -> &[Action] {
+        self.actions.get(&address(addr)).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a process was ever told that a member is like this.
-    pub(super) fn was_told(&self, at: &str, of: u128, status: Status) -> bool {
-        self.told(at).iter().any(
-            |action| matches!(action, Action::Changed(view) if view.node == NodeId(of) && view.status == status),
+    /// Whether the process at `addr` ever reported `member` with this status.
+    pub(super) fn saw_status(&self, addr: &str, member: u128, status: Status) -> bool {
+        self.actions(addr).iter().any(
+            |action| matches!(action, Action::Changed(view) if view.node == NodeId(member) && view.status == status),
         )
     }
 }

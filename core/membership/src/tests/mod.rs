@@ -1,6 +1,6 @@
-//! The machine as its driver sees it.
+//! Tests of the membership state machine through its public interface.
 
-mod doubles;
+mod duplicate_ids;
 mod harness;
 mod hostile;
 mod liveness;

@@ -1,7 +1,7 @@
-//! Rights of users on topics: grants only, there is nothing that denies.
+//! Topic ACLs. There are only grants, and no deny rules.
 //!
-//! A right names its user and its topics without either having to exist. Whether a right is needed at all is
-//! for whoever knows the user's permissions.
+//! A grant may name a user or topic that does not exist. The caller decides from the user's global
+//! permissions whether a grant is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +12,7 @@ use types::{TopicName, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
 
-/// What a right allows.
+/// The operation that a grant allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Create the topic and append records.
@@ -22,7 +22,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(super) fn byte(self) -> u8 {
+    pub(super) fn to_byte(self) -> u8 {
         match self {
             Self::Produce => 1,
             Self::Consume => 2,
@@ -38,22 +38,23 @@ impl Operation {
     }
 }
 
-/// The topics a right is for.
+/// The topics that a grant applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
-    /// This one.
+    /// One topic.
     Exact(TopicName),
-    /// Every one whose name starts so; nothing is every topic. Some topic could.
+    /// Every topic whose name has this prefix. The empty prefix matches all topics. Contains only characters
+    /// that are valid in topic names.
     Prefix(Arc<str>),
 }
 
 /// A pattern that no topic name can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a pattern is a topic name, or the beginning of one and a *")]
+#[error("a pattern must be a topic name, or a name prefix followed by *")]
 pub struct InvalidPattern;
 
 impl Pattern {
-    /// Reads a pattern as it is written: a `*` at the end makes it a prefix.
+    /// Parses a pattern. A trailing `*` makes it a prefix.
     pub fn new(pattern: &[u8]) -> Result<Self, InvalidPattern> {
         let Some(prefix) = pattern.strip_suffix(b"*") else {
             return TopicName::new(pattern).map(Self::Exact).map_err(|_| InvalidPattern);
@@ -105,7 +106,7 @@ impl Patterns {
         }
     }
 
-    /// In the order of [`Pattern`].
+    /// Iterates in the sort order of [`Pattern`].
     fn iter(&self) -> impl Iterator<Item = Pattern> {
         let exact = self.exact.iter().cloned().map(Pattern::Exact);
         exact.chain(self.prefixes.iter().cloned().map(Pattern::Prefix))
@@ -115,8 +116,10 @@ impl Patterns {
         self.exact.contains(topic) || self.has_prefix_of(topic.as_str())
     }
 
-    /// The greatest stored prefix that does not sort after the name either begins it, or shares with it
-    /// everything that a stored beginning of the name could be: so each look shortens what is looked for.
+    /// Whether any stored prefix matches `name`.
+    ///
+    /// The greatest stored prefix `<= name` either matches, or every possible match is a prefix of the part
+    /// that the two share. Each lookup therefore shortens the search key.
     fn has_prefix_of(&self, name: &str) -> bool {
         let mut rest = name;
         loop {
@@ -131,23 +134,22 @@ impl Patterns {
     }
 }
 
-/// Rights of one user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfUser {
+struct UserGrants {
     produce: Patterns,
     consume: Patterns,
     count: usize,
 }
 
-impl OfUser {
-    fn of(&self, operation: Operation) -> &Patterns {
+impl UserGrants {
+    fn patterns(&self, operation: Operation) -> &Patterns {
         match operation {
             Operation::Produce => &self.produce,
             Operation::Consume => &self.consume,
         }
     }
 
-    fn of_mut(&mut self, operation: Operation) -> &mut Patterns {
+    fn patterns_mut(&mut self, operation: Operation) -> &mut Patterns {
         match operation {
             Operation::Produce => &mut self.produce,
             Operation::Consume => &mut self.consume,
@@ -155,28 +157,28 @@ impl OfUser {
     }
 }
 
-/// The table.
+/// The ACL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
-    by_user: BTreeMap<UserName, OfUser>,
+    by_user: BTreeMap<UserName, UserGrants>,
     count: usize,
 }
 
 impl Grants {
     pub(super) fn matches(&self, user: &str, operation: Operation, topic: &TopicName) -> bool {
-        self.by_user.get(user).is_some_and(|of_user| of_user.of(operation).matches(topic))
+        self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(topic))
     }
 
-    /// One user's rights, `produce` first, in the order of patterns.
-    pub(super) fn of_user(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
-        self.by_user.get(user).into_iter().flat_map(|of_user| {
+    /// A user's grants, sorted by operation (`produce` first) and then by pattern.
+    pub(super) fn for_user(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
+        self.by_user.get(user).into_iter().flat_map(|grants| {
             [Operation::Produce, Operation::Consume].into_iter().flat_map(move |operation| {
-                of_user.of(operation).iter().map(move |pattern| (operation, pattern))
+                grants.patterns(operation).iter().map(move |pattern| (operation, pattern))
             })
         })
     }
 
-    /// Users with a right, in byte order.
+    /// The users that have a grant, sorted bytewise.
     pub(super) fn users(&self) -> impl Iterator<Item = &UserName> {
         self.by_user.keys()
     }
@@ -185,37 +187,37 @@ impl Grants {
         self.count
     }
 
-    /// `false`, and no change, when there would be too many. Giving a right twice is giving it once.
+    /// Adds a grant idempotently. Returns `false` and changes nothing if a limit would be exceeded.
     pub(super) fn insert(&mut self, user: UserName, operation: Operation, pattern: Pattern) -> bool {
-        let of_user = self.by_user.get(user.as_str());
-        if of_user.is_some_and(|of_user| of_user.of(operation).contains(&pattern)) {
+        let grants = self.by_user.get(user.as_str());
+        if grants.is_some_and(|grants| grants.patterns(operation).contains(&pattern)) {
             return true;
         }
-        let held = of_user.map_or(0, |of_user| of_user.count);
-        if held >= limits::GRANTS_PER_USER_MAX || self.count >= limits::GRANTS_MAX {
+        let count = grants.map_or(0, |grants| grants.count);
+        if count >= limits::GRANTS_PER_USER_MAX || self.count >= limits::GRANTS_MAX {
             return false;
         }
-        let of_user = self.by_user.entry(user).or_default();
-        of_user.of_mut(operation).insert(pattern);
-        of_user.count += 1;
+        let grants = self.by_user.entry(user).or_default();
+        grants.patterns_mut(operation).insert(pattern);
+        grants.count += 1;
         self.count += 1;
         true
     }
 
     fn remove(&mut self, user: &UserName, operation: Operation, pattern: &Pattern) {
-        let Some(of_user) = self.by_user.get_mut(user) else { return };
-        if of_user.of_mut(operation).remove(pattern) {
-            of_user.count -= 1;
+        let Some(grants) = self.by_user.get_mut(user) else { return };
+        if grants.patterns_mut(operation).remove(pattern) {
+            grants.count -= 1;
             self.count -= 1;
         }
-        if of_user.count == 0 {
+        if grants.count == 0 {
             self.by_user.remove(user);
         }
     }
 
     pub(super) fn remove_user(&mut self, user: &str) {
-        if let Some(of_user) = self.by_user.remove(user) {
-            self.count -= of_user.count;
+        if let Some(grants) = self.by_user.remove(user) {
+            self.count -= grants.count;
         }
     }
 }
@@ -224,8 +226,8 @@ impl Cluster {
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
         let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
         let pattern = Pattern::new(&grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
-        let taken = self.grants.insert(user, grant.operation, pattern);
-        if taken { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }
+        let inserted = self.grants.insert(user, grant.operation, pattern);
+        if inserted { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }
     }
 
     pub(super) fn revoke(&mut self, grant: &Grant) -> Result<Reply, Refusal> {

@@ -1,8 +1,8 @@
-//! The commands of the machine and their one encoding.
+//! Commands of the cluster state machine and their canonical encoding.
 //!
-//! Names and patterns are carried as the proposer gave them: a bad one is a refusal of `apply`, the same on
-//! every member, not a decoding error. What only our own edge makes (hashes, rules, permissions) is checked
-//! when it is decoded.
+//! Names, addresses and patterns are carried unvalidated, as the client sent them. `apply` refuses invalid
+//! ones identically on every member. Values that the broker itself produces (hashes, lockout rules,
+//! permissions) are validated when decoded.
 
 pub(super) mod control;
 
@@ -28,7 +28,7 @@ const REVOKE: u16 = 17;
 const RECORD_FAILURE: u16 = 32;
 const RECORD_SUCCESS: u16 = 33;
 const UNLOCK: u16 = 34;
-const FORGET_LOCKOUTS: u16 = 35;
+const EXPIRE_LOCKOUTS: u16 = 35;
 const DEFINE_POLICY: u16 = 48;
 const DELETE_POLICY: u16 = 49;
 const UPGRADE: u16 = 64;
@@ -43,121 +43,92 @@ const ACQUIRE_LEASE: u16 = 112;
 const RELEASE_LEASE: u16 = 113;
 const ENABLE_FLAG: u16 = 128;
 
-/// Something to agree on.
+/// A command in the cluster Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Adds a user.
     CreateUser(CreateUser),
-    /// Removes a user with its rights and lockouts. Right too when there is none.
-    DeleteUser {
-        /// As the client gave it.
-        user: Bytes,
-    },
-    /// Gives a user another password, and with it another revision.
+    /// Deletes a user with its grants and lockouts. Succeeds even if the user does not exist.
+    DeleteUser { user: Bytes },
+    /// Sets a user's password and assigns a new revision.
     ChangePassword {
-        /// As the client gave it.
         user: Bytes,
-        /// Of the new password.
         hash: PasswordHash,
         /// The proposer's clock.
         at: WallTime,
     },
-    /// Says what a user may do on every topic.
+    /// Replaces a user's global permissions.
     SetPermissions {
-        /// As the client gave it.
         user: Bytes,
-        /// In place of what it had.
         permissions: Permissions,
         /// The proposer's clock.
         at: WallTime,
     },
-    /// Says what a user may do on the operator's surfaces.
+    /// Sets a user's operator role.
     SetRole {
-        /// As the client gave it.
         user: Bytes,
-        /// `None` takes the role away.
+        /// `None` clears the role.
         role: Option<Role>,
         /// The proposer's clock.
         at: WallTime,
     },
-    /// Gives a right. Giving it twice is giving it once.
+    /// Adds an ACL grant. Idempotent.
     Grant(Grant),
-    /// Takes a right away, if it is there.
+    /// Removes an ACL grant. Idempotent.
     Revoke(Grant),
     /// Counts a failed login.
     RecordFailure {
-        /// Whose.
         attempt: Attempt,
         /// The proposer's configuration.
         rules: LockoutRules,
     },
-    /// Forgets what was counted: the user logged in.
-    RecordSuccess {
-        /// As the client gave it.
-        user: Bytes,
-        /// The client's.
-        address: Bytes,
-    },
-    /// Forgets what was counted: an administrator says so.
+    /// Clears the failure count for a user and client address after a successful login.
+    RecordSuccess { user: Bytes, address: Bytes },
+    /// Clears a user's lockouts at an administrator's request.
     Unlock {
-        /// As the client gave it.
         user: Bytes,
-        /// `None` is every address.
+        /// `None` clears all addresses.
         address: Option<Bytes>,
     },
-    /// Drops everything that has to be forgotten by then.
-    ForgetLockouts {
+    /// Removes the lockout entries that have expired by `at`.
+    ExpireLockouts {
         /// The proposer's clock.
         at: WallTime,
     },
-    /// Adds a policy or puts another in its place.
-    DefinePolicy {
-        /// As the client gave it.
-        name: Bytes,
-        /// What it says.
-        policy: Policy,
-    },
-    /// Removes a policy; topics may go on pointing at it.
-    DeletePolicy {
-        /// As the client gave it.
-        name: Bytes,
-    },
-    /// Lists a node, which then has to speak for itself.
+    /// Creates or replaces a storage policy.
+    DefinePolicy { name: Bytes, policy: Policy },
+    /// Deletes a storage policy. Topics may still be bound to its name.
+    DeletePolicy { name: Bytes },
+    /// Adds a node in the joining state. The node must then register itself with `SetNode`.
     AddNode(AddNode),
-    /// Says what a node says about itself.
+    /// Records a node's addresses, attributes and supported flags. Proposed by that node.
     SetNode(SetNode),
-    /// Gives a node nothing new from now on. Repeating it changes nothing.
+    /// Stops placing new replicas on a node. Idempotent.
     DrainNode(ChangeNode),
-    /// Takes that back.
+    /// Cancels a drain.
     UndrainNode(ChangeNode),
-    /// Takes a node off the list, for good.
+    /// Removes a node permanently.
     RemoveNode {
-        /// Which node, and from which list.
         change: ChangeNode,
-        /// Even when it is not drained: it is gone and does not come back.
+        /// Remove the node even if it is not drained. For dead nodes.
         force: bool,
     },
-    /// Gives the cluster its first ring.
+    /// Creates the initial ring.
     SeedRing {
-        /// Members of each vnode, of which there are as many; the first of each to lead.
+        /// One member list per vnode, preferred leader first.
         placements: Vec<Vec<NodeId>>,
     },
-    /// Begins or ends a change of the ring.
+    /// Starts or finishes a ring change, or updates a vnode's placement.
     ChangeRing(ChangeRing),
-    /// Takes the lease, or keeps it.
+    /// Acquires or renews the lease.
     AcquireLease(AcquireLease),
-    /// Gives the lease back, if it is held so; fine when it is not.
-    ReleaseLease {
-        /// Who held it.
-        candidate: NodeId,
-        /// What it was given.
-        fence: FenceToken,
-    },
-    /// Turns a switch on, for good. Repeating it changes nothing.
+    /// Releases the lease if `candidate` holds it with `fence`. Otherwise a no-op.
+    ReleaseLease { candidate: NodeId, fence: FenceToken },
+    /// Enables a feature flag permanently. Idempotent.
     EnableFlag(EnableFlag),
     /// Raises the effective version; a lower one changes nothing.
     Upgrade {
-        /// What every member of the group supports.
+        /// A version that every member of the Raft group supports.
         to: Version,
     },
 }
@@ -165,52 +136,47 @@ pub enum Command {
 /// Arguments of [`Command::CreateUser`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateUser {
-    /// As the client gave it.
     pub user: Bytes,
-    /// Of its password.
     pub hash: PasswordHash,
-    /// What it may do on every topic; may be nothing.
+    /// Permissions on all topics; may be empty.
     pub permissions: Permissions,
-    /// What it may do on the operator's surfaces.
+    /// The operator role, if any.
     pub role: Option<Role>,
     /// The proposer's clock.
     pub at: WallTime,
 }
 
-/// A right. Neither the user nor a topic has to exist.
+/// An ACL grant. Neither the user nor a matching topic has to exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// As the client gave it.
     pub user: Bytes,
-    /// What it allows.
     pub operation: Operation,
-    /// As the client gave it.
     pub pattern: Bytes,
 }
 
-/// A login that failed.
+/// A failed login attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// As the client gave it; does not have to be a user's name.
+    /// The name that the client sent, which need not belong to a user.
     pub user: Bytes,
-    /// The client's.
+    /// The client's address.
     pub address: Bytes,
     /// The proposer's clock.
     pub at: WallTime,
 }
 
 impl Command {
-    /// The entry to propose.
+    /// Encodes the command as a Raft log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        Envelope::open(Version(1), self.kind(), &mut out);
+        Envelope::write_header(Version(1), self.kind(), &mut out);
         match self {
             Self::CreateUser(create) => {
                 out.put_blob(&create.user);
                 put_hash(&mut out, &create.hash);
                 out.put_u8(create.permissions.bits());
-                out.put_u8(Role::byte(create.role));
+                out.put_u8(Role::to_byte(create.role));
                 out.put_u64(create.at.0);
             }
             Self::DeleteUser { user } => out.put_blob(user),
@@ -226,12 +192,12 @@ impl Command {
             }
             Self::SetRole { user, role, at } => {
                 out.put_blob(user);
-                out.put_u8(Role::byte(*role));
+                out.put_u8(Role::to_byte(*role));
                 out.put_u64(at.0);
             }
             Self::Grant(grant) | Self::Revoke(grant) => {
                 out.put_blob(&grant.user);
-                out.put_u8(grant.operation.byte());
+                out.put_u8(grant.operation.to_byte());
                 out.put_blob(&grant.pattern);
             }
             Self::RecordFailure { attempt, rules } => {
@@ -248,7 +214,7 @@ impl Command {
                 out.put_blob(user);
                 out.put_opt_blob(address.as_deref());
             }
-            Self::ForgetLockouts { at } => out.put_u64(at.0),
+            Self::ExpireLockouts { at } => out.put_u64(at.0),
             Self::DefinePolicy { name, policy } => {
                 out.put_blob(name);
                 put_policy(&mut out, policy);
@@ -276,8 +242,8 @@ impl Command {
         out.freeze()
     }
 
-    /// The version to upgrade to, when this build does not have it.
-    pub(super) fn beyond_build(&self) -> Option<Version> {
+    /// The target version, if this is an upgrade that this build does not support.
+    pub(super) fn unsupported_version(&self) -> Option<Version> {
         let Self::Upgrade { to } = self else { return None };
         (*to > Version::BUILD).then_some(*to)
     }
@@ -294,7 +260,7 @@ impl Command {
             Self::RecordFailure { .. } => RECORD_FAILURE,
             Self::RecordSuccess { .. } => RECORD_SUCCESS,
             Self::Unlock { .. } => UNLOCK,
-            Self::ForgetLockouts { .. } => FORGET_LOCKOUTS,
+            Self::ExpireLockouts { .. } => EXPIRE_LOCKOUTS,
             Self::DefinePolicy { .. } => DEFINE_POLICY,
             Self::DeletePolicy { .. } => DELETE_POLICY,
             Self::AddNode(_) => ADD_NODE,
@@ -311,7 +277,7 @@ impl Command {
         }
     }
 
-    /// The command in an envelope that passed the version gate.
+    /// Decodes the command in an envelope that passed the version gate.
     pub(super) fn decode(envelope: Envelope) -> Result<Self, Refusal> {
         let mut reader = Reader::new(envelope.body);
         let command = match (envelope.version.0, envelope.kind) {
@@ -325,7 +291,7 @@ impl Command {
             (1, RECORD_FAILURE) => record_failure(&mut reader),
             (1, RECORD_SUCCESS) => record_success(&mut reader),
             (1, UNLOCK) => unlock(&mut reader),
-            (1, FORGET_LOCKOUTS) => wall(&mut reader).map(|at| Self::ForgetLockouts { at }),
+            (1, EXPIRE_LOCKOUTS) => wall_time(&mut reader).map(|at| Self::ExpireLockouts { at }),
             (1, DEFINE_POLICY) => define_policy(&mut reader),
             (1, DELETE_POLICY) => reader.blob().map(|name| Self::DeletePolicy { name }),
             (1, ADD_NODE) => control::add_node(&mut reader),
@@ -352,25 +318,25 @@ fn create_user(reader: &mut Reader) -> Result<Command, codec::Error> {
     let hash = hash(reader)?;
     let permissions = permissions(reader)?;
     let role = role(reader)?;
-    Ok(Command::CreateUser(CreateUser { user, hash, permissions, role, at: wall(reader)? }))
+    Ok(Command::CreateUser(CreateUser { user, hash, permissions, role, at: wall_time(reader)? }))
 }
 
 fn change_password(reader: &mut Reader) -> Result<Command, codec::Error> {
     let user = reader.blob()?;
     let hash = hash(reader)?;
-    Ok(Command::ChangePassword { user, hash, at: wall(reader)? })
+    Ok(Command::ChangePassword { user, hash, at: wall_time(reader)? })
 }
 
 fn set_permissions(reader: &mut Reader) -> Result<Command, codec::Error> {
     let user = reader.blob()?;
     let permissions = permissions(reader)?;
-    Ok(Command::SetPermissions { user, permissions, at: wall(reader)? })
+    Ok(Command::SetPermissions { user, permissions, at: wall_time(reader)? })
 }
 
 fn set_role(reader: &mut Reader) -> Result<Command, codec::Error> {
     let user = reader.blob()?;
     let role = role(reader)?;
-    Ok(Command::SetRole { user, role, at: wall(reader)? })
+    Ok(Command::SetRole { user, role, at: wall_time(reader)? })
 }
 
 fn grant(reader: &mut Reader) -> Result<Grant, codec::Error> {
@@ -382,7 +348,7 @@ fn grant(reader: &mut Reader) -> Result<Grant, codec::Error> {
 fn record_failure(reader: &mut Reader) -> Result<Command, codec::Error> {
     let user = reader.blob()?;
     let address = reader.blob()?;
-    let attempt = Attempt { user, address, at: wall(reader)? };
+    let attempt = Attempt { user, address, at: wall_time(reader)? };
     Ok(Command::RecordFailure { attempt, rules: rules(reader)? })
 }
 
@@ -401,7 +367,7 @@ fn define_policy(reader: &mut Reader) -> Result<Command, codec::Error> {
     Ok(Command::DefinePolicy { name, policy: policy(reader)? })
 }
 
-pub(super) fn wall(reader: &mut Reader) -> Result<WallTime, codec::Error> {
+pub(super) fn wall_time(reader: &mut Reader) -> Result<WallTime, codec::Error> {
     reader.u64().map(WallTime)
 }
 
@@ -425,7 +391,7 @@ fn rules(reader: &mut Reader) -> Result<LockoutRules, codec::Error> {
     let attempts_max = NonZeroU32::new(reader.u32()?).ok_or(codec::Error::Invalid("a number of attempts"))?;
     let duration_ms = reader.u64()?;
     let progressive = reader.bool()?;
-    Ok(LockoutRules { attempts_max, duration_ms, progressive, forget_ms: reader.u64()? })
+    Ok(LockoutRules { attempts_max, duration_ms, progressive, retention_ms: reader.u64()? })
 }
 
 pub(super) fn policy(reader: &mut Reader) -> Result<Policy, codec::Error> {
@@ -458,7 +424,7 @@ fn put_rules(out: &mut BytesMut, rules: LockoutRules) {
     out.put_u32(rules.attempts_max.get());
     out.put_u64(rules.duration_ms);
     out.put_bool(rules.progressive);
-    out.put_u64(rules.forget_ms);
+    out.put_u64(rules.retention_ms);
 }
 
 pub(super) fn put_policy(out: &mut BytesMut, policy: &Policy) {

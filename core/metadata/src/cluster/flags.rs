@@ -1,7 +1,7 @@
-//! Switches of the whole cluster: behaviour that begins everywhere at once, and for good.
+//! Cluster-wide feature flags.
 //!
-//! Owns which are on. What a build can honour is what its node says about itself; what a switch does is the
-//! business of whoever asks for it. There is no way to turn one off: what it changed may be on disk already.
+//! This table records only which flags are enabled. Each node registers the flags its build supports. A flag
+//! cannot be disabled, because the feature may already have changed data on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use super::text::text;
 use super::{Cluster, Refusal, Reply};
 
 text! {
-    /// A switch's name: 1 to 128 of `a-z 0-9 . _ -`.
+    /// A feature flag's name: 1 to 128 characters from `a-z 0-9 . _ -`.
     FlagName,
-    /// Not the name of a switch.
-    InvalidFlagName("a flag's name has 1 to 128 of a-z 0-9 . _ -"),
+    /// The text is not a valid flag name.
+    InvalidFlagName("a flag name must have 1 to 128 characters from a-z 0-9 . _ -"),
     |name| {
         let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
         (1..=limits::FLAG_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
@@ -25,24 +25,21 @@ text! {
 /// Arguments of [`Command::EnableFlag`](super::Command::EnableFlag).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnableFlag {
-    /// As it was given.
+    /// The unvalidated flag name.
     pub flag: Bytes,
-    /// What every node of the cluster was seen to honour when it was decided.
-    pub seen: Vec<Seen>,
+    /// The capabilities of every node, as observed by the proposer.
+    pub capabilities: Vec<NodeCapabilities>,
 }
 
-/// What one node said it honours, and when.
+/// The feature flags that one incarnation of a node advertised.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// Which node.
+pub struct NodeCapabilities {
     pub node: NodeId,
-    /// The life of it that said so.
     pub incarnation: Incarnation,
-    /// What it said.
     pub flags: Vec<Bytes>,
 }
 
-/// The table.
+/// The feature flag table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Flags {
     pub(super) enabled: BTreeSet<FlagName>,
@@ -54,15 +51,18 @@ impl Cluster {
         if self.flags.enabled.contains(&flag) {
             return Ok(Reply::FlagEnabled);
         }
-        let seen: BTreeMap<NodeId, &Seen> = enable.seen.iter().map(|seen| (seen.node, seen)).collect();
+        let observed: BTreeMap<NodeId, &NodeCapabilities> =
+            enable.capabilities.iter().map(|observed| (observed.node, observed)).collect();
         for (id, node) in &self.nodes.by_id {
-            let seen = seen.get(id).ok_or(Refusal::CapabilitiesChanged)?;
-            if !seen.flags.contains(&enable.flag) {
+            let observed = observed.get(id).ok_or(Refusal::CapabilitiesChanged)?;
+            if !observed.flags.contains(&enable.flag) {
                 return Err(Refusal::FlagUnsupported);
             }
-            // One life of a node is one build: what it says here outweighs what was heard of it.
-            let has_spoken = node.incarnation > Incarnation::ZERO && node.incarnation >= seen.incarnation;
-            if has_spoken && !node.flags.contains(&flag) {
+            // An incarnation runs one build, so a registration that is at least as recent overrides the
+            // proposer's observation.
+            let record_is_current =
+                node.incarnation > Incarnation::ZERO && node.incarnation >= observed.incarnation;
+            if record_is_current && !node.flags.contains(&flag) {
                 return Err(Refusal::CapabilitiesChanged);
             }
         }
@@ -74,8 +74,8 @@ impl Cluster {
     }
 }
 
-/// `None` for too many, or one that cannot be the name of a switch.
-pub(super) fn names(names: &[Bytes]) -> Option<BTreeSet<FlagName>> {
+/// Returns `None` if there are too many names or one is invalid.
+pub(super) fn parse_names(names: &[Bytes]) -> Option<BTreeSet<FlagName>> {
     if names.len() > limits::FLAGS_MAX {
         return None;
     }

@@ -1,77 +1,78 @@
-//! The lease: which node may do the work of the cluster that must not be done twice.
+//! The cluster lease, which selects the one node that may run cluster-wide control work.
 //!
-//! Owns the holder and the fence. Decides nothing by a clock: whoever wants the lease of another says which renewal it
-//! has seen unchanged for as long as the lease lasts, by its own clock that never steps, and gets it when there was none
-//! since. When a holder stops believing it holds the lease is its own business, and earlier than anybody else may ask.
+//! The state machine never compares clocks. To take over, a candidate names a renewal that it has seen
+//! unchanged for the full lease duration on its monotonic clock. It succeeds if there has been no renewal
+//! since. The holder must stop using the lease before any candidate could claim it.
 //!
-//! - the fence never decreases, and grows exactly when the lease passes to a holder it did not have just before;
-//! - no two renewals under one fence have the same time, whatever wall clocks do: fence and time name a renewal.
+//! Invariants:
+//! - The fence token never decreases, and increases exactly when a node other than the current holder
+//!   acquires the lease.
+//! - Renewal times strictly increase even if wall clocks step back, so `(fence, time)` identifies a renewal.
 
 use types::{FenceToken, NodeId, WallTime};
 
 use super::{Cluster, Refusal, Reply};
 
-/// No clock is believed to be later than this, so that there is always a later time for the next renewal.
+/// Proposed times are capped here, so that the next renewal can always get a later one.
 const RENEWED_AT_MAX: u64 = 1 << 62;
 
-/// The lease as everybody agrees on it.
+/// The replicated state of the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// `None` when it was given back, or never taken.
+    /// `None` if the lease was released or never acquired.
     pub holder: Option<NodeId>,
-    /// Given to the latest holder; 0 before the first.
+    /// The latest holder's fence token; 0 before the first acquisition.
     pub fence: FenceToken,
-    /// Time of the latest renewal by the holder's wall clock, or the next that no renewal had. For people, and to tell
-    /// renewals apart.
+    /// The holder's wall-clock time at the latest renewal, raised if needed to exceed the previous one. Used
+    /// only for display and to distinguish renewals.
     pub renewed_at: WallTime,
-    /// How long it lasts from there, milliseconds.
+    /// How long the lease is valid after a renewal.
     pub duration_ms: u64,
 }
 
 impl Lease {
-    /// Names the latest renewal.
+    /// Identifies the latest renewal.
     #[must_use]
     pub fn renewal(&self) -> Renewal {
         Renewal { fence: self.fence, at: self.renewed_at }
     }
 
-    /// Frees it when that node holds it. The fence is kept.
-    pub(super) fn forget(&mut self, node: NodeId) {
+    /// Releases the lease if `node` holds it. Keeps the fence token.
+    pub(super) fn release(&mut self, node: NodeId) {
         if self.holder == Some(node) {
             self.holder = None;
         }
     }
 }
 
-/// One renewal of the lease. No other has the same.
+/// Uniquely identifies one renewal of the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Renewal {
-    /// Under which fence.
     pub fence: FenceToken,
-    /// [`Lease::renewed_at`] of it.
+    /// The value of [`Lease::renewed_at`] after the renewal.
     pub at: WallTime,
 }
 
 /// Arguments of [`Command::AcquireLease`](super::Command::AcquireLease).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcquireLease {
-    /// Who wants it, or to keep it.
+    /// The node that acquires or renews the lease.
     pub candidate: NodeId,
-    /// How long it is to last from now, milliseconds.
+    /// How long the lease is valid after this renewal.
     pub duration_ms: u64,
     /// The candidate's wall clock.
     pub at: WallTime,
-    /// The renewal that the candidate has seen unchanged for as long as the lease lasts.
-    pub over: Option<Renewal>,
+    /// For a takeover: the renewal that the candidate has seen unchanged for the full lease duration.
+    pub expired: Option<Renewal>,
 }
 
 impl Cluster {
     pub(super) fn acquire_lease(&mut self, acquire: AcquireLease) -> Result<Reply, Refusal> {
-        let AcquireLease { candidate, duration_ms, at, over } = acquire;
-        self.nodes.check_listed(candidate)?;
+        let AcquireLease { candidate, duration_ms, at, expired } = acquire;
+        self.nodes.check_exists(candidate)?;
         let is_holder = self.lease.holder == Some(candidate);
-        let is_over = over == Some(self.lease.renewal());
-        if let Some(holder) = self.lease.holder.filter(|_| !is_holder && !is_over) {
+        let is_expired = expired == Some(self.lease.renewal());
+        if let Some(holder) = self.lease.holder.filter(|_| !is_holder && !is_expired) {
             return Ok(Reply::LeaseHeld { holder });
         }
         let fence = if is_holder { self.lease.fence } else { self.lease.fence.next() };
@@ -82,12 +83,12 @@ impl Cluster {
 
     pub(super) fn release_lease(&mut self, candidate: NodeId, fence: FenceToken) -> Reply {
         if fence == self.lease.fence {
-            self.lease.forget(candidate);
+            self.lease.release(candidate);
         }
         Reply::LeaseReleased
     }
 
-    /// Refuses whoever does not act under the fence that was given last.
+    /// Refuses any fence token except the latest one issued.
     pub(super) fn check_fence(&self, fence: FenceToken) -> Result<(), Refusal> {
         let is_current = fence == self.lease.fence && fence > FenceToken::ZERO;
         if is_current { Ok(()) } else { Err(Refusal::StaleFence) }

@@ -1,10 +1,10 @@
-//! Lockouts: failed logins of a user from an address, and how long it must wait.
+//! Login lockouts, tracked per user name and client address.
 //!
-//! The name does not have to be a user's: a name that nobody has is counted like any other, or the waiting
-//! would tell them apart. Anybody who can reach a broker can add pairs, so the oldest make room for new ones.
+//! Unknown names are counted like real ones, so lockouts do not reveal which users exist. Unauthenticated
+//! clients can add entries, so a full table evicts the oldest.
 //!
 //! ```text
-//!   failure ×5   lock          failure   longer lock              nothing for `forget_ms`
+//!   failure ×5   lock          failure   longer lock              idle for `retention_ms`
 //!   ──┬┬┬┬┬──────────────┤─────┬────────────────────────┤────────────────────────────┤
 //!      count 5           ends   count 6                  ends                         count 0
 //! ```
@@ -19,25 +19,24 @@ use types::{RaftIndex, WallTime, limits};
 
 use super::{Attempt, Cluster, Refusal, Reply, UserName};
 
-/// What the duration of a lock is multiplied with, by how often the user reached the limit.
+/// Lock duration multipliers, indexed by how many times the attempt limit has been reached.
 const MULTIPLIERS: [u64; 5] = [1, 3, 9, 24, 72];
 
-/// The text of a client's address: 1 to 64 printable bytes.
+/// A client address as text: 1 to 64 printable bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<str>);
 
 impl Address {
-    /// Checks and takes the text of an address; `None` when it cannot be one.
+    /// Returns `None` if the address is invalid.
     #[must_use]
     pub fn new(address: &[u8]) -> Option<Self> {
-        let fits = !address.is_empty() && address.len() <= limits::ADDRESS_BYTES_MAX;
-        if !fits || !address.iter().all(u8::is_ascii_graphic) {
+        let valid_len = !address.is_empty() && address.len() <= limits::ADDRESS_BYTES_MAX;
+        if !valid_len || !address.iter().all(u8::is_ascii_graphic) {
             return None;
         }
         std::str::from_utf8(address).ok().map(|address| Self(address.into()))
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -50,21 +49,21 @@ impl fmt::Display for Address {
     }
 }
 
-/// How failures become locks; travels with each failure.
+/// The lockout configuration, carried in every `RecordFailure` command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockoutRules {
-    /// Failures that make a lock.
+    /// The number of failures that triggers a lock.
     pub attempts_max: NonZeroU32,
-    /// Length of the first lock, milliseconds.
+    /// Duration of the first lock.
     pub duration_ms: u64,
     /// Whether later locks are longer.
     pub progressive: bool,
-    /// What is counted is forgotten so long after the last failure, or after the end of its lock, milliseconds.
-    pub forget_ms: u64,
+    /// How long an entry is kept after its last failure, or after its lock ends.
+    pub retention_ms: u64,
 }
 
 impl LockoutRules {
-    /// How long the failure that makes `count` locks for, if it does.
+    /// The lock duration after the `count`-th failure, or `None` below the limit.
     fn lock_ms(&self, count: u32) -> Option<u64> {
         let times = count / self.attempts_max;
         let step = usize::try_from(times).unwrap_or(usize::MAX).checked_sub(1)?;
@@ -73,26 +72,26 @@ impl LockoutRules {
     }
 }
 
-/// What is counted for one user at one address.
+/// The failed-login state of one user at one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lockout {
-    /// Failures that count.
+    /// Number of failures.
     pub count: u32,
-    /// Attempts before this are refused unseen.
+    /// Attempts before this time are refused without checking the password.
     pub locked_until: Option<WallTime>,
-    /// From then on it is as if nothing had been counted.
-    pub forget_at: WallTime,
-    /// The entry of the last failure: what was touched longest ago goes first.
-    pub(super) touched: RaftIndex,
+    /// From this time on, the entry is treated as absent.
+    pub expires_at: WallTime,
+    /// Log index of the last failure. The entry with the lowest index is evicted first.
+    pub(super) last_failure_index: RaftIndex,
 }
 
 impl Lockout {
-    fn locked_at(&self, at: WallTime) -> Option<WallTime> {
+    fn active_until(&self, at: WallTime) -> Option<WallTime> {
         self.locked_until.filter(|until| *until > at)
     }
 }
 
-/// The table, and the derived order in which it forgets.
+/// The lockout table, with a derived index for eviction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lockouts {
     by_user: BTreeMap<UserName, BTreeMap<Address, Lockout>>,
@@ -104,15 +103,15 @@ impl Lockouts {
         self.by_user.get(user).and_then(|addresses| addresses.get(address))
     }
 
-    /// In the order of names and addresses.
+    /// Sorted by user and address.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&UserName, &Address, &Lockout)> {
         self.by_user.iter().flat_map(|(user, addresses)| {
             addresses.iter().map(move |(address, lockout)| (user, address, lockout))
         })
     }
 
-    /// One user's addresses, in order.
-    pub(super) fn of_user(&self, user: &str) -> impl Iterator<Item = (&Address, &Lockout)> {
+    /// One user's entries, sorted by address.
+    pub(super) fn for_user(&self, user: &str) -> impl Iterator<Item = (&Address, &Lockout)> {
         self.by_user.get(user).into_iter().flatten()
     }
 
@@ -120,9 +119,10 @@ impl Lockouts {
         self.by_age.len()
     }
 
-    /// `false`, and no change, when another pair was touched by the same entry.
+    /// Inserts an entry, evicting the oldest if the table is full. Returns `false` and changes nothing if its
+    /// log index is already in use.
     pub(super) fn insert(&mut self, user: UserName, address: Address, lockout: Lockout) -> bool {
-        if self.by_age.contains_key(&lockout.touched) {
+        if self.by_age.contains_key(&lockout.last_failure_index) {
             return false;
         }
         self.remove(&user, &address);
@@ -130,7 +130,7 @@ impl Lockouts {
         if let Some((_, (user, address))) = full.then(|| self.by_age.pop_first()).flatten() {
             self.remove(&user, &address);
         }
-        self.by_age.insert(lockout.touched, (user.clone(), address.clone()));
+        self.by_age.insert(lockout.last_failure_index, (user.clone(), address.clone()));
         self.by_user.entry(user).or_default().insert(address, lockout);
         true
     }
@@ -141,24 +141,24 @@ impl Lockouts {
         if addresses.is_empty() {
             self.by_user.remove(user);
         }
-        self.by_age.remove(&lockout.touched);
+        self.by_age.remove(&lockout.last_failure_index);
         true
     }
 
-    /// Removes what is counted for a user, at one address or all; says at how many.
+    /// Removes a user's entry for one address, or for all. Returns the number removed.
     pub(super) fn clear(&mut self, user: &UserName, address: Option<&Address>) -> usize {
         if let Some(address) = address {
             return usize::from(self.remove(user, address));
         }
         let addresses = self.by_user.remove(user).unwrap_or_default();
         for lockout in addresses.values() {
-            self.by_age.remove(&lockout.touched);
+            self.by_age.remove(&lockout.last_failure_index);
         }
         addresses.len()
     }
 
-    fn forget(&mut self, at: WallTime) -> usize {
-        let due = self.iter().filter(|(_, _, lockout)| lockout.forget_at <= at);
+    fn remove_expired(&mut self, at: WallTime) -> usize {
+        let due = self.iter().filter(|(_, _, lockout)| lockout.expires_at <= at);
         let due: Vec<_> = due.map(|(user, address, _)| (user.clone(), address.clone())).collect();
         due.iter().filter(|(user, address)| self.remove(user, address)).count()
     }
@@ -170,25 +170,27 @@ impl Cluster {
         attempt: &Attempt,
         rules: LockoutRules,
     ) -> Result<Reply, Refusal> {
-        let (user, address) = names(&attempt.user, &attempt.address)?;
+        let (user, address) = parse_key(&attempt.user, &attempt.address)?;
         let at = attempt.at;
-        let known = self.lockouts.get(user.as_str(), &address).filter(|known| known.forget_at > at);
-        // An attempt that was let through before the lock began: it must not make the lock longer.
-        if let Some((known, until)) = known.and_then(|known| Some((known, known.locked_at(at)?))) {
-            let (count, locked_until) = (known.count, Some(until));
+        let existing = self.lockouts.get(user.as_str(), &address).filter(|existing| existing.expires_at > at);
+        // This attempt was admitted before the lock started, so it must not extend the lock.
+        if let Some((existing, until)) =
+            existing.and_then(|existing| Some((existing, existing.active_until(at)?)))
+        {
+            let (count, locked_until) = (existing.count, Some(until));
             return Ok(Reply::FailureRecorded { count, locked_until, locked_now: false });
         }
-        let count = known.map_or(0, |known| known.count).saturating_add(1);
+        let count = existing.map_or(0, |existing| existing.count).saturating_add(1);
         let after = |from: WallTime, ms: u64| WallTime(from.0.saturating_add(ms));
         let locked_until = rules.lock_ms(count).map(|ms| after(at, ms));
-        let forget_at = after(locked_until.unwrap_or(at), rules.forget_ms);
-        let lockout = Lockout { count, locked_until, forget_at, touched: self.applied };
-        assert!(self.lockouts.insert(user, address, lockout), "an entry is applied once");
+        let expires_at = after(locked_until.unwrap_or(at), rules.retention_ms);
+        let lockout = Lockout { count, locked_until, expires_at, last_failure_index: self.applied };
+        assert!(self.lockouts.insert(user, address, lockout), "each log index is applied once");
         Ok(Reply::FailureRecorded { count, locked_until, locked_now: locked_until.is_some() })
     }
 
     pub(super) fn record_success(&mut self, user: &Bytes, address: &Bytes) -> Result<Reply, Refusal> {
-        let (user, address) = names(user, address)?;
+        let (user, address) = parse_key(user, address)?;
         Ok(Reply::LockoutsCleared { addresses: self.lockouts.clear(&user, Some(&address)) })
     }
 
@@ -199,12 +201,12 @@ impl Cluster {
         Ok(Reply::LockoutsCleared { addresses: self.lockouts.clear(&user, address.as_ref()) })
     }
 
-    pub(super) fn forget_lockouts(&mut self, at: WallTime) -> Reply {
-        Reply::LockoutsForgotten { pairs: self.lockouts.forget(at) }
+    pub(super) fn expire_lockouts(&mut self, at: WallTime) -> Reply {
+        Reply::LockoutsExpired { entries: self.lockouts.remove_expired(at) }
     }
 }
 
-fn names(user: &Bytes, address: &Bytes) -> Result<(UserName, Address), Refusal> {
+fn parse_key(user: &Bytes, address: &Bytes) -> Result<(UserName, Address), Refusal> {
     let user = UserName::new(user).map_err(|_| Refusal::InvalidUserName)?;
     let address = Address::new(address).ok_or(Refusal::InvalidAddress)?;
     Ok((user, address))

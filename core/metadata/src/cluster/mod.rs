@@ -1,20 +1,20 @@
-//! What holds for the whole cluster and for no topic in particular: users, their rights on topics, the
-//! lockouts of failed logins, storage policies; the nodes, the ring, the lease, the switches.
+//! The state machine of the cluster Raft group: users, ACLs, login lockouts, storage policies, nodes, the
+//! ring, the lease and feature flags.
 //!
-//! One group, several tables: each is a file of its own with its own section in the snapshot, and a command
-//! touches one of them, except that removing a user removes its rights and lockouts too, and removing a node
-//! frees the lease it held. Does not verify a password, decide whether a session may do something, or know which
-//! topic uses which policy; nor where anything is placed, who is alive, or how a change of the ring is carried out.
+//! Each table has its own module and snapshot section. A command changes one table, except that deleting a
+//! user also deletes its grants and lockouts. Password verification, authorization, topic policy bindings,
+//! placement, liveness and the execution of ring changes are handled elsewhere.
 //!
-//! Invariants (checked after every step by the property tests):
-//! - same log, same state, byte for byte; a refusal leaves every table identical;
-//! - a revision is given to one password of one life of one user and never again, and revisions only grow;
-//! - a lock is computed from the command alone: its time and its rules travel in it;
-//! - every table is bounded; the lockouts, which anybody can add to, forget the oldest instead of refusing;
-//! - C-2, C-6, C-10: fences, ring versions and incarnations never decrease, a token never moves, a node that was
-//!   removed and a switch that is on stay so;
-//! - C-1: the ring changes only under the fence that was given last, and only from the version that was read;
-//! - derived indexes (the order of lockouts, the number of rights) equal a rescan; a snapshot has none.
+//! Invariants (the property tests check them after every step):
+//! - The same log yields the same state, byte for byte. A refused command changes no table.
+//! - User revisions only increase and are never reused, even if a user is recreated.
+//! - A lockout depends on no local clock or configuration: the command carries the time and the rules.
+//! - Every table is bounded. Unauthenticated clients can add lockouts, so that table evicts its oldest entry
+//!   instead of refusing.
+//! - C-2, C-6, C-10: fence tokens, ring versions and incarnations never decrease. Ring tokens never move.
+//!   Removing a node and enabling a flag are permanent.
+//! - C-1: a ring change requires the latest fence token and the current ring version.
+//! - Derived indexes (lockout order, grant count) match a full rescan and are not stored in snapshots.
 
 mod acl;
 mod command;
@@ -37,7 +37,7 @@ use types::RaftIndex;
 
 pub use acl::{InvalidPattern, Operation, Pattern};
 pub use command::{Attempt, Command, CreateUser, Grant};
-pub use flags::{EnableFlag, FlagName, InvalidFlagName, Seen};
+pub use flags::{EnableFlag, FlagName, InvalidFlagName, NodeCapabilities};
 pub use lease::{AcquireLease, Lease, Renewal};
 pub use lockout::{Address, Lockout, LockoutRules};
 pub use nodes::{
@@ -46,7 +46,7 @@ pub use nodes::{
 };
 pub use policy::{InvalidPolicyName, Policy, PolicyName, Setting};
 pub use reply::{Refusal, Reply};
-pub use ring::{ChangeRing, Intent, RingAct, RingChange, Topology};
+pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
 pub use snapshot::Error as SnapshotError;
 pub use users::{
     InvalidPasswordHash, InvalidUserName, PasswordHash, Permissions, Role, User, UserName, UserRevision,
@@ -54,12 +54,12 @@ pub use users::{
 
 use crate::machine::{Envelope, Version};
 
-/// The replicated state of the cluster group.
+/// The replicated state of the cluster Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     version: Version,
-    /// What the group upgraded to, when this build does not have it.
-    beyond: Option<Version>,
+    /// Set once the Raft group upgrades to a version that this build does not support.
+    unsupported_version: Option<Version>,
     applied: RaftIndex,
     users: users::Users,
     grants: acl::Grants,
@@ -73,12 +73,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The state before the first entry, at the version the group starts with.
+    /// Creates an empty state at the Raft group's initial version.
     #[must_use]
     pub fn new(version: Version) -> Self {
         Self {
             version,
-            beyond: None,
+            unsupported_version: None,
             applied: RaftIndex::ZERO,
             users: users::Users::default(),
             grants: acl::Grants::default(),
@@ -91,26 +91,28 @@ impl Cluster {
         }
     }
 
-    /// Applies the entry at `index` and says what it did.
+    /// Applies the entry at `index` and returns the result.
     ///
-    /// Total: bytes that are no command are a refusal. A refusal changes nothing but the applied index. An
-    /// index at or below the applied one is refused and changes nothing at all; gaps are fine, because a Raft
-    /// log also holds entries that are not for the machine. From the entry on that upgrades to a version this
-    /// build does not have, nothing is applied any more, not even that entry: see [`Cluster::beyond_build`].
+    /// Never panics on bad input: an undecodable entry is refused. A refusal only advances the applied index.
+    /// An index that was already applied is refused and changes nothing. Gaps are allowed, because the Raft
+    /// log also holds entries that are not commands.
+    ///
+    /// An upgrade to an unsupported version halts the state machine before that entry. See
+    /// [`Cluster::unsupported_version`].
     pub fn apply(&mut self, index: RaftIndex, entry: &Bytes) -> Reply {
-        if self.beyond.is_some() {
-            return Reply::Refused(Refusal::LaterVersion);
+        if self.unsupported_version.is_some() {
+            return Reply::Refused(Refusal::UnsupportedVersion);
         }
         if index <= self.applied {
             return Reply::Refused(Refusal::AlreadyApplied);
         }
         let command = self.decode(entry);
-        self.beyond = command.as_ref().ok().and_then(Command::beyond_build);
-        if self.beyond.is_some() {
-            return Reply::Refused(Refusal::LaterVersion);
+        self.unsupported_version = command.as_ref().ok().and_then(Command::unsupported_version);
+        if self.unsupported_version.is_some() {
+            return Reply::Refused(Refusal::UnsupportedVersion);
         }
         self.applied = index;
-        command.and_then(|command| self.run(command)).unwrap_or_else(Reply::Refused)
+        command.and_then(|command| self.execute(command)).unwrap_or_else(Reply::Refused)
     }
 
     fn decode(&self, entry: &Bytes) -> Result<Command, Refusal> {
@@ -121,7 +123,7 @@ impl Cluster {
         Command::decode(envelope)
     }
 
-    fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
+    fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
         match command {
             Command::CreateUser(create) => self.create_user(create),
             Command::DeleteUser { user } => Ok(self.delete_user(&user)),
@@ -133,7 +135,7 @@ impl Cluster {
             Command::RecordFailure { attempt, rules } => self.record_failure(&attempt, rules),
             Command::RecordSuccess { user, address } => self.record_success(&user, &address),
             Command::Unlock { user, address } => self.unlock(&user, address.as_ref()),
-            Command::ForgetLockouts { at } => Ok(self.forget_lockouts(at)),
+            Command::ExpireLockouts { at } => Ok(self.expire_lockouts(at)),
             Command::DefinePolicy { name, policy } => self.define_policy(&name, policy),
             Command::DeletePolicy { name } => self.delete_policy(&name),
             Command::AddNode(add) => self.add_node(&add),
@@ -155,7 +157,7 @@ impl Cluster {
 }
 
 impl Default for Cluster {
-    /// A fresh cluster at the version of this build.
+    /// An empty state at this build's version.
     fn default() -> Self {
         Self::new(Version::BUILD)
     }

@@ -1,19 +1,19 @@
-//! The nodes of the cluster: who belongs to it, where it is reached, what it says about itself.
+//! The cluster's node table: membership, addresses and attributes.
 //!
-//! Owns the list of members as everybody agrees on it. Who is alive is not agreed on, and which of them vote in a
-//! group is that group's own.
+//! Liveness is not replicated, and each Raft group tracks its own voters.
 //!
 //! ```text
-//! (unknown) ── add ──▶ joining ── first word of its own ──▶ active ◀── undrain ── draining ── remove ──▶ removed
+//! (unknown) ── add ──▶ joining ──── first registration ───▶ active ◀── undrain ── draining ── remove ──▶ removed
 //!                         │                                   └────── drain ──────▶ ▲
 //!                         └──────────────────────── drain ──────────────────────────┘
 //! ```
 //!
-//! - an id that was removed never comes back: whoever has its data directory is refused by id;
-//! - names are unique among the nodes listed, and free again once their node is removed;
-//! - what a node says about itself is taken in the order of its incarnations;
-//! - a change of who belongs names the revision it was worked out from, so two of them never cross;
-//! - one node at least is active, or none ever was.
+//! Invariants:
+//! - A removed id is never accepted again, so a process that starts on that data directory is refused.
+//! - Names are unique among current nodes. Removing a node frees its name.
+//! - A node's registrations are applied in incarnation order.
+//! - Membership changes compare and swap on the table's revision, so concurrent changes cannot interleave.
+//! - Once a node has become active, at least one node is always active.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use super::text::text;
 use super::{Cluster, Command, FlagName, Refusal, Reply, policy};
 
 text! {
-    /// A node's name: 1 to 255 of `A-Z a-z 0-9 . _ - @ :`.
+    /// A node's name: 1 to 255 characters from `A-Z a-z 0-9 . _ - @ :`.
     NodeName,
-    /// Not the name of a node.
-    InvalidNodeName("a node's name has 1 to 255 of A-Z a-z 0-9 . _ - @ :"),
+    /// The text is not a valid node name.
+    InvalidNodeName("a node name must have 1 to 255 characters from A-Z a-z 0-9 . _ - @ :"),
     |name| {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'@' | b':');
         (1..=limits::NODE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
@@ -36,10 +36,10 @@ text! {
 }
 
 text! {
-    /// Where a node is reached: a host name or an IP address, a colon, a port. It is resolved anew each time.
+    /// A node's address, as `host:port`. The host is a name or an IP address and is resolved on every use.
     NodeAddress,
-    /// Not the address of a node.
-    InvalidNodeAddress("a node's address is a host, a colon and a port"),
+    /// The text is not a valid node address.
+    InvalidNodeAddress("a node address must have the form host:port"),
     |address| {
         let Some((host, port)) = address.rsplit_once(':') else { return false };
         let allowed =
@@ -49,80 +49,77 @@ text! {
     }
 }
 
-/// Number of the list of members; grows with every change of who belongs and in which state.
+/// The node table's revision. Increases whenever a node is added, removed or changes state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodesRevision(pub u64);
 
-/// How far a node belongs.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
-    /// Listed; it has not said a word yet.
+    /// Added, but the node has not registered itself yet.
     Joining,
     /// A full member.
     Active,
-    /// On its way out: it gets nothing new, and what it has moves elsewhere.
+    /// Receives no new replicas, and its existing ones are being moved elsewhere.
     Draining,
 }
 
-/// One node.
+/// A row of the node table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Unique among the nodes listed; for people.
+    /// Human-readable and unique among current nodes.
     pub name: NodeName,
-    /// Where other nodes reach it.
+    /// The address for other nodes.
     pub peer: NodeAddress,
-    /// Where clients reach it; `None` until it said so.
+    /// The address for clients; `None` until the node registers one.
     pub client: Option<NodeAddress>,
-    /// What it says about where and what it is, by key.
+    /// Placement attributes, such as the rack.
     pub attributes: BTreeMap<Arc<str>, Arc<str>>,
-    /// Switches of the cluster that its build can honour.
+    /// The feature flags that the node's build supports.
     pub flags: BTreeSet<FlagName>,
-    /// How far it belongs.
     pub state: NodeState,
-    /// Of its latest word about itself; 0 before the first.
+    /// The incarnation of the latest registration; 0 before the first.
     pub incarnation: Incarnation,
 }
 
 /// Arguments of [`Command::AddNode`](super::Command::AddNode).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddNode {
-    /// Drawn with its data directory; never listed before.
+    /// Generated with the node's data directory. Must never have been added before.
     pub node: NodeId,
-    /// As it was given.
+    /// The unvalidated node name.
     pub name: Bytes,
-    /// As it was given.
+    /// The unvalidated peer address.
     pub peer: Bytes,
-    /// The list the command was worked out from.
+    /// The revision that the proposer read.
     pub expected: NodesRevision,
 }
 
 /// Arguments of [`Command::SetNode`](super::Command::SetNode).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetNode {
-    /// The node that speaks.
     pub node: NodeId,
-    /// Its own; at least the recorded one.
+    /// Must be at least the recorded incarnation.
     pub incarnation: Incarnation,
-    /// As the node gave it.
+    /// The unvalidated peer address.
     pub peer: Bytes,
-    /// As the node gave it.
+    /// The unvalidated client address.
     pub client: Option<Bytes>,
-    /// Keys and values; the last of two for one key holds.
+    /// Key-value pairs. For a duplicate key, the last value wins.
     pub attributes: Vec<(Bytes, Bytes)>,
-    /// Switches its build can honour.
+    /// The feature flags that the node's build supports.
     pub flags: Vec<Bytes>,
 }
 
-/// Arguments of the commands that change how far a node belongs.
+/// Arguments of the drain, undrain and remove commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeNode {
-    /// Which node.
     pub node: NodeId,
-    /// The list the command was worked out from.
+    /// The revision that the proposer read.
     pub expected: NodesRevision,
 }
 
-/// The table.
+/// The node table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Nodes {
     pub(super) revision: NodesRevision,
@@ -136,16 +133,16 @@ impl Nodes {
         self.by_id.iter().find(|(_, node)| node.name.as_str() == name).map(|(id, node)| (*id, node))
     }
 
-    /// Refuses an id that is not listed.
-    pub(super) fn check_listed(&self, id: NodeId) -> Result<(), Refusal> {
-        self.listed(id).map(|_| ())
+    /// Refuses an unknown or removed id.
+    pub(super) fn check_exists(&self, id: NodeId) -> Result<(), Refusal> {
+        self.get(id).map(|_| ())
     }
 
-    fn listed(&self, id: NodeId) -> Result<&Node, Refusal> {
-        self.by_id.get(&id).ok_or(self.why_unlisted(id))
+    fn get(&self, id: NodeId) -> Result<&Node, Refusal> {
+        self.by_id.get(&id).ok_or(self.missing_node_error(id))
     }
 
-    fn why_unlisted(&self, id: NodeId) -> Refusal {
+    fn missing_node_error(&self, id: NodeId) -> Refusal {
         if self.removed.contains(&id) { Refusal::NodeRemoved } else { Refusal::NoSuchNode }
     }
 
@@ -153,12 +150,12 @@ impl Nodes {
         if expected == self.revision { Ok(()) } else { Err(Refusal::StaleRevision) }
     }
 
-    /// Whether a node is active that is not this one.
+    /// Whether any node other than `id` is active.
     fn another_is_active(&self, id: NodeId) -> bool {
         self.by_id.iter().any(|(other, node)| *other != id && node.state == NodeState::Active)
     }
 
-    fn changed(&mut self) -> Reply {
+    fn bump_revision(&mut self) -> Reply {
         self.revision = NodesRevision(self.revision.0.saturating_add(1));
         Reply::NodesChanged(self.revision)
     }
@@ -178,7 +175,7 @@ impl Cluster {
         if self.nodes.by_name(name.as_str()).is_some() {
             return Err(Refusal::NodeNameTaken);
         }
-        // Every node listed may be removed one day.
+        // Count current nodes too, so that the set of removed ids always has capacity for them.
         let ids = self.nodes.by_id.len() + self.nodes.removed.len();
         if self.nodes.by_id.len() >= limits::NODES_MAX || ids >= limits::NODES_REMOVED_MAX {
             return Err(Refusal::TooManyNodes);
@@ -193,33 +190,33 @@ impl Cluster {
             incarnation: Incarnation::ZERO,
         };
         self.nodes.by_id.insert(add.node, node);
-        Ok(self.nodes.changed())
+        Ok(self.nodes.bump_revision())
     }
 
     pub(super) fn set_node(&mut self, set: &SetNode) -> Result<Reply, Refusal> {
         let peer = NodeAddress::new(&set.peer).map_err(|_| Refusal::InvalidNode)?;
         let client = set.client.as_ref().map(|client| NodeAddress::new(client)).transpose();
         let client = client.map_err(|_| Refusal::InvalidNode)?;
-        let attributes = attributes(&set.attributes).ok_or(Refusal::InvalidNode)?;
-        let flags = super::flags::names(&set.flags).ok_or(Refusal::InvalidFlag)?;
-        let node = self.nodes.listed(set.node)?;
+        let attributes = parse_attributes(&set.attributes).ok_or(Refusal::InvalidNode)?;
+        let flags = super::flags::parse_names(&set.flags).ok_or(Refusal::InvalidFlag)?;
+        let node = self.nodes.get(set.node)?;
         if set.incarnation < node.incarnation || set.incarnation == Incarnation::ZERO {
             return Err(Refusal::StaleIncarnation);
         }
         if !self.flags.enabled.is_subset(&flags) {
             return Err(Refusal::FlagUnsupported);
         }
-        let begins = node.state == NodeState::Joining;
-        let state = if begins { NodeState::Active } else { node.state };
+        let is_joining = node.state == NodeState::Joining;
+        let state = if is_joining { NodeState::Active } else { node.state };
         let (name, incarnation) = (node.name.clone(), set.incarnation);
         let node = Node { name, peer, client, attributes, flags, state, incarnation };
         self.nodes.by_id.insert(set.node, node);
-        Ok(if begins { self.nodes.changed() } else { Reply::NodesChanged(self.nodes.revision) })
+        Ok(if is_joining { self.nodes.bump_revision() } else { Reply::NodesChanged(self.nodes.revision) })
     }
 
     pub(super) fn drain_node(&mut self, change: ChangeNode) -> Result<Reply, Refusal> {
         let ChangeNode { node: id, expected } = change;
-        let state = self.nodes.listed(id)?.state;
+        let state = self.nodes.get(id)?.state;
         self.nodes.check_revision(expected)?;
         if state == NodeState::Draining {
             return Ok(Reply::NodesChanged(self.nodes.revision));
@@ -227,26 +224,26 @@ impl Cluster {
         if !self.nodes.another_is_active(id) {
             return Err(Refusal::LastNode);
         }
-        Ok(self.turn(id, NodeState::Draining))
+        Ok(self.set_node_state(id, NodeState::Draining))
     }
 
     pub(super) fn undrain_node(&mut self, change: ChangeNode) -> Result<Reply, Refusal> {
         let ChangeNode { node: id, expected } = change;
-        let node = self.nodes.listed(id)?;
+        let node = self.nodes.get(id)?;
         self.nodes.check_revision(expected)?;
         if node.state != NodeState::Draining {
             return Ok(Reply::NodesChanged(self.nodes.revision));
         }
-        // One that never spoke still has to.
-        let has_spoken = node.incarnation > Incarnation::ZERO;
-        Ok(self.turn(id, if has_spoken { NodeState::Active } else { NodeState::Joining }))
+        // A node that never registered returns to `Joining`.
+        let has_registered = node.incarnation > Incarnation::ZERO;
+        Ok(self.set_node_state(id, if has_registered { NodeState::Active } else { NodeState::Joining }))
     }
 
-    /// A node is out of the way when it is drained, and no vnode has it for a member. What segments it holds is
-    /// not known here.
+    /// Without `force`, the node must be draining and not a member of any vnode. Segment replicas are not
+    /// visible here.
     pub(super) fn remove_node(&mut self, change: ChangeNode, force: bool) -> Result<Reply, Refusal> {
         let ChangeNode { node: id, expected } = change;
-        let state = self.nodes.listed(id)?.state;
+        let state = self.nodes.get(id)?.state;
         self.nodes.check_revision(expected)?;
         if !self.nodes.another_is_active(id) {
             return Err(Refusal::LastNode);
@@ -256,32 +253,34 @@ impl Cluster {
         }
         self.nodes.by_id.remove(&id);
         self.nodes.removed.insert(id);
-        // Its lease stays until it is over: it may not have heard, and goes on believing in it for so long.
-        Ok(self.nodes.changed())
+        // Do not release the node's lease. The node may not know that it was removed, and may use the lease
+        // until it expires.
+        Ok(self.nodes.bump_revision())
     }
 
-    /// What a change of how far a node belongs would be refused with now: it is run over a copy of what it looks at.
+    /// Dry-runs a membership command on a copy of the tables that it reads.
     pub fn check_node_change(&self, change: Command) -> Result<(), Refusal> {
         let (nodes, topology, lease) = (self.nodes.clone(), self.topology.clone(), self.lease);
-        let mut copy = Self { nodes, topology, lease, ..Self::new(self.version) };
-        copy.run(change).map(drop)
+        let mut scratch = Self { nodes, topology, lease, ..Self::new(self.version) };
+        scratch.execute(change).map(drop)
     }
 
-    fn turn(&mut self, id: NodeId, state: NodeState) -> Reply {
-        self.nodes.by_id.get_mut(&id).expect("the caller found it").state = state;
-        self.nodes.changed()
+    fn set_node_state(&mut self, id: NodeId, state: NodeState) -> Reply {
+        self.nodes.by_id.get_mut(&id).expect("the caller checked that the node exists").state = state;
+        self.nodes.bump_revision()
     }
 }
 
-/// `None` for too many, or one that cannot be an attribute.
-pub(super) fn attributes(pairs: &[(Bytes, Bytes)]) -> Option<BTreeMap<Arc<str>, Arc<str>>> {
+/// Returns `None` if there are too many attributes or one is invalid.
+pub(super) fn parse_attributes(pairs: &[(Bytes, Bytes)]) -> Option<BTreeMap<Arc<str>, Arc<str>>> {
     if pairs.len() > limits::NODE_ATTRIBUTES_MAX {
         return None;
     }
     let pair = |(key, value): &(Bytes, Bytes)| {
         let value = std::str::from_utf8(value).ok()?;
-        let fits = value.len() <= limits::NODE_ATTRIBUTE_BYTES_MAX && !value.chars().any(char::is_control);
-        fits.then_some((policy::text(key)?.into(), value.into()))
+        let is_valid =
+            value.len() <= limits::NODE_ATTRIBUTE_BYTES_MAX && !value.chars().any(char::is_control);
+        is_valid.then_some((policy::parse_name(key)?.into(), value.into()))
     };
     pairs.iter().map(pair).collect()
 }

@@ -1,7 +1,7 @@
-//! Storage policies: what topics that point at one by name do otherwise than the cluster's defaults.
+//! Storage policies: named sets of overrides for the cluster's defaults.
 //!
-//! Owns the definitions. Which topic points at which name is the vnode's; either can be there without the
-//! other.
+//! This table holds the definitions. A topic's binding is stored in its vnode, and either can exist without
+//! the other.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -17,19 +17,18 @@ use super::{Cluster, Refusal, Reply};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyName(Arc<str>);
 
-/// Not the name of a policy.
+/// The text is not a valid policy name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a policy's name has 1 to {} bytes and no control characters", limits::POLICY_NAME_BYTES_MAX)]
+#[error("a policy name must have 1 to {} bytes and no control characters", limits::POLICY_NAME_BYTES_MAX)]
 pub struct InvalidPolicyName;
 
 impl PolicyName {
-    /// Checks and takes a name that came from outside.
+    /// Validates an untrusted name.
     pub fn new(name: &[u8]) -> Result<Self, InvalidPolicyName> {
-        let name = text(name).ok_or(InvalidPolicyName)?;
+        let name = parse_name(name).ok_or(InvalidPolicyName)?;
         Ok(Self(name.into()))
     }
 
-    /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -48,50 +47,50 @@ impl fmt::Display for PolicyName {
     }
 }
 
-/// A name or an attribute key.
-pub(super) fn text(bytes: &[u8]) -> Option<&str> {
-    let fits = !bytes.is_empty() && bytes.len() <= limits::POLICY_NAME_BYTES_MAX;
+/// Validates a policy name or attribute key.
+pub(super) fn parse_name(bytes: &[u8]) -> Option<&str> {
+    let valid_len = !bytes.is_empty() && bytes.len() <= limits::POLICY_NAME_BYTES_MAX;
     let text = std::str::from_utf8(bytes).ok()?;
-    (fits && !text.chars().any(char::is_control)).then_some(text)
+    (valid_len && !text.chars().any(char::is_control)).then_some(text)
 }
 
-/// What a policy says about one thing.
+/// One setting of a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Setting<T> {
-    /// Nothing: the cluster's default holds.
+    /// Use the cluster's default.
     #[default]
     Inherit,
-    /// The rule is off.
+    /// Disable the rule.
     Off,
-    /// This. Zero is a bound like any other, not "without bound".
+    /// An explicit value. Zero is a real limit and does not mean unlimited.
     Value(T),
 }
 
-/// What topics do that point at it.
+/// The settings for the topics bound to a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Sealed segments older than this go, milliseconds.
+    /// Delete sealed segments older than this.
     pub age_ms_max: Setting<u64>,
-    /// The oldest sealed segments of a range go while it holds more than this, bytes.
+    /// Delete a range's oldest sealed segments while the range is larger than this.
     pub bytes_max: Setting<u64>,
-    /// Sealed segments go that are older than this and that every group of the topic is past, of which there is at
-    /// least one; milliseconds. Only beside a value of `unread_age_ms_max`.
+    /// Delete sealed segments older than this once every consumer group has read them. Applies only if the
+    /// topic has a group. Requires a value for `unread_age_ms_max`.
     pub read_age_ms_max: Setting<u64>,
-    /// Sealed segments that some group is not past, or that no group ever read, are not kept to `age_ms_max` but
-    /// to this age, milliseconds: the longest that a group which stands still holds anything.
+    /// Replaces `age_ms_max` for sealed segments that some consumer group has not read, or that no group ever
+    /// read. This bounds how long a stalled group can retain data.
     pub unread_age_ms_max: Setting<u64>,
-    /// Attribute in which the replicas of a segment should differ: its key.
+    /// The node attribute in which a segment's replicas should differ.
     pub spread_by: Setting<Bytes>,
-    /// Whether ranges are split and merged by what they take, without anybody asking; off is false.
+    /// Whether ranges are split and merged automatically by load. `Off` means false.
     pub auto_split: Setting<bool>,
 }
 
-/// The table.
+/// The policy table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policies {
     by_name: BTreeMap<PolicyName, Policy>,
-    /// How many of them switch splitting on.
-    splitting: usize,
+    /// The number of policies that explicitly enable auto split.
+    auto_split_count: usize,
 }
 
 impl Policies {
@@ -99,7 +98,7 @@ impl Policies {
         self.by_name.get(name)
     }
 
-    /// In the byte order of names.
+    /// Sorted bytewise by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&PolicyName, &Policy)> {
         self.by_name.iter()
     }
@@ -110,23 +109,25 @@ impl Policies {
 
     pub(super) fn insert(&mut self, name: PolicyName, policy: Policy) {
         self.remove(&name);
-        self.splitting += usize::from(policy.splits(false));
+        self.auto_split_count += usize::from(policy.auto_split_enabled(false));
         self.by_name.insert(name, policy);
     }
 
     fn remove(&mut self, name: &PolicyName) -> Option<Policy> {
-        self.by_name.remove(name).inspect(|policy| self.splitting -= usize::from(policy.splits(false)))
+        self.by_name
+            .remove(name)
+            .inspect(|policy| self.auto_split_count -= usize::from(policy.auto_split_enabled(false)))
     }
 
-    pub(super) fn any_splits(&self) -> bool {
-        self.splitting > 0
+    pub(super) fn any_auto_split(&self) -> bool {
+        self.auto_split_count > 0
     }
 }
 
 impl Policy {
-    /// Whether ranges are split and merged by themselves, where the cluster's default is this.
+    /// Whether auto split is enabled, given the cluster's default.
     #[must_use]
-    pub fn splits(&self, default: bool) -> bool {
+    pub fn auto_split_enabled(&self, default: bool) -> bool {
         match self.auto_split {
             Setting::Inherit => default,
             Setting::Off => false,
@@ -134,14 +135,14 @@ impl Policy {
         }
     }
 
-    /// Whether [`Command::DefinePolicy`](super::Command::DefinePolicy) takes it.
+    /// Whether [`Command::DefinePolicy`](super::Command::DefinePolicy) would accept this policy.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let spread = match &self.spread_by {
             Setting::Inherit | Setting::Off => true,
-            Setting::Value(key) => text(key).is_some(),
+            Setting::Value(key) => parse_name(key).is_some(),
         };
-        // What goes by progress alone would stay for ever when a group stands still.
+        // Consumption-based retention needs an age limit, or a stalled group would retain data forever.
         let is_set = |setting: &Setting<u64>| matches!(setting, Setting::Value(_));
         spread && (!is_set(&self.read_age_ms_max) || is_set(&self.unread_age_ms_max))
     }

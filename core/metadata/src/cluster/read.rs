@@ -1,5 +1,4 @@
-//! What can be read from the cluster's tables. Reads are functions of the state; they are never entries of
-//! the log.
+//! Queries on the cluster state. Reads never go through the Raft log.
 
 use types::{NodeId, RaftIndex, TopicName, WallTime};
 
@@ -22,25 +21,24 @@ impl Cluster {
         self.version
     }
 
-    /// What the group upgraded to, when this build does not have it: whatever comes after would be applied
-    /// another way than by the members that have it, so nothing is.
+    /// The version that the Raft group upgraded to, if this build does not support it. No further entries are
+    /// applied, because the result could diverge from the other members.
     #[must_use]
-    pub fn beyond_build(&self) -> Option<Version> {
-        self.beyond
+    pub fn unsupported_version(&self) -> Option<Version> {
+        self.unsupported_version
     }
 
-    /// The user of that name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
 
-    /// Every user, in the byte order of names.
+    /// All users, sorted bytewise by name.
     pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
         self.users.iter()
     }
 
-    /// Every user after a name, which need not be anybody's, in the byte order of names.
+    /// The users that sort after `name`, which need not exist.
     pub fn users_after(&self, name: &str) -> impl Iterator<Item = (&UserName, &User)> {
         self.users.iter_after(name)
     }
@@ -51,122 +49,120 @@ impl Cluster {
         self.users.len()
     }
 
-    /// Every revision given so far is lower.
+    /// The next user revision. All revisions issued so far are lower.
     #[must_use]
     pub fn next_revision(&self) -> UserRevision {
         self.users.next_revision
     }
 
-    /// Whether a right of the user allows the operation on the topic. Its permissions are another matter.
+    /// Whether an ACL grant allows the operation on the topic. Ignores the user's global permissions.
     #[must_use]
     pub fn is_granted(&self, user: &str, operation: Operation, topic: &TopicName) -> bool {
         self.grants.matches(user, operation, topic)
     }
 
-    /// A user's rights, `produce` first, in the order of patterns.
+    /// A user's grants, sorted by operation (`produce` first) and then by pattern.
     pub fn grants_of(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
-        self.grants.of_user(user)
+        self.grants.for_user(user)
     }
 
-    /// Number of rights; at most [`types::limits::GRANTS_MAX`].
+    /// Number of grants; at most [`types::limits::GRANTS_MAX`].
     #[must_use]
     pub fn grant_count(&self) -> usize {
         self.grants.len()
     }
 
-    /// Until when attempts of the user from the address are refused. May have passed.
+    /// When the lock on this user and address ends. The time may be in the past.
     #[must_use]
     pub fn locked_until(&self, user: &str, address: &Address) -> Option<WallTime> {
         self.lockout(user, address).and_then(|lockout| lockout.locked_until)
     }
 
-    /// What is counted for the user at the address. May have to be forgotten.
+    /// The lockout entry for this user and address. It may have expired.
     #[must_use]
     pub fn lockout(&self, user: &str, address: &Address) -> Option<&Lockout> {
         self.lockouts.get(user, address)
     }
 
-    /// What is counted for the user, in the order of addresses.
+    /// A user's lockout entries, sorted by address.
     pub fn lockouts_of(&self, user: &str) -> impl Iterator<Item = (&Address, &Lockout)> {
-        self.lockouts.of_user(user)
+        self.lockouts.for_user(user)
     }
 
-    /// Number of pairs of user and address counted; at most [`types::limits::LOCKOUTS_MAX`].
+    /// Number of lockout entries; at most [`types::limits::LOCKOUTS_MAX`].
     #[must_use]
     pub fn lockout_count(&self) -> usize {
         self.lockouts.len()
     }
 
-    /// Whether anything has to be forgotten by then. O(all lockouts).
+    /// Whether any lockout entry has expired by `at`. O(lockouts).
     #[must_use]
-    pub fn has_forgotten_lockouts(&self, at: WallTime) -> bool {
-        self.lockouts.iter().any(|(_, _, lockout)| lockout.forget_at <= at)
+    pub fn has_expired_lockouts(&self, at: WallTime) -> bool {
+        self.lockouts.iter().any(|(_, _, lockout)| lockout.expires_at <= at)
     }
 
-    /// The policy of that name.
     #[must_use]
     pub fn policy(&self, name: &str) -> Option<&Policy> {
         self.policies.get(name)
     }
 
-    /// Whether a policy has ranges split and merged even where the cluster's default does not. Costs no look at them.
+    /// Whether any policy explicitly enables auto split. O(1).
     #[must_use]
-    pub fn any_policy_splits(&self) -> bool {
-        self.policies.any_splits()
+    pub fn any_policy_auto_splits(&self) -> bool {
+        self.policies.any_auto_split()
     }
 
-    /// Every policy, in the byte order of names.
+    /// All policies, sorted bytewise by name.
     pub fn policies(&self) -> impl Iterator<Item = (&PolicyName, &Policy)> {
         self.policies.iter()
     }
 
-    /// The node with that id; `None` when it is not listed.
+    /// Returns `None` for an unknown or removed node.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.by_id.get(&id)
     }
 
-    /// The node of that name. O(nodes).
+    /// Looks up a node by name. O(nodes).
     #[must_use]
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &Node)> {
         self.nodes.by_name(name)
     }
 
-    /// Every node listed, in the order of ids.
+    /// All current nodes, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> {
         self.nodes.by_id.iter().map(|(id, node)| (*id, node))
     }
 
-    /// What a change of the list has to name.
+    /// The revision that a membership change must name as `expected`.
     #[must_use]
     pub fn nodes_revision(&self) -> NodesRevision {
         self.nodes.revision
     }
 
-    /// Whether a node was taken off the list: it is refused for ever.
+    /// Whether the node was permanently removed.
     #[must_use]
     pub fn is_node_removed(&self, id: NodeId) -> bool {
         self.nodes.removed.contains(&id)
     }
 
-    /// The ring and what changes about it; `None` until it is seeded.
+    /// The ring and any pending change; `None` until the ring is seeded.
     #[must_use]
     pub fn topology(&self) -> Option<&Topology> {
         self.topology.as_ref()
     }
 
-    /// The lease.
     #[must_use]
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// The switches that are on, in the byte order of names.
+    /// The enabled feature flags, sorted bytewise.
     pub fn flags(&self) -> impl Iterator<Item = &FlagName> {
         self.flags.enabled.iter()
     }
 
-    /// Whether a switch is on.
+    /// Whether a feature flag is enabled.
     #[must_use]
     pub fn is_enabled(&self, flag: &str) -> bool {
         self.flags.enabled.contains(flag)

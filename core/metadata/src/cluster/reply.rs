@@ -1,78 +1,67 @@
-//! What `apply` answers.
+//! Results of applying a command to the cluster state machine.
 
 use types::{FenceToken, NodeId, WallTime};
 
 use super::{NodesRevision, UserName, UserRevision};
 use crate::machine::Version;
 
-/// The answer to one command.
+/// The result of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// The user exists.
     UserCreated {
-        /// Of its password.
         revision: UserRevision,
     },
-    /// There is no such user, no right and no lockout of that name.
+    /// No user, grant or lockout with that name remains.
     UserDeleted {
-        /// `None` when the name cannot be a user's.
+        /// `None` if the name is invalid.
         user: Option<UserName>,
-        /// Sessions of lower revisions are over; a user created again begins here or later.
+        /// Sessions with a lower revision are invalid. A recreated user gets at least this revision.
         revision: UserRevision,
     },
-    /// The user has the new password.
     PasswordChanged {
-        /// Whose.
         user: UserName,
-        /// Sessions of lower revisions are over.
+        /// Sessions with a lower revision are invalid.
         revision: UserRevision,
     },
-    /// The user has the new permissions, or the new role.
+    /// The user's permissions or role were updated.
     UserChanged,
-    /// The user has the right.
     Granted,
-    /// The user does not have the right.
     Revoked,
-    /// The failure was taken into account.
     FailureRecorded {
-        /// Failures that count now.
+        /// The current failure count.
         count: u32,
         /// When the user may try again from this address.
         locked_until: Option<WallTime>,
-        /// Whether this failure made the lock.
+        /// Whether this failure triggered the lock.
         locked_now: bool,
     },
-    /// What was counted for a user, at one address or all, is gone.
+    /// A user's lockout entries were removed, for one address or all.
     LockoutsCleared {
-        /// How many addresses had something counted.
+        /// The number of entries removed.
         addresses: usize,
     },
-    /// What had to be forgotten by then is forgotten.
-    LockoutsForgotten {
-        /// How many pairs of user and address.
-        pairs: usize,
+    /// Expired lockout entries were removed.
+    LockoutsExpired {
+        /// The number of entries removed.
+        entries: usize,
     },
-    /// The policy is as in the command.
     PolicyDefined,
-    /// There is no such policy any more.
     PolicyDeleted,
-    /// The list of nodes is as the command wants it.
+    /// The node command succeeded. Carries the table's current revision.
     NodesChanged(NodesRevision),
-    /// The topology is as the command wants it.
+    /// The ring command succeeded.
     RingChanged {
-        /// Of the topology now.
+        /// The new topology version.
         version: u64,
     },
     /// The candidate holds the lease.
     LeaseGranted(FenceToken),
     /// Another node holds the lease; nothing changed.
     LeaseHeld {
-        /// Which.
         holder: NodeId,
     },
-    /// The candidate does not hold the lease under that fence.
+    /// The candidate no longer holds the lease with that fence token.
     LeaseReleased,
-    /// The switch is on.
     FlagEnabled,
     /// The effective version from the next entry on.
     Upgraded(Version),
@@ -80,10 +69,10 @@ pub enum Reply {
     Refused(Refusal),
 }
 
-/// Why a command changed nothing.
+/// Why a command was refused. A refused command changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum Refusal {
-    /// No command of the effective version, or bytes too short to be one.
+    /// The command does not exist at the effective version, or the entry is too short.
     #[error("unknown_command")]
     UnknownCommand,
     /// A known command whose arguments do not decode.
@@ -92,70 +81,65 @@ pub enum Refusal {
     /// The index was applied before.
     #[error("already_applied")]
     AlreadyApplied,
-    /// The group runs at a version this build does not have: this member applies nothing more.
+    /// The Raft group runs a version that this build does not support, so this member has stopped applying
+    /// entries.
     #[error("later_version")]
-    LaterVersion,
-    /// Not a user name.
+    UnsupportedVersion,
     #[error("invalid_username")]
     InvalidUserName,
-    /// The name belongs to a user.
+    /// A user with that name already exists.
     #[error("user_exists")]
     UserExists,
-    /// No such user.
     #[error("user_not_found")]
     NoSuchUser,
-    /// There are as many users as there may be.
+    /// The user limit has been reached.
     #[error("too_many_users")]
     TooManyUsers,
     /// A pattern that no topic name can match.
     #[error("invalid_acl")]
     InvalidPattern,
-    /// The user, or all users together, have as many rights as they may have.
+    /// The per-user or total grant limit has been reached.
     #[error("too_many_grants")]
     TooManyGrants,
-    /// Not the text of an address.
     #[error("invalid_address")]
     InvalidAddress,
-    /// Not the name of a policy, or an attribute key that cannot be one.
+    /// The policy's name or settings are invalid.
     #[error("invalid_policy")]
     InvalidPolicy,
-    /// No such policy.
     #[error("no_such_policy")]
     NoSuchPolicy,
-    /// There are as many policies as there may be.
+    /// The policy limit has been reached.
     #[error("too_many_policies")]
     TooManyPolicies,
-    /// Not a name, an address or an attribute of a node.
+    /// The node's name, address or attributes are invalid.
     #[error("invalid_node")]
     InvalidNode,
-    /// The id belongs to a node that is listed.
+    /// A node with that id already exists.
     #[error("node_exists")]
     NodeExists,
-    /// The name belongs to another node that is listed.
+    /// Another node has that name.
     #[error("node_name_taken")]
     NodeNameTaken,
     /// The node was removed; its id is not used again.
     #[error("node_removed")]
     NodeRemoved,
-    /// No such node.
     #[error("no_such_node")]
     NoSuchNode,
-    /// There are as many nodes as there may be, or have been.
+    /// The limit on current nodes, or on current plus removed nodes, has been reached.
     #[error("too_many_nodes")]
     TooManyNodes,
-    /// The list of nodes changed since it was read.
+    /// The node table changed since it was read.
     #[error("stale_revision")]
     StaleRevision,
-    /// A later life of the node has spoken.
+    /// A newer incarnation of the node has registered.
     #[error("stale_incarnation")]
     StaleIncarnation,
-    /// No other node is active: somebody has to hold what there is.
+    /// No other active node could take over this node's data.
     #[error("last_node")]
     LastNode,
-    /// The node is not drained, or a vnode has it for a member.
+    /// The node is not draining, or is still a member of a vnode.
     #[error("not_drained")]
     NotDrained,
-    /// There is a ring.
     #[error("already_seeded")]
     AlreadySeeded,
     /// There is no ring yet.
@@ -164,40 +148,39 @@ pub enum Refusal {
     /// The topology changed since it was read.
     #[error("stale_ring")]
     StaleRing,
-    /// Not the fence of the lease that was given last.
+    /// The fence token is not that of the latest lease.
     #[error("stale_fence")]
     StaleFence,
-    /// A change of the ring is under way.
+    /// Another ring change is in progress.
     #[error("change_pending")]
     ChangePending,
-    /// No change of the ring is under way.
+    /// No ring change is in progress.
     #[error("nothing_pending")]
     NothingPending,
     /// Another vnode has that token.
     #[error("token_taken")]
     TokenTaken,
-    /// No such vnode on the ring.
     #[error("no_such_vnode")]
     NoSuchVnode,
-    /// A ring has one vnode at least.
+    /// A ring must have at least one vnode.
     #[error("last_vnode")]
     LastVnode,
-    /// There are as many vnodes as there may be.
+    /// The vnode limit has been reached.
     #[error("too_many_vnodes")]
     TooManyVnodes,
-    /// Empty, repeated or too many members.
+    /// The member list is empty, too long, or has duplicates.
     #[error("invalid_replica_set")]
     InvalidReplicaSet,
-    /// Not the name of a switch, or too many of them.
+    /// A flag name is invalid, or the list of flags is too long.
     #[error("invalid_flag")]
     InvalidFlag,
-    /// A node's build does not honour the switch.
+    /// A node's build does not support the flag.
     #[error("flag_unsupported")]
     FlagUnsupported,
-    /// A node was not asked, or says something else by now.
+    /// The command omits a node, or a node's capabilities have changed since they were observed.
     #[error("capabilities_changed")]
     CapabilitiesChanged,
-    /// There are as many switches as there may be.
+    /// The flag limit has been reached.
     #[error("too_many_flags")]
     TooManyFlags,
 }

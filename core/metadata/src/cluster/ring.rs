@@ -1,14 +1,12 @@
-//! The ring as everybody agrees on it: which vnodes there are, where they stand, who their members are, and the
-//! change that is under way.
+//! The replicated ring topology: vnodes, their tokens and members, and the pending change.
 //!
-//! Owns the topology. How a change is chosen and carried out is decided elsewhere: here it is begun, and ended as
-//! done or undone, each time by whoever holds the lease. Members are a first guess for whoever looks for a vnode;
-//! its group knows better.
+//! The lease holder begins a change here and later commits or aborts it. Planning and executing the change
+//! happen elsewhere. Member lists are only routing hints; each vnode's Raft configuration is authoritative.
 //!
-//! - the version grows by one with every change, and a change names the version it was worked out from, so every
-//!   version has one successor;
-//! - a token never moves, and the id of a vnode is never used again, not even that of one whose split was undone;
-//! - while a change is under way the ring is the old one, and no other change begins.
+//! Invariants:
+//! - Every update names the version it read and increments it, so each version has one successor.
+//! - Tokens never move. Vnode ids are never reused, even after an aborted split.
+//! - While a change is pending, the old ring stays in effect and no other change can begin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,70 +14,64 @@ use types::{FenceToken, NodeId, Ring, VnodeId, limits, ring};
 
 use super::{Cluster, Refusal, Reply};
 
-/// What the cluster knows of its ring.
+/// The ring, vnode placements and pending change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
-    /// Of this value; grows with every change.
+    /// Increases with every update.
     pub version: u64,
     /// Vnodes and their tokens.
     pub ring: Ring,
-    /// Members of every vnode on the ring, the first to lead.
+    /// The members of every vnode on the ring, preferred leader first.
     pub placements: BTreeMap<VnodeId, Vec<NodeId>>,
-    /// The change that is under way.
+    /// The ring change in progress.
     pub pending: Option<Intent>,
-    /// Above every id that was given to a vnode.
+    /// The next vnode id to allocate.
     pub next_vnode: VnodeId,
 }
 
-/// A change of the ring that was begun.
+/// A ring change that has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Intent {
-    /// Version of the topology that first had it: no other change ever has it.
-    pub begun: u64,
-    /// What changes.
+    /// The topology version that recorded this intent. Unique to the change.
+    pub start_version: u64,
     pub change: RingChange,
 }
 
-/// What becomes of the ring.
+/// A change that adds or removes one vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RingChange {
-    /// A new vnode takes a part of an arc.
+    /// Add `vnode` at `token`, splitting an existing token range.
     Split {
-        /// The new one.
         vnode: VnodeId,
-        /// Its token.
         token: u32,
-        /// Its members, the first to lead.
+        /// The new vnode's members, preferred leader first.
         nodes: Vec<NodeId>,
     },
-    /// A vnode gives its arc to the one behind it, and leaves the ring.
-    Merge {
-        /// The one that leaves.
-        vnode: VnodeId,
-    },
+    /// Remove `vnode` and hand its token range to its successor.
+    Merge { vnode: VnodeId },
 }
 
 impl Topology {
-    /// The vnode that is on its way onto the ring, and its members, the first to lead.
+    /// The vnode that a pending split adds, and its members, preferred leader first.
     #[must_use]
-    pub fn coming(&self) -> Option<(VnodeId, &[NodeId])> {
+    pub fn joining_vnode(&self) -> Option<(VnodeId, &[NodeId])> {
         match &self.pending.as_ref()?.change {
             RingChange::Split { vnode, nodes, .. } => Some((*vnode, nodes)),
             RingChange::Merge { .. } => None,
         }
     }
 
-    /// The ring once the change under way is done; the ring as it is when there is none.
+    /// The ring after the pending change, or the current ring if none is pending.
     #[must_use]
     pub fn ring_after(&self) -> Ring {
         let mut ring = self.ring.clone();
         match self.pending.as_ref().map(|intent| &intent.change) {
             None => {}
             Some(RingChange::Split { vnode, token, .. }) => {
-                ring.add(*vnode, *token).expect("checked when it was begun, and no other change began since");
+                ring.add(*vnode, *token).expect("the pending change was validated against this ring");
             }
             Some(RingChange::Merge { vnode }) => {
-                ring.remove(*vnode).expect("checked when it was begun, and no other change began since");
+                ring.remove(*vnode).expect("the pending change was validated against this ring");
             }
         }
         ring
@@ -89,40 +81,26 @@ impl Topology {
 /// Arguments of [`Command::ChangeRing`](super::Command::ChangeRing).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeRing {
-    /// Of the topology the command was worked out from.
+    /// The topology version that the proposer read.
     pub expected: u64,
-    /// Of the lease under which it is proposed.
+    /// The proposer's lease token.
     pub fence: FenceToken,
-    /// What to do.
-    pub act: RingAct,
+    pub action: RingAction,
 }
 
-/// What may be done to the topology.
+/// An update to the topology.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RingAct {
-    /// Begin to add a vnode; its id is given by the machine.
-    BeginSplit {
-        /// Its token.
-        token: u32,
-        /// Its members.
-        nodes: Vec<NodeId>,
-    },
-    /// Begin to take a vnode off the ring.
-    BeginMerge {
-        /// Which vnode.
-        vnode: VnodeId,
-    },
-    /// The change is done: the ring is the new one.
-    Advance,
-    /// The change is undone: the ring stays the old one.
-    Clear,
-    /// Say who the members of a vnode are now.
-    SetPlacement {
-        /// Which vnode.
-        vnode: VnodeId,
-        /// Its members.
-        nodes: Vec<NodeId>,
-    },
+pub enum RingAction {
+    /// Begin adding a vnode at `token`, with `nodes` as members. The state machine allocates its id.
+    BeginSplit { token: u32, nodes: Vec<NodeId> },
+    /// Begin removing a vnode.
+    BeginMerge { vnode: VnodeId },
+    /// Complete the pending change and switch to the new ring.
+    Commit,
+    /// Discard the pending change and keep the old ring.
+    Abort,
+    /// Set a vnode's member list.
+    SetPlacement { vnode: VnodeId, nodes: Vec<NodeId> },
 }
 
 impl Cluster {
@@ -134,7 +112,7 @@ impl Cluster {
             return Err(Refusal::TooManyVnodes);
         }
         let count = u32::try_from(placements.len()).map_err(|_| Refusal::TooManyVnodes)?;
-        let ring = Ring::boot(count).ok_or(Refusal::LastVnode)?;
+        let ring = Ring::initial(count).ok_or(Refusal::LastVnode)?;
         for nodes in &placements {
             self.check_members(nodes)?;
         }
@@ -145,24 +123,24 @@ impl Cluster {
     }
 
     pub(super) fn change_ring(&mut self, change: ChangeRing) -> Result<Reply, Refusal> {
-        let now = self.topology.as_ref().ok_or(Refusal::NoTopology)?;
+        let current = self.topology.as_ref().ok_or(Refusal::NoTopology)?;
         self.check_fence(change.fence)?;
-        if change.expected != now.version {
+        if change.expected != current.version {
             return Err(Refusal::StaleRing);
         }
-        let mut next = now.clone();
-        next.version = now.version.checked_add(1).ok_or(Refusal::StaleRing)?;
-        match change.act {
-            RingAct::BeginSplit { token, nodes } => {
+        let mut next = current.clone();
+        next.version = current.version.checked_add(1).ok_or(Refusal::StaleRing)?;
+        match change.action {
+            RingAction::BeginSplit { token, nodes } => {
                 self.check_members(&nodes)?;
                 next.begin_split(token, nodes)?;
             }
-            RingAct::BeginMerge { vnode } => next.begin_merge(vnode)?,
-            RingAct::Advance => next.advance()?,
-            RingAct::Clear => {
+            RingAction::BeginMerge { vnode } => next.begin_merge(vnode)?,
+            RingAction::Commit => next.commit()?,
+            RingAction::Abort => {
                 next.pending.take().ok_or(Refusal::NothingPending)?;
             }
-            RingAct::SetPlacement { vnode, nodes } => {
+            RingAction::SetPlacement { vnode, nodes } => {
                 self.check_members(&nodes)?;
                 *next.placements.get_mut(&vnode).ok_or(Refusal::NoSuchVnode)? = nodes;
             }
@@ -172,18 +150,18 @@ impl Cluster {
         Ok(Reply::RingChanged { version })
     }
 
-    /// Whether a vnode, or one to come, has the node for a member.
+    /// Whether the node is a member of any current or joining vnode.
     pub(super) fn is_placed(&self, node: NodeId) -> bool {
         let Some(topology) = &self.topology else { return false };
-        let comes = topology.coming().is_some_and(|(_, nodes)| nodes.contains(&node));
-        comes || topology.placements.values().any(|nodes| nodes.contains(&node))
+        let in_joining_vnode = topology.joining_vnode().is_some_and(|(_, nodes)| nodes.contains(&node));
+        in_joining_vnode || topology.placements.values().any(|nodes| nodes.contains(&node))
     }
 
     fn check_members(&self, nodes: &[NodeId]) -> Result<(), Refusal> {
-        if !are_members(nodes) {
+        if !is_valid_member_list(nodes) {
             return Err(Refusal::InvalidReplicaSet);
         }
-        nodes.iter().try_for_each(|node| self.nodes.check_listed(*node))
+        nodes.iter().try_for_each(|node| self.nodes.check_exists(*node))
     }
 }
 
@@ -220,10 +198,10 @@ impl Topology {
     }
 
     fn begin(&mut self, change: RingChange) {
-        self.pending = Some(Intent { begun: self.version, change });
+        self.pending = Some(Intent { start_version: self.version, change });
     }
 
-    fn advance(&mut self) -> Result<(), Refusal> {
+    fn commit(&mut self) -> Result<(), Refusal> {
         let ring = self.ring_after();
         match self.pending.take().ok_or(Refusal::NothingPending)?.change {
             RingChange::Split { vnode, nodes, .. } => {
@@ -237,32 +215,36 @@ impl Topology {
         Ok(())
     }
 
-    /// Whether rows that were decoded make sense together.
+    /// Validates a topology decoded from a snapshot.
     pub(super) fn is_consistent(&self) -> bool {
-        let placed = self.placements.keys().copied().eq(self.ring.iter().map(|(vnode, _)| vnode));
-        let used = self.ring.iter().all(|(vnode, _)| vnode < self.next_vnode);
-        let change = match &self.pending {
+        let all_placed = self.placements.keys().copied().eq(self.ring.iter().map(|(vnode, _)| vnode));
+        let ids_allocated = self.ring.iter().all(|(vnode, _)| vnode < self.next_vnode);
+        let pending_valid = match &self.pending {
             None => true,
-            Some(Intent { begun, change }) => {
-                let fits = match change {
+            Some(Intent { start_version, change }) => {
+                let is_applicable = match change {
                     RingChange::Split { vnode, token, nodes } => {
                         *vnode < self.next_vnode
                             && self.ring.clone().add(*vnode, *token).is_ok()
                             && self.ring.len() < limits::VNODES_MAX
-                            && are_members(nodes)
+                            && is_valid_member_list(nodes)
                     }
                     RingChange::Merge { vnode } => self.ring.token(*vnode).is_some() && self.ring.len() > 1,
                 };
-                fits && *begun > 0 && *begun <= self.version
+                is_applicable && *start_version > 0 && *start_version <= self.version
             }
         };
-        let counted = (1..=limits::VNODES_MAX).contains(&self.ring.len());
-        placed && used && change && counted && self.placements.values().all(|nodes| are_members(nodes))
+        let size_valid = (1..=limits::VNODES_MAX).contains(&self.ring.len());
+        all_placed
+            && ids_allocated
+            && pending_valid
+            && size_valid
+            && self.placements.values().all(|nodes| is_valid_member_list(nodes))
     }
 }
 
-/// Whether nodes can be the members of a group: some, not too many, each once.
-fn are_members(nodes: &[NodeId]) -> bool {
+/// Whether a Raft member list is non-empty, within the size limit and free of duplicates.
+fn is_valid_member_list(nodes: &[NodeId]) -> bool {
     let distinct: BTreeSet<&NodeId> = nodes.iter().collect();
     (1..=limits::RAFT_MEMBERS_MAX).contains(&nodes.len()) && distinct.len() == nodes.len()
 }

@@ -1,22 +1,21 @@
-//! The canonical encoding of the tables: what is stored when the log is cut, sent to a member that is far
-//! behind, and hashed to compare members.
+//! The canonical snapshot encoding of the cluster state. It is stored on log compaction, sent to lagging
+//! members, and hashed to compare members.
 //!
 //! ```text
 //! snapshot = "MCL" format:u8  machine version:u16  applied index:u64  section*
 //! section  = tag:u8  format:u8  length:u32 bytes
 //!
-//! users    = next revision:u64  count:u32 row*        in the order of names
-//! grants   = count:u32 row*                           of users, operations, patterns
-//! lockouts = count:u32 row*                           of users, addresses
-//! policies = count:u32 row*                           of names
+//! users    = next revision:u64  count:u32 row*        sorted by name
+//! grants   = count:u32 row*                           sorted by user, operation, pattern
+//! lockouts = count:u32 row*                           sorted by user, address
+//! policies = count:u32 row*                           sorted by name
 //! ```
 //!
-//! The sections after these are told of in `control`. Format 1 ended before them: it is read as a cluster that
-//! has none of what they hold.
+//! The `control` module describes the remaining sections. Format 1 lacks them and decodes with those tables
+//! empty.
 //!
-//! Each table is a section with a format of its own, so that one can change without the others. Every section
-//! this build knows is there, in the order of tags. What is derived is not written: it is made anew from what
-//! is.
+//! Each section has its own format number, so tables can evolve independently. All sections are required, in
+//! tag order. Derived indexes are not stored and are rebuilt on decoding.
 
 mod control;
 
@@ -33,8 +32,8 @@ use crate::machine::Version;
 
 const MAGIC: [u8; 3] = *b"MCL";
 const FORMAT: u8 = 2;
-/// Without nodes, ring, lease and switches.
-const FORMAT_OF_USERS: u8 = 1;
+/// The format without the node, ring, lease and flag sections.
+const FORMAT_V1: u8 = 1;
 
 const USERS: u8 = 1;
 const GRANTS: u8 = 2;
@@ -44,37 +43,31 @@ const NODES: u8 = 5;
 const RING: u8 = 6;
 const LEASE: u8 = 7;
 const FLAGS: u8 = 8;
-/// Of every section so far.
+/// The current format of every section.
 const SECTION_FORMAT: u8 = 1;
 
-/// Smallest rows.
+/// Minimum encoded row sizes.
 const USER_BYTES_MIN: usize = 4 + 1 + 4 + 1 + 8 + 1 + 1 + 8 + 8;
 const GRANT_BYTES_MIN: usize = 4 + 1 + 1 + 4 + 1;
 const LOCKOUT_BYTES_MIN: usize = 4 + 1 + 4 + 1 + 4 + 1 + 8 + 8;
 const POLICY_BYTES_MIN: usize = 4 + 1 + 5;
 
-/// Why bytes are not a snapshot this build can take.
+/// Why a snapshot could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A later build wrote it in another layout.
-    #[error("snapshot format {0} is later than this build's {FORMAT}")]
-    LaterFormat(u8),
-    /// A later build wrote one of its tables in another layout.
-    #[error("format {format} of section {tag} is later than this build's {SECTION_FORMAT}")]
-    LaterSection {
-        /// Which table.
-        tag: u8,
-        /// Its format.
-        format: u8,
-    },
-    /// A later build wrote it under rules this one does not have.
-    #[error("machine version {} is later than this build's {}", .0.0, Version::BUILD.0)]
-    LaterVersion(Version),
-    /// It does not decode.
-    #[error("not a snapshot: {0}")]
+    /// A newer build wrote the snapshot in an unknown format.
+    #[error("snapshot format {0} is newer than this build's {FORMAT}")]
+    UnsupportedFormat(u8),
+    /// A newer build wrote one section in an unknown format.
+    #[error("format {format} of section {tag} is newer than this build's {SECTION_FORMAT}")]
+    UnsupportedSection { tag: u8, format: u8 },
+    /// The snapshot requires a newer state machine version.
+    #[error("state machine version {} is newer than this build's {}", .0.0, Version::BUILD.0)]
+    UnsupportedVersion(Version),
+    #[error("invalid snapshot: {0}")]
     Codec(#[from] codec::Error),
-    /// It decodes, but the rows contradict each other.
-    #[error("not a snapshot: {0}")]
+    /// The rows decode but violate an invariant.
+    #[error("invalid snapshot: {0}")]
     Inconsistent(&'static str),
 }
 
@@ -87,51 +80,51 @@ impl Cluster {
         out.put_u8(FORMAT);
         out.put_u16(self.version.0);
         out.put_u64(self.applied.0);
-        section(&mut out, USERS, |out| put_users(out, &self.users));
-        section(&mut out, GRANTS, |out| put_grants(out, &self.grants));
-        section(&mut out, LOCKOUTS, |out| put_lockouts(out, &self.lockouts));
-        section(&mut out, POLICIES, |out| put_policies(out, &self.policies));
-        section(&mut out, NODES, |out| control::put_nodes(out, &self.nodes));
-        section(&mut out, RING, |out| control::put_ring(out, self.topology.as_ref()));
-        section(&mut out, LEASE, |out| control::put_lease(out, &self.lease));
-        section(&mut out, FLAGS, |out| control::put_flags(out, &self.flags.enabled));
+        put_section(&mut out, USERS, |out| put_users(out, &self.users));
+        put_section(&mut out, GRANTS, |out| put_grants(out, &self.grants));
+        put_section(&mut out, LOCKOUTS, |out| put_lockouts(out, &self.lockouts));
+        put_section(&mut out, POLICIES, |out| put_policies(out, &self.policies));
+        put_section(&mut out, NODES, |out| control::put_nodes(out, &self.nodes));
+        put_section(&mut out, RING, |out| control::put_ring(out, self.topology.as_ref()));
+        put_section(&mut out, LEASE, |out| control::put_lease(out, &self.lease));
+        put_section(&mut out, FLAGS, |out| control::put_flags(out, &self.flags.enabled));
         out.freeze()
     }
 
-    /// The state a snapshot holds.
+    /// Decodes and validates a snapshot.
     pub fn decode_snapshot(bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         if reader.take(MAGIC.len())?[..] != MAGIC {
-            return Err(Error::Inconsistent("the magic number differs"));
+            return Err(Error::Inconsistent("bad magic number"));
         }
         let format = reader.u8()?;
         match format {
-            FORMAT_OF_USERS | FORMAT => {}
+            FORMAT_V1 | FORMAT => {}
             0 => return Err(Error::Inconsistent("no format version")),
-            later => return Err(Error::LaterFormat(later)),
+            newer => return Err(Error::UnsupportedFormat(newer)),
         }
         let version = Version(reader.u16()?);
         if version > Version::BUILD {
-            return Err(Error::LaterVersion(version));
+            return Err(Error::UnsupportedVersion(version));
         }
         let mut state = Self::new(version);
         state.applied = RaftIndex(reader.u64()?);
-        state.users = table(&mut reader, USERS, users)?;
-        state.grants = table(&mut reader, GRANTS, grants)?;
-        state.lockouts = table(&mut reader, LOCKOUTS, |reader| lockouts(reader, state.applied))?;
-        state.policies = table(&mut reader, POLICIES, policies)?;
-        if format > FORMAT_OF_USERS {
-            state.nodes = table(&mut reader, NODES, control::nodes)?;
-            state.topology = table(&mut reader, RING, control::ring)?;
-            state.lease = table(&mut reader, LEASE, control::lease)?;
-            state.flags = table(&mut reader, FLAGS, control::flags)?;
+        state.users = read_section(&mut reader, USERS, users)?;
+        state.grants = read_section(&mut reader, GRANTS, grants)?;
+        state.lockouts = read_section(&mut reader, LOCKOUTS, |reader| lockouts(reader, state.applied))?;
+        state.policies = read_section(&mut reader, POLICIES, policies)?;
+        if format > FORMAT_V1 {
+            state.nodes = read_section(&mut reader, NODES, control::nodes)?;
+            state.topology = read_section(&mut reader, RING, control::ring)?;
+            state.lease = read_section(&mut reader, LEASE, control::lease)?;
+            state.flags = read_section(&mut reader, FLAGS, control::flags)?;
         }
         reader.finish()?;
         Ok(state)
     }
 }
 
-fn section(out: &mut BytesMut, tag: u8, rows: impl FnOnce(&mut BytesMut)) {
+fn put_section(out: &mut BytesMut, tag: u8, rows: impl FnOnce(&mut BytesMut)) {
     out.put_u8(tag);
     out.put_u8(SECTION_FORMAT);
     let at = out.len();
@@ -141,17 +134,17 @@ fn section(out: &mut BytesMut, tag: u8, rows: impl FnOnce(&mut BytesMut)) {
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-fn table<T>(
+fn read_section<T>(
     reader: &mut Reader,
     expected: u8,
     rows: impl FnOnce(&mut Reader) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let (tag, format) = (reader.u8()?, reader.u8()?);
     if tag != expected || format == 0 {
-        return Err(Error::Inconsistent("not the section that belongs there"));
+        return Err(Error::Inconsistent("unexpected section"));
     }
     if format > SECTION_FORMAT {
-        return Err(Error::LaterSection { tag, format });
+        return Err(Error::UnsupportedSection { tag, format });
     }
     let mut section = Reader::new(reader.blob()?);
     let table = rows(&mut section)?;
@@ -159,7 +152,7 @@ fn table<T>(
     Ok(table)
 }
 
-/// Refuses rows that are repeated or out of order, so that a state has one encoding.
+/// Rejects duplicate or unsorted rows, so that each state has one encoding.
 struct Ascending<K>(Option<K>);
 
 impl<K: Ord> Ascending<K> {
@@ -172,13 +165,13 @@ impl<K: Ord> Ascending<K> {
     }
 }
 
-fn rows(reader: &mut Reader, bytes_min: usize, max: usize) -> Result<usize, Error> {
+fn row_count(reader: &mut Reader, bytes_min: usize, max: usize) -> Result<usize, Error> {
     let count = reader.count(bytes_min)?;
-    if count <= max { Ok(count) } else { Err(Error::Inconsistent("more rows than there may be")) }
+    if count <= max { Ok(count) } else { Err(Error::Inconsistent("too many rows")) }
 }
 
 fn user_name(reader: &mut Reader) -> Result<UserName, Error> {
-    UserName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("a user name"))
+    UserName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid user name"))
 }
 
 fn put_users(out: &mut BytesMut, users: &users::Users) {
@@ -189,7 +182,7 @@ fn put_users(out: &mut BytesMut, users: &users::Users) {
         put_hash(out, &user.hash);
         out.put_u64(user.revision.0);
         out.put_u8(user.permissions.bits());
-        out.put_u8(Role::byte(user.role));
+        out.put_u8(Role::to_byte(user.role));
         out.put_u64(user.created_at.0);
         out.put_u64(user.updated_at.0);
     }
@@ -199,16 +192,16 @@ fn users(reader: &mut Reader) -> Result<users::Users, Error> {
     let mut table = users::Users::default();
     table.next_revision = UserRevision(reader.u64()?);
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, USER_BYTES_MIN, limits::USERS_MAX)? {
+    for _ in 0..row_count(reader, USER_BYTES_MIN, limits::USERS_MAX)? {
         let name = user_name(reader)?;
         order.check(name.clone())?;
         let hash = command::hash(reader)?;
         let revision = UserRevision(reader.u64()?);
         let permissions = command::permissions(reader)?;
         let role = command::role(reader)?;
-        let (created_at, updated_at) = (command::wall(reader)?, command::wall(reader)?);
+        let (created_at, updated_at) = (command::wall_time(reader)?, command::wall_time(reader)?);
         if revision >= table.next_revision {
-            return Err(Error::Inconsistent("a revision that was not given yet"));
+            return Err(Error::Inconsistent("user revision has not been issued"));
         }
         table.insert(name, User { hash, revision, permissions, role, created_at, updated_at });
     }
@@ -218,9 +211,9 @@ fn users(reader: &mut Reader) -> Result<users::Users, Error> {
 fn put_grants(out: &mut BytesMut, grants: &acl::Grants) {
     out.put_count(grants.len());
     for user in grants.users() {
-        for (operation, pattern) in grants.of_user(user.as_str()) {
+        for (operation, pattern) in grants.for_user(user.as_str()) {
             out.put_blob(user.as_str().as_bytes());
-            out.put_u8(operation.byte());
+            out.put_u8(operation.to_byte());
             match pattern {
                 Pattern::Exact(topic) => {
                     out.put_u8(1);
@@ -238,13 +231,13 @@ fn put_grants(out: &mut BytesMut, grants: &acl::Grants) {
 fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
     let mut table = acl::Grants::default();
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, GRANT_BYTES_MIN, limits::GRANTS_MAX)? {
+    for _ in 0..row_count(reader, GRANT_BYTES_MIN, limits::GRANTS_MAX)? {
         let user = user_name(reader)?;
         let operation = command::operation(reader)?;
         let pattern = pattern(reader)?;
         order.check((user.clone(), operation, pattern.clone()))?;
         if !table.insert(user, operation, pattern) {
-            return Err(Error::Inconsistent("more rights than a user may have"));
+            return Err(Error::Inconsistent("too many grants for one user"));
         }
     }
     Ok(table)
@@ -254,15 +247,15 @@ fn pattern(reader: &mut Reader) -> Result<Pattern, Error> {
     let exact = match reader.u8()? {
         1 => true,
         2 => false,
-        _ => return Err(Error::Inconsistent("a kind of pattern")),
+        _ => return Err(Error::Inconsistent("unknown pattern kind")),
     };
     let name = reader.blob()?;
-    let written = if exact { name } else { [&name[..], b"*"].concat().into() };
-    let pattern = Pattern::new(&written).map_err(|_| Error::Inconsistent("a pattern"))?;
+    let text = if exact { name } else { [&name[..], b"*"].concat().into() };
+    let pattern = Pattern::new(&text).map_err(|_| Error::Inconsistent("invalid pattern"))?;
     if matches!(pattern, Pattern::Exact(_)) == exact {
         Ok(pattern)
     } else {
-        Err(Error::Inconsistent("a pattern of another kind"))
+        Err(Error::Inconsistent("pattern does not match its kind"))
     }
 }
 
@@ -279,25 +272,25 @@ fn put_lockouts(out: &mut BytesMut, lockouts: &lockout::Lockouts) {
                 out.put_u64(until.0);
             }
         }
-        out.put_u64(lockout.forget_at.0);
-        out.put_u64(lockout.touched.0);
+        out.put_u64(lockout.expires_at.0);
+        out.put_u64(lockout.last_failure_index.0);
     }
 }
 
 fn lockouts(reader: &mut Reader, applied: RaftIndex) -> Result<lockout::Lockouts, Error> {
     let mut table = lockout::Lockouts::default();
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, LOCKOUT_BYTES_MIN, limits::LOCKOUTS_MAX)? {
+    for _ in 0..row_count(reader, LOCKOUT_BYTES_MIN, limits::LOCKOUTS_MAX)? {
         let user = user_name(reader)?;
-        let address = Address::new(&reader.blob()?).ok_or(Error::Inconsistent("an address"))?;
+        let address = Address::new(&reader.blob()?).ok_or(Error::Inconsistent("invalid address"))?;
         order.check((user.clone(), address.clone()))?;
         let count = reader.u32()?;
         let locked_until = if reader.bool()? { Some(WallTime(reader.u64()?)) } else { None };
-        let (forget_at, touched) = (command::wall(reader)?, RaftIndex(reader.u64()?));
-        let lockout = Lockout { count, locked_until, forget_at, touched };
-        // A later entry takes an index of its own, which must be free.
-        if touched > applied || !table.insert(user, address, lockout) {
-            return Err(Error::Inconsistent("a lockout of an entry that cannot have made it"));
+        let (expires_at, last_failure_index) = (command::wall_time(reader)?, RaftIndex(reader.u64()?));
+        let lockout = Lockout { count, locked_until, expires_at, last_failure_index };
+        // Future failures are keyed by their log index, so indexes above `applied` must be unused.
+        if last_failure_index > applied || !table.insert(user, address, lockout) {
+            return Err(Error::Inconsistent("lockout has a duplicate or future log index"));
         }
     }
     Ok(table)
@@ -314,12 +307,13 @@ fn put_policies(out: &mut BytesMut, policies: &policy::Policies) {
 fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
     let mut table = policy::Policies::default();
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, POLICY_BYTES_MIN, limits::POLICIES_MAX)? {
-        let name = PolicyName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("a policy's name"))?;
+    for _ in 0..row_count(reader, POLICY_BYTES_MIN, limits::POLICIES_MAX)? {
+        let name =
+            PolicyName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid policy name"))?;
         order.check(name.clone())?;
         let policy = command::policy(reader)?;
         if !policy.is_valid() {
-            return Err(Error::Inconsistent("a policy"));
+            return Err(Error::Inconsistent("invalid policy"));
         }
         table.insert(name, policy);
     }

@@ -1,6 +1,7 @@
-//! Names and addresses that come from outside and are kept as text.
+//! A macro for validated string newtypes.
 
-/// A newtype over shared text: what it is, what is wrong with text that is none, and how to tell.
+/// Defines a newtype over `Arc<str>` from a type name, an error type with its message, and a validation
+/// predicate.
 macro_rules! text {
     ($(#[$doc:meta])* $name:ident, $(#[$error_doc:meta])* $error:ident($message:literal), $is_good:expr) => {
         $(#[$doc])*
@@ -13,14 +14,13 @@ macro_rules! text {
         pub struct $error;
 
         impl $name {
-            /// Checks and takes text that came from outside.
+            /// Validates untrusted text.
             pub fn new(text: &[u8]) -> Result<Self, $error> {
                 let text = std::str::from_utf8(text).map_err(|_| $error)?;
                 let is_good: fn(&str) -> bool = $is_good;
                 if is_good(text) { Ok(Self(text.into())) } else { Err($error) }
             }
 
-            /// The text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0

@@ -1,7 +1,7 @@
-//! Users: who may log in, with what, and what they may do everywhere.
+//! The user table: credentials, global permissions and roles.
 //!
-//! A revision names one password of one life of one user. It comes from a counter that no user owns, so a
-//! user deleted and created again has a higher one than any session of its earlier life.
+//! A revision identifies one password of one user. Revisions come from a global counter, so a recreated user
+//! has a higher revision than any session of the deleted one.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -18,30 +18,32 @@ use super::{Cluster, CreateUser, Refusal, Reply};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UserName(Arc<str>);
 
-/// Not a user name.
+/// The text is not a valid user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a user name has 1 to {} bytes of A-Z a-z 0-9 . _ @ : / + -", limits::USER_NAME_BYTES_MAX)]
+#[error(
+    "a user name must have 1 to {} characters from A-Z a-z 0-9 . _ @ : / + -",
+    limits::USER_NAME_BYTES_MAX
+)]
 pub struct InvalidUserName;
 
 impl UserName {
-    /// Checks and takes a name that came from outside.
+    /// Validates an untrusted name.
     pub fn new(name: &[u8]) -> Result<Self, InvalidUserName> {
         let allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._@:/+-".contains(b);
-        let fits = !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX;
-        if !fits || !name.iter().all(allowed) {
+        let well_formed = !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX;
+        if !well_formed || !name.iter().all(allowed) {
             return Err(InvalidUserName);
         }
         let name = std::str::from_utf8(name).map_err(|_| InvalidUserName)?;
         Ok(Self(name.into()))
     }
 
-    /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The name, shared.
+    /// The name as a shared string, without copying.
     #[must_use]
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(&self.0)
@@ -60,20 +62,23 @@ impl fmt::Display for UserName {
     }
 }
 
-/// What a password is verified against: a PHC string. Never printed.
+/// A password hash as a PHC string. Redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash(Arc<str>);
 
-/// Not a PHC string this machine stores.
+/// The text is not an acceptable PHC string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a password hash begins with $ and has at most {} printable bytes", limits::PASSWORD_HASH_BYTES_MAX)]
+#[error(
+    "a password hash must start with $ and have at most {} printable bytes",
+    limits::PASSWORD_HASH_BYTES_MAX
+)]
 pub struct InvalidPasswordHash;
 
 impl PasswordHash {
-    /// Takes a hash; what is inside is for whoever verifies passwords to know.
+    /// Checks the prefix, length and character set. The password verifier parses the contents.
     pub fn new(hash: &[u8]) -> Result<Self, InvalidPasswordHash> {
-        let fits = hash.first() == Some(&b'$') && hash.len() <= limits::PASSWORD_HASH_BYTES_MAX;
-        if !fits || !hash.iter().all(u8::is_ascii_graphic) {
+        let well_formed = hash.first() == Some(&b'$') && hash.len() <= limits::PASSWORD_HASH_BYTES_MAX;
+        if !well_formed || !hash.iter().all(u8::is_ascii_graphic) {
             return Err(InvalidPasswordHash);
         }
         let hash = std::str::from_utf8(hash).map_err(|_| InvalidPasswordHash)?;
@@ -86,7 +91,7 @@ impl PasswordHash {
         &self.0
     }
 
-    /// The PHC string, shared.
+    /// The PHC string, without copying.
     #[must_use]
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(&self.0)
@@ -99,10 +104,10 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// What a user may do on every topic.
+/// A user's permissions on all topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
-    /// Everything.
+    /// Allows every operation.
     pub admin: bool,
     /// Create topics and append records.
     pub produce: bool,
@@ -121,20 +126,20 @@ impl Permissions {
     }
 }
 
-/// What a user may do on the operator's surfaces. Ordered: each includes the ones before it.
+/// A user's role on the operator endpoints. Each role includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Look.
+    /// Read-only access.
     Viewer,
-    /// Bind policies and act on the cluster.
+    /// Bind policies and run cluster operations.
     Operator,
-    /// Change users, rights and roles.
+    /// Manage users, ACLs and roles.
     Admin,
 }
 
 impl Role {
-    /// 0 is no role.
-    pub(super) fn byte(role: Option<Self>) -> u8 {
+    /// Encodes `None` as 0.
+    pub(super) fn to_byte(role: Option<Self>) -> u8 {
         match role {
             None => 0,
             Some(Self::Viewer) => 1,
@@ -154,20 +159,19 @@ impl Role {
     }
 }
 
-/// Names one password of one life of one user. Never given twice; later ones are higher.
+/// Identifies one password of one user. Revisions increase and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UserRevision(pub u64);
 
-/// One user.
+/// A row of the user table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// What its password is verified against.
     pub hash: PasswordHash,
-    /// Of the password.
+    /// Changes with the password.
     pub revision: UserRevision,
-    /// What it may do on every topic.
+    /// Permissions on all topics.
     pub permissions: Permissions,
-    /// What it may do on the operator's surfaces.
+    /// The operator role, if any.
     pub role: Option<Role>,
     /// The proposer's clock.
     pub created_at: WallTime,
@@ -175,7 +179,7 @@ pub struct User {
     pub updated_at: WallTime,
 }
 
-/// The table, and the source of revisions.
+/// The user table and the revision counter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Users {
     by_name: BTreeMap<UserName, User>,
@@ -187,12 +191,12 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// In the byte order of names.
+    /// Sorted bytewise by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&UserName, &User)> {
         self.by_name.iter()
     }
 
-    /// The same, only those after a name.
+    /// The users that sort after `name`.
     pub(super) fn iter_after(&self, name: &str) -> impl Iterator<Item = (&UserName, &User)> {
         self.by_name.range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
     }
@@ -205,11 +209,11 @@ impl Users {
         self.by_name.insert(name, user);
     }
 
-    fn draw_revision(&mut self) -> UserRevision {
-        let drawn = self.next_revision;
-        // A snapshot may claim any counter; one at its end gives the last number again and again.
-        self.next_revision = UserRevision(drawn.0.saturating_add(1));
-        drawn
+    fn allocate_revision(&mut self) -> UserRevision {
+        let revision = self.next_revision;
+        // A snapshot can hold any counter value, so saturate instead of overflowing.
+        self.next_revision = UserRevision(revision.0.saturating_add(1));
+        revision
     }
 }
 
@@ -222,14 +226,14 @@ impl Cluster {
         if self.users.len() >= limits::USERS_MAX {
             return Err(Refusal::TooManyUsers);
         }
-        let revision = self.users.draw_revision();
+        let revision = self.users.allocate_revision();
         let CreateUser { hash, permissions, role, at, .. } = create;
         let user = User { hash, revision, permissions, role, created_at: at, updated_at: at };
         self.users.insert(name, user);
         Ok(Reply::UserCreated { revision })
     }
 
-    /// A user that is not there is deleted too: rights and lockouts do not need one.
+    /// Also runs for an unknown user, because grants and lockouts can exist without one.
     pub(super) fn delete_user(&mut self, user: &Bytes) -> Reply {
         let user = UserName::new(user).ok();
         if let Some(name) = &user {
@@ -248,7 +252,7 @@ impl Cluster {
     ) -> Result<Reply, Refusal> {
         let name = UserName::new(user).map_err(|_| Refusal::NoSuchUser)?;
         self.existing(&name)?;
-        let revision = self.users.draw_revision();
+        let revision = self.users.allocate_revision();
         let user = self.existing(&name)?;
         (user.hash, user.revision, user.updated_at) = (hash, revision, at);
         Ok(Reply::PasswordChanged { user: name, revision })

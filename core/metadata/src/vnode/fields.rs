@@ -1,13 +1,13 @@
-//! Fields that commands and rows share.
+//! Field codecs shared by commands and snapshot rows.
 
 use bytes::{BufMut, BytesMut};
 use types::codec::{self, Reader, Writer};
 use types::{KeySpan, NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
-use super::{MigrationId, RingArc, Share, Tile};
+use super::{MigrationId, Ownership, SpanPosition, TokenRange};
 
-/// Bytes of an encoded tile: range, start, end, next offset.
-const TILE_BYTES: usize = 32;
+/// Encoded size of a span position: range, span start, span end and next offset.
+const POSITION_BYTES: usize = 32;
 /// Bytes of an encoded node id.
 const NODE_BYTES: usize = 16;
 
@@ -37,28 +37,28 @@ pub(super) fn nodes(reader: &mut Reader) -> Result<Vec<NodeId>, codec::Error> {
     (0..count).map(|_| reader.u128().map(NodeId)).collect()
 }
 
-pub(super) fn tiles(reader: &mut Reader) -> Result<Vec<Tile>, codec::Error> {
-    let count = reader.count(TILE_BYTES)?;
-    let mut tiles = Vec::with_capacity(count);
+pub(super) fn positions(reader: &mut Reader) -> Result<Vec<SpanPosition>, codec::Error> {
+    let count = reader.count(POSITION_BYTES)?;
+    let mut positions = Vec::with_capacity(count);
     for _ in 0..count {
         let range = RangeSeq(reader.u64()?);
         let span = span(reader)?;
         let next = Offset(reader.u64()?);
-        tiles.push(Tile { range, span, next });
+        positions.push(SpanPosition { range, span, next });
     }
-    Ok(tiles)
+    Ok(positions)
 }
 
-/// `00` for everything, `01` and the two ends, `02` for nothing.
-pub(super) fn arc(reader: &mut Reader) -> Result<Share, codec::Error> {
+/// Tag 0 is the entire ring, 1 is a token range followed by its bounds, and 2 is nothing.
+pub(super) fn ownership(reader: &mut Reader) -> Result<Ownership, codec::Error> {
     match reader.u8()? {
-        0 => Ok(Share::Whole),
+        0 => Ok(Ownership::All),
         1 => {
             let after = reader.u32()?;
-            Ok(Share::Arc(RingArc { after, upto: reader.u32()? }))
+            Ok(Ownership::Tokens(TokenRange { after, upto: reader.u32()? }))
         }
-        2 => Ok(Share::Nothing),
-        _ => Err(codec::Error::Invalid("a share of the ring")),
+        2 => Ok(Ownership::Nothing),
+        _ => Err(codec::Error::Invalid("an ownership tag")),
     }
 }
 
@@ -83,23 +83,23 @@ pub(super) fn put_nodes(out: &mut BytesMut, nodes: &[NodeId]) {
     }
 }
 
-pub(super) fn put_tiles(out: &mut BytesMut, tiles: &[Tile]) {
-    out.put_count(tiles.len());
-    for tile in tiles {
-        out.put_u64(tile.range.0);
-        put_span(out, tile.span);
-        out.put_u64(tile.next.0);
+pub(super) fn put_positions(out: &mut BytesMut, positions: &[SpanPosition]) {
+    out.put_count(positions.len());
+    for position in positions {
+        out.put_u64(position.range.0);
+        put_span(out, position.span);
+        out.put_u64(position.next.0);
     }
 }
 
-pub(super) fn put_arc(out: &mut BytesMut, share: Share) {
-    match share {
-        Share::Whole => out.put_u8(0),
-        Share::Arc(arc) => {
+pub(super) fn put_ownership(out: &mut BytesMut, ownership: Ownership) {
+    match ownership {
+        Ownership::All => out.put_u8(0),
+        Ownership::Tokens(range) => {
             out.put_u8(1);
-            out.put_u32(arc.after);
-            out.put_u32(arc.upto);
+            out.put_u32(range.after);
+            out.put_u32(range.upto);
         }
-        Share::Nothing => out.put_u8(2),
+        Ownership::Nothing => out.put_u8(2),
     }
 }

@@ -1,83 +1,82 @@
-//! Topics that move to another vnode: fence, export, insert there, extract here.
+//! Topic migration between vnodes: fence and export on the source, insert on the target, extract from the
+//! source.
 //!
-//! The order of the steps, and what happens when one fails, is the procedure's, elsewhere. What holds here:
-//! - a fenced topic does not change until the fence is lifted or the topic extracted;
-//! - a fence belongs to one move, is never part of an export, and another move neither lifts nor uses it;
-//! - a topic travels in one entry: one whose rows do not fit ([`limits::RAFT_COMMAND_BYTES_MAX`]) is refused before
-//!   it is fenced, and goes on being served where it is. Rows in several entries would need a topic that is half
-//!   there, in tables, snapshots and after an abandoned move, for what about a million segments of one topic take;
-//! - an export never overwrites a topic: where the topic is already present it must be the same;
-//! - a step proposed under an older lease than one seen before is refused.
+//! `ring_change` orders these steps and handles failures. This module guarantees:
+//! - A fenced topic does not change until it is unfenced or extracted.
+//! - A fence belongs to one migration and is not exported. No other migration can remove or use it.
+//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about a million
+//!   segments), fencing is refused and the source keeps serving it. Using several entries would require
+//!   partial topics in the state, in snapshots and after an aborted migration.
+//! - An insert never overwrites a topic. If the topic is present, it must be identical.
+//! - A command with an older lease token than the highest seen is refused.
 //!
-//! Nothing is left behind by an extracted or deleted topic: its id is never drawn again, so nothing later can
-//! be taken for it.
+//! Extracted and deleted topics leave no tombstone, because topic ids are never reused.
 
 use types::{FenceToken, TopicId, limits};
 
-use super::arc::Owned;
+use super::ownership::RingView;
 use super::tables::Tables;
-use super::{Refusal, Reply, Share, Topic, Vnode};
+use super::{Ownership, Refusal, Reply, Topic, Vnode};
 
-/// What an insertion has around the rows, and the move's id in them: envelope, length, lease, id; rounded up.
-const INSERT_BYTES: usize = 64;
+/// Overhead of an `InsertTopic` entry (envelope, length, lease token, migration id), rounded up.
+const INSERT_OVERHEAD_BYTES: usize = 64;
 
-/// One move of topics between vnodes; drawn by whoever starts it, never used again.
+/// Identifies one migration of topics between vnodes. Chosen by the initiator and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MigrationId(pub u128);
 
-/// What the commands about a moving topic carry.
+/// Arguments of the `BeginMigration`, `EndMigration` and `ExtractTopic` commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Migration {
-    /// Which topic.
     pub topic: TopicId,
-    /// The move.
     pub id: MigrationId,
-    /// Token of the lease under which it is proposed.
+    /// The proposer's lease token.
     pub lease: FenceToken,
 }
 
-/// Everything of one topic. Made by [`Vnode::export`] or decoded, so its rows make sense together.
+/// All metadata of one topic. It comes from [`Vnode::export`] or the validating decoder, so its rows are
+/// consistent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export {
-    /// With exactly one topic, whose `arrived_by` is the move it is exported for.
+    /// Holds exactly one topic, whose `last_migration` is the migration it was exported for.
     pub(super) tables: Tables,
 }
 
 impl Export {
-    /// Whether two exports are the same topic in the same state, whichever moves they were made for.
+    /// Whether two exports are identical apart from their migration ids.
     #[must_use]
     pub fn is_same_topic(&self, other: &Self) -> bool {
-        let bare = |export: &Self| {
+        let without_migration = |export: &Self| {
             let mut tables = export.tables.clone();
             let (id, _) = export.topic();
-            tables.topics.get_mut(id).expect("an export has its topic").arrived_by = None;
+            tables.topics.get_mut(id).expect("an export has its topic").last_migration = None;
             tables
         };
-        bare(self) == bare(other)
+        without_migration(self) == without_migration(other)
     }
 
-    /// The topic.
     #[must_use]
     pub fn topic(&self) -> (TopicId, &Topic) {
         self.tables.topics.iter().next().expect("an export has one topic")
     }
 
-    /// Tables of a vnode that has this topic and nothing else, and covers nothing.
+    /// Builds a vnode that contains only this topic and owns no token range.
     #[must_use]
     pub fn into_vnode(self) -> Vnode {
-        let owned = Owned { ring_version: 0, arc: Share::Nothing };
-        Vnode { tables: self.tables, owned, ..Vnode::default() }
+        let ring_view = RingView { ring_version: 0, ownership: Ownership::Nothing };
+        Vnode { tables: self.tables, ring_view, ..Vnode::default() }
     }
 
-    /// The move the topic is exported for; where it is not fenced, the one that brought it to this vnode.
+    /// The migration that the topic was fenced for. For an unfenced topic, the migration that brought it to
+    /// the exporting vnode.
     #[must_use]
     pub fn migration(&self) -> Option<MigrationId> {
-        self.topic().1.arrived_by
+        self.topic().1.last_migration
     }
 }
 
 impl Vnode {
-    /// Refuses what an earlier holder of the cluster's lease proposes.
+    /// Refuses a command from an earlier lease holder.
     pub(super) fn check_lease(&self, lease: FenceToken) -> Result<(), Refusal> {
         if lease < self.lease { Err(Refusal::StaleFence) } else { Ok(()) }
     }
@@ -97,11 +96,12 @@ impl Vnode {
         Ok(Reply::MigrationBegun)
     }
 
-    /// Nothing is added to a fenced topic, so what fits now fits when it is inserted.
+    /// Checks that the export fits one Raft entry. A fenced topic cannot grow, so it still fits when
+    /// inserted.
     fn check_fits(&self, topic: TopicId) -> Result<(), Refusal> {
         let bytes = self.export(topic).map_or(0, |export| export.encode().len());
-        let most = limits::RAFT_COMMAND_BYTES_MAX - INSERT_BYTES;
-        if bytes > most { Err(Refusal::TopicTooLarge) } else { Ok(()) }
+        let limit = limits::RAFT_COMMAND_BYTES_MAX - INSERT_OVERHEAD_BYTES;
+        if bytes > limit { Err(Refusal::TopicTooLarge) } else { Ok(()) }
     }
 
     pub(super) fn end_migration(&mut self, migration: Migration) -> Result<Reply, Refusal> {
@@ -116,8 +116,8 @@ impl Vnode {
 
     pub(super) fn extract_topic(&mut self, migration: Migration) -> Result<Reply, Refusal> {
         self.check_lease(migration.lease)?;
-        let is_here = self.tables.topics.get(migration.topic).is_some();
-        if is_here && self.migrating.get(&migration.topic) != Some(&migration.id) {
+        let is_present = self.tables.topics.get(migration.topic).is_some();
+        if is_present && self.migrating.get(&migration.topic) != Some(&migration.id) {
             return Err(Refusal::NotFenced);
         }
         self.lease = migration.lease;
@@ -134,15 +134,17 @@ impl Vnode {
         }
         let (id, topic) = export.topic();
         if self.tables.topics.get(id).is_some() {
-            // A repeat of a step that was taken. Whatever differs was changed since, or never came from there.
+            // Accept an exact duplicate. Any difference means that the topic has changed since, or did not
+            // come from this export.
             if self.tables.copy_topic(id) != export.tables {
                 return Err(Refusal::StaleExport);
             }
             self.lease = lease;
             return Ok(Reply::TopicInserted);
         }
-        // The move is over: the topic may have come, changed and been deleted since this was sent.
-        if self.owned.is_settled(topic.name.as_str().as_bytes()) {
+        // The migration has finished. The topic may have been inserted and deleted since this command was
+        // sent.
+        if self.ring_view.is_assigned(topic.name.as_str().as_bytes()) {
             return Err(Refusal::StaleExport);
         }
         if self.tables.topics.id_of(&topic.name).is_some() {
@@ -152,33 +154,34 @@ impl Vnode {
             return Err(Refusal::TooManyTopics);
         }
         self.lease = lease;
-        self.tables.absorb(export.tables);
+        self.tables.extend(export.tables);
         Ok(Reply::TopicInserted)
     }
 
-    /// Everything of a topic, for the move it is fenced for; `None` for an unknown topic.
+    /// Copies a topic's metadata, tagged with the migration it is fenced for. Returns `None` for an unknown
+    /// topic.
     #[must_use]
     pub fn export(&self, topic: TopicId) -> Option<Export> {
         self.tables.topics.get(topic)?;
         let mut tables = self.tables.copy_topic(topic);
         if let Some(id) = self.migrating.get(&topic) {
-            tables.topics.get_mut(topic).expect("copied above").arrived_by = Some(*id);
+            tables.topics.get_mut(topic).expect("copied above").last_migration = Some(*id);
         }
         Some(Export { tables })
     }
 
-    /// The move a topic is fenced for.
+    /// The migration that a topic is fenced for.
     #[must_use]
     pub fn migration_of(&self, topic: TopicId) -> Option<MigrationId> {
         self.migrating.get(&topic).copied()
     }
 
-    /// Topics fenced for a move, in the order of their ids.
+    /// The fenced topics, sorted by id.
     pub fn migrating(&self) -> impl Iterator<Item = (TopicId, MigrationId)> {
         self.migrating.iter().map(|(topic, id)| (*topic, *id))
     }
 
-    /// Token of the latest lease under which the vnode was told something.
+    /// The highest lease token that the vnode has accepted.
     #[must_use]
     pub fn lease(&self) -> FenceToken {
         self.lease

@@ -1,99 +1,99 @@
-//! Laying one position on another, and the one form a position has.
+//! Merges a commit into a group's existing positions, keeping them in canonical form.
 //!
-//! Both sides are lists of tiles, sorted by the start of their spans and disjoint. In canonical form no two
-//! tiles that together form one aligned block stand at the same place: such a list is the only one of its kind
-//! for what it says about each key.
+//! Both inputs are sorted by span start and disjoint. In canonical form, two buddy spans never have the same
+//! range and offset, because they would be coalesced. Each mapping from keys to offsets therefore has one
+//! representation.
 
 use types::KeySpan;
 
-use super::Tile;
+use super::SpanPosition;
 
-/// Lays `over` on `under`, which is canonical and stays so: what `over` covers comes from it, the rest stays.
-/// `false`, and no change, when the result would have more than `tiles_max` tiles.
-pub(super) fn overlay(under: &mut Vec<Tile>, over: &[Tile], tiles_max: usize) -> bool {
-    let (Some(first), Some(last)) = (over.first(), over.last()) else { return true };
-    let from = under.partition_point(|tile| tile.span.end() <= first.span.start());
-    let upto = under.partition_point(|tile| tile.span.start() < last.span.end());
-    let patch = cover(&under[from..upto], over);
-    if under.len() - (upto - from) + patch.len() <= tiles_max {
-        splice(under, from, upto, patch);
+/// Overwrites the parts of `base` that `update` covers. `base` must be canonical and remains so. Returns
+/// `false` and changes nothing if the result would exceed `positions_max` entries.
+pub(super) fn overlay(base: &mut Vec<SpanPosition>, update: &[SpanPosition], positions_max: usize) -> bool {
+    let (Some(first), Some(last)) = (update.first(), update.last()) else { return true };
+    let from = base.partition_point(|position| position.span.end() <= first.span.start());
+    let upto = base.partition_point(|position| position.span.start() < last.span.end());
+    let patch = build_patch(&base[from..upto], update);
+    if base.len() - (upto - from) + patch.len() <= positions_max {
+        splice(base, from, upto, patch);
         return true;
     }
-    // Only joining can make it fit, and only trying tells.
-    let mut joined = under.clone();
+    // The result can only fit after coalescing, so try it on a copy.
+    let mut joined = base.clone();
     splice(&mut joined, from, upto, patch);
-    let fits = joined.len() <= tiles_max;
+    let fits = joined.len() <= positions_max;
     if fits {
-        *under = joined;
+        *base = joined;
     }
     fits
 }
 
-/// Whether tiles are in canonical form.
-pub(super) fn is_canonical(tiles: &[Tile]) -> bool {
-    // Where a join of a join were possible, the first join is.
-    tiles.windows(2).all(|pair| join(pair[0], pair[1]).is_none())
+/// Whether no two adjacent positions can be coalesced.
+pub(super) fn is_canonical(positions: &[SpanPosition]) -> bool {
+    // Checking pairs is enough, because any multi-level merge starts with one pair.
+    positions.windows(2).all(|pair| join(pair[0], pair[1]).is_none())
 }
 
-/// `over`, and of `under` what it does not cover, as aligned blocks; sorted.
-fn cover(under: &[Tile], over: &[Tile]) -> Vec<Tile> {
-    let mut all = over.to_vec();
-    for tile in under {
-        // Both lists are sorted, so the tiles of `over` that touch this one are neighbours.
-        let first = over.partition_point(|o| o.span.end() <= tile.span.start());
-        let last = over.partition_point(|o| o.span.start() < tile.span.end());
-        keep_uncovered(*tile, &over[first..last], &mut all);
+/// Returns `update` plus the parts of `base` that it does not cover, as sorted, aligned blocks.
+fn build_patch(base: &[SpanPosition], update: &[SpanPosition]) -> Vec<SpanPosition> {
+    let mut all = update.to_vec();
+    for position in base {
+        // Both lists are sorted, so the entries of `update` that overlap this one are contiguous.
+        let first = update.partition_point(|o| o.span.end() <= position.span.start());
+        let last = update.partition_point(|o| o.span.start() < position.span.end());
+        keep_uncovered(*position, &update[first..last], &mut all);
     }
-    all.sort_unstable_by_key(|tile| tile.span.start());
+    all.sort_unstable_by_key(|position| position.span.start());
     all
 }
 
-/// Adds the aligned blocks of `tile` that no tile of `over` touches; every tile of `over` touches `tile`.
-/// Depth is at most the keyspace's width.
-fn keep_uncovered(tile: Tile, over: &[Tile], out: &mut Vec<Tile>) {
-    if over.is_empty() {
-        out.push(tile);
-    } else if !over[0].span.covers(tile.span) {
-        // Aligned blocks nest: what touches without covering lies inside, so there are two halves.
-        let (low, high) = tile.span.split().expect("a single position is touched only by what covers it");
-        let middle = over.partition_point(|o| o.span.end() <= low.end());
-        keep_uncovered(Tile { span: low, ..tile }, &over[..middle], out);
-        keep_uncovered(Tile { span: high, ..tile }, &over[middle..], out);
+/// Appends the aligned blocks of `position` that `update` does not overlap. Every entry of `update` must
+/// overlap `position`. Recursion depth is bounded by the keyspace width.
+fn keep_uncovered(position: SpanPosition, update: &[SpanPosition], out: &mut Vec<SpanPosition>) {
+    if update.is_empty() {
+        out.push(position);
+    } else if !update[0].span.covers(position.span) {
+        // Aligned blocks nest, so an entry that overlaps without covering lies within one half.
+        let (low, high) = position.span.split().expect("a span of size 1 cannot be partly covered");
+        let middle = update.partition_point(|o| o.span.end() <= low.end());
+        keep_uncovered(SpanPosition { span: low, ..position }, &update[..middle], out);
+        keep_uncovered(SpanPosition { span: high, ..position }, &update[middle..], out);
     }
 }
 
-/// Puts `patch` in the place of `tiles[from..upto]` and joins what can be joined now.
-fn splice(tiles: &mut Vec<Tile>, from: usize, upto: usize, patch: Vec<Tile>) {
-    let mut rest = tiles.split_off(upto).into_iter();
-    tiles.truncate(from);
-    for tile in patch {
-        push(tiles, tile);
+/// Replaces `positions[from..upto]` with `patch` and coalesces the result.
+fn splice(positions: &mut Vec<SpanPosition>, from: usize, upto: usize, patch: Vec<SpanPosition>) {
+    let mut rest = positions.split_off(upto).into_iter();
+    positions.truncate(from);
+    for position in patch {
+        push(positions, position);
     }
-    // The rest was canonical: behind the first of its tiles that stays as it is, all do.
-    for tile in rest.by_ref() {
-        if !push(tiles, tile) {
+    // The tail was canonical, so coalescing stops at its first entry that does not merge.
+    for position in rest.by_ref() {
+        if !push(positions, position) {
             break;
         }
     }
-    tiles.extend(rest);
+    positions.extend(rest);
 }
 
-/// Adds a tile behind the others, joined with the last ones as far as that goes; whether it was.
-fn push(tiles: &mut Vec<Tile>, tile: Tile) -> bool {
-    let mut last = tile;
+/// Appends a position and coalesces it with its predecessors. Returns whether it merged.
+fn push(positions: &mut Vec<SpanPosition>, position: SpanPosition) -> bool {
+    let mut last = position;
     let mut joined = false;
-    while let Some(whole) = tiles.last().and_then(|low| join(*low, last)) {
-        tiles.pop();
-        last = whole;
+    while let Some(merged) = positions.last().and_then(|low| join(*low, last)) {
+        positions.pop();
+        last = merged;
         joined = true;
     }
-    tiles.push(last);
+    positions.push(last);
     joined
 }
 
-/// The one tile two neighbours make.
-fn join(low: Tile, high: Tile) -> Option<Tile> {
-    let same_place = low.range == high.range && low.next == high.next;
-    let span: KeySpan = low.span.merge(high.span).filter(|_| same_place)?;
-    Some(Tile { span, ..low })
+/// Merges two positions if their spans are buddies and they have the same range and offset.
+fn join(low: SpanPosition, high: SpanPosition) -> Option<SpanPosition> {
+    let same_offset = low.range == high.range && low.next == high.next;
+    let span: KeySpan = low.span.merge(high.span).filter(|_| same_offset)?;
+    Some(SpanPosition { span, ..low })
 }

@@ -1,7 +1,7 @@
-//! What people look at: every topic in a line, and one topic in full.
+//! Topic summaries and details for administrative queries.
 //!
-//! Both are read from the tables whenever they are asked for, in time proportional to what they describe.
-//! Which of it is shown to whom is the caller's business.
+//! Both are computed on demand, in time proportional to the data they describe. The caller handles
+//! authorization.
 
 use std::collections::BTreeMap;
 
@@ -11,70 +11,61 @@ use super::range::Ranges;
 use super::{RangeState, Segment, SegmentState, TopicState, Vnode};
 use crate::cluster::PolicyName;
 
-/// One topic in a line.
+/// A topic's state and totals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicOverview {
-    /// Its id.
     pub id: TopicId,
-    /// Its name.
     pub name: TopicName,
-    /// Whether it takes records.
     pub state: TopicState,
-    /// Number of positions of its keyspace.
+    /// Number of key positions.
     pub keyspace_size: u64,
-    /// The policy it points at.
+    /// The bound storage policy.
     pub policy: Option<PolicyName>,
-    /// All its ranges, those that were replaced included.
+    /// Includes split and merged ranges.
     pub range_count: usize,
-    /// Those that take records.
+    /// Number of writable ranges.
     pub active_range_count: usize,
-    /// All segments of all its ranges.
+    /// Across all ranges.
     pub segment_count: usize,
-    /// Those that take records.
+    /// Number of unsealed segments.
     pub active_segment_count: usize,
-    /// Bytes of its sealed segments; an active one counts nothing yet.
+    /// Total size of the sealed segments. Active segments are not counted.
     pub total_bytes: u64,
-    /// Groups that have a position on it, in byte order.
+    /// The consumer groups with committed positions, sorted bytewise.
     pub groups: Vec<GroupName>,
 }
 
-/// One topic in full.
+/// A topic with all its ranges and segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicDetail {
-    /// Its id.
     pub id: TopicId,
-    /// Its name.
     pub name: TopicName,
-    /// In the order of their numbers.
+    /// Sorted by range number.
     pub ranges: Vec<RangeDetail>,
 }
 
 /// One range of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeDetail {
-    /// Its number.
     pub seq: RangeSeq,
-    /// Its slice of the keyspace.
+    /// The key positions that the range covers.
     pub span: KeySpan,
-    /// Whether it takes records, and whether others took its place.
     pub state: RangeState,
-    /// How many ranges it came from.
+    /// Number of distinct ancestors.
     pub ancestor_count: usize,
-    /// In the order of their offsets.
+    /// Sorted by offset.
     pub segments: Vec<SegmentDetail>,
 }
 
 /// One segment of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentDetail {
-    /// Its number.
     pub seq: SegmentSeq,
-    /// What is recorded of it.
     pub segment: Segment,
 }
 
 impl Vnode {
-    /// Every topic, in the byte order of names.
+    /// Summarizes every topic, sorted bytewise by name.
     #[must_use]
     pub fn overview(&self) -> Vec<TopicOverview> {
         let overview = |(id, topic): (TopicId, &super::Topic)| {
@@ -96,7 +87,7 @@ impl Vnode {
                 },
                 segment_count: segments().count(),
                 active_segment_count: segments().filter(|segment| segment.is_active()).count(),
-                // Sizes are as proposed: a senseless one must not stop anybody.
+                // Proposed sizes are not validated, so saturate instead of overflowing.
                 total_bytes: segments().map(bytes).fold(0, u64::saturating_add),
                 groups: self.groups_of(id).cloned().collect(),
             }
@@ -104,7 +95,7 @@ impl Vnode {
         self.topics().map(overview).collect()
     }
 
-    /// One topic; `None` for an unknown one.
+    /// Returns `None` for an unknown topic.
     #[must_use]
     pub fn topic_detail(&self, id: TopicId) -> Option<TopicDetail> {
         let topic = self.topic(id)?;
@@ -127,73 +118,74 @@ impl Vnode {
     }
 }
 
-/// The number of distinct ancestors of every range of a topic, without walking each one's whole past.
+/// Counts the distinct ancestors of every range of a topic, without traversing each range's full ancestry.
 fn ancestor_counts(ranges: &Ranges, topic: TopicId) -> BTreeMap<RangeSeq, usize> {
     let mut counts = BTreeMap::new();
     for (id, range) in ranges.of_topic(topic) {
         let count = match range.parents[..] {
             [] => 0,
             [parent] => counts[&parent] + 1,
-            [low, high, ..] => counts[&low] + only_of_second(ranges, topic, low, high) + 2,
+            [low, high, ..] => counts[&low] + count_exclusive_ancestors(ranges, topic, low, high) + 2,
         };
         counts.insert(id.seq, count);
     }
     counts
 }
 
-/// How many ranges are ancestors of `b` and not of `a`.
+/// Counts the ranges that are ancestors of `b` but not of `a`.
 ///
-/// Walks both pasts at once, latest range first, and stops where they have become one: behind the splits that
-/// the merge of `a` and `b` undoes. So all merges of a topic together look at each range a few times only.
-fn only_of_second(ranges: &Ranges, topic: TopicId, a: RangeSeq, b: RangeSeq) -> usize {
-    let mut walk = Walk::default();
+/// Traverses both ancestries together, newest first, and stops once only common ancestors remain. That
+/// happens at the splits which merging `a` and `b` undoes, so all of a topic's merges together visit each
+/// range only a few times.
+fn count_exclusive_ancestors(ranges: &Ranges, topic: TopicId, a: RangeSeq, b: RangeSeq) -> usize {
+    let mut frontier = Frontier::default();
     let parents = |seq| ranges.parents(RangeId { topic, seq }).map(|(id, _)| id.seq);
-    walk.add(parents(a), Past { of_a: true, of_b: false });
-    walk.add(parents(b), Past { of_a: false, of_b: true });
+    frontier.add(parents(a), Ancestry { of_a: true, of_b: false });
+    frontier.add(parents(b), Ancestry { of_a: false, of_b: true });
     let mut count = 0;
-    while walk.one_sided > 0 {
-        let (seq, past) = walk.pop();
-        count += usize::from(past.is_one_sided() && past.of_b);
-        walk.add(parents(seq), past);
+    while frontier.exclusive > 0 {
+        let (seq, ancestry) = frontier.pop();
+        count += usize::from(ancestry.is_exclusive() && ancestry.of_b);
+        frontier.add(parents(seq), ancestry);
     }
     count
 }
 
-/// Whose ancestor a range is.
+/// Whether a range is an ancestor of `a`, of `b`, or of both.
 #[derive(Clone, Copy, Default)]
-struct Past {
+struct Ancestry {
     of_a: bool,
     of_b: bool,
 }
 
-impl Past {
-    fn is_one_sided(self) -> bool {
+impl Ancestry {
+    fn is_exclusive(self) -> bool {
         self.of_a != self.of_b
     }
 }
 
-/// Ancestors still to look at. Children have higher numbers than their parents, so whose ancestor the highest
-/// one is, is known completely.
+/// The ancestors still to visit. Children have higher numbers than their parents, so the ancestry of the
+/// highest entry is final.
 #[derive(Default)]
-struct Walk {
-    open: BTreeMap<RangeSeq, Past>,
-    one_sided: usize,
+struct Frontier {
+    pending: BTreeMap<RangeSeq, Ancestry>,
+    exclusive: usize,
 }
 
-impl Walk {
-    fn add(&mut self, seqs: impl Iterator<Item = RangeSeq>, past: Past) {
+impl Frontier {
+    fn add(&mut self, seqs: impl Iterator<Item = RangeSeq>, ancestry: Ancestry) {
         for seq in seqs {
-            let known = self.open.entry(seq).or_default();
-            self.one_sided -= usize::from(known.is_one_sided());
-            known.of_a |= past.of_a;
-            known.of_b |= past.of_b;
-            self.one_sided += usize::from(known.is_one_sided());
+            let entry = self.pending.entry(seq).or_default();
+            self.exclusive -= usize::from(entry.is_exclusive());
+            entry.of_a |= ancestry.of_a;
+            entry.of_b |= ancestry.of_b;
+            self.exclusive += usize::from(entry.is_exclusive());
         }
     }
 
-    fn pop(&mut self) -> (RangeSeq, Past) {
-        let (seq, past) = self.open.pop_last().expect("some are one-sided");
-        self.one_sided -= usize::from(past.is_one_sided());
-        (seq, past)
+    fn pop(&mut self) -> (RangeSeq, Ancestry) {
+        let (seq, ancestry) = self.pending.pop_last().expect("the frontier holds an exclusive ancestor");
+        self.exclusive -= usize::from(ancestry.is_exclusive());
+        (seq, ancestry)
     }
 }

@@ -1,12 +1,14 @@
-//! Positions of groups: exact tiles, merged by overlay.
+//! Committed positions of consumer groups.
 //!
-//! A group's position on a topic is a list of tiles, sorted by the start of their span and disjoint; a part
-//! of the keyspace that no tile covers is read from its beginning. A tile says: for the keys of its slice,
-//! everything before its range in their history is drained, and the range is read up to its offset. So a split
-//! or merge changes no tile. A commit replaces what its tiles cover and nothing else, so members of a group
-//! that own different slices never overwrite each other, and the last one to write wins.
+//! A group has a sorted list of disjoint span positions per topic. Each says that, for the keys in its span,
+//! the group has consumed all ancestors of the named range, and that range up to the offset. Uncovered keys
+//! are read from the beginning. Splits and merges therefore change no position.
 //!
-//! Tiles are kept in their one canonical form (`overlay`): histories that healed leave no fragments behind.
+//! A commit replaces only the spans it covers, and the last write wins. Members with different assignments
+//! never overwrite each other.
+//!
+//! Positions are stored in canonical form (see `overlay`), so fragments coalesce once their offsets agree
+//! again.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,57 +18,54 @@ use types::{GroupName, RangeId, TopicId, WallTime, limits};
 
 use super::overlay::overlay;
 use super::tables::Tables;
-use super::{Refusal, Reply, Tile};
+use super::{Refusal, Reply, SpanPosition};
 
-/// One group's new position on one topic.
+/// A commit by one consumer group on one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Which topic.
     pub topic: TopicId,
-    /// The group's name as the client gave it.
+    /// The unvalidated group name.
     pub group: Bytes,
-    /// Sorted and disjoint. The slices they cover move; others stay.
-    pub tiles: Vec<Tile>,
-    /// The proposer's clock, for the expiry of groups nobody uses any more.
+    /// Sorted and disjoint. Spans that are not covered keep their position.
+    pub positions: Vec<SpanPosition>,
+    /// The proposer's clock, used to expire idle groups.
     pub at: WallTime,
 }
 
 /// Arguments of [`Command::ExpireGroup`](super::Command::ExpireGroup).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpireGroup {
-    /// Which topic.
     pub topic: TopicId,
-    /// The group's name as the proposer read it.
     pub group: Bytes,
-    /// A group that committed at this time or later is kept, so that a commit on its way wins.
+    /// A group that committed at or after this time is kept, so that a concurrent commit wins.
     pub idle_since: WallTime,
 }
 
-/// Where a group stands on a topic.
+/// A consumer group's committed positions on one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct GroupPositions {
     /// At least one, in canonical form.
-    pub(super) tiles: Vec<Tile>,
-    /// Latest of the times its commits carried.
+    pub(super) positions: Vec<SpanPosition>,
+    /// The highest timestamp of any commit.
     pub(super) committed_at: WallTime,
 }
 
-/// The table.
+/// The committed position table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
-    by_topic: BTreeMap<TopicId, BTreeMap<GroupName, Standing>>,
+    by_topic: BTreeMap<TopicId, BTreeMap<GroupName, GroupPositions>>,
 }
 
 impl Positions {
-    pub(super) fn get(&self, topic: TopicId, group: &GroupName) -> Option<&Standing> {
+    pub(super) fn get(&self, topic: TopicId, group: &GroupName) -> Option<&GroupPositions> {
         self.by_topic.get(&topic)?.get(group)
     }
 
-    /// In the order of topic ids and group names.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (TopicId, &GroupName, &Standing)> {
+    /// Sorted by topic id and group name.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (TopicId, &GroupName, &GroupPositions)> {
         self.by_topic
             .iter()
-            .flat_map(|(topic, groups)| groups.iter().map(|(name, standing)| (*topic, name, standing)))
+            .flat_map(|(topic, groups)| groups.iter().map(|(name, committed)| (*topic, name, committed)))
     }
 
     /// Groups with a position on the topic, in byte order.
@@ -74,7 +73,7 @@ impl Positions {
         self.by_topic.get(&topic).into_iter().flat_map(BTreeMap::keys)
     }
 
-    /// The same of every topic, in the order of topic ids, behind one.
+    /// The groups of all topics that sort after `after`, by topic id and then name.
     pub(super) fn groups_after(
         &self,
         after: Option<&(TopicId, GroupName)>,
@@ -89,8 +88,8 @@ impl Positions {
         rest.into_iter().flatten().chain(others)
     }
 
-    pub(super) fn set(&mut self, topic: TopicId, group: GroupName, standing: Standing) {
-        self.by_topic.entry(topic).or_default().insert(group, standing);
+    pub(super) fn set(&mut self, topic: TopicId, group: GroupName, committed: GroupPositions) {
+        self.by_topic.entry(topic).or_default().insert(group, committed);
     }
 
     pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
@@ -115,35 +114,35 @@ impl Positions {
 
 impl Tables {
     pub(super) fn commit(&mut self, commit: Commit) -> Result<(), Refusal> {
-        let Commit { topic, group, tiles, at } = commit;
+        let Commit { topic, group, positions, at } = commit;
         if self.topics.get(topic).is_none() {
             return Err(Refusal::NoSuchTopic);
         }
         let group = GroupName::new(&group).map_err(|_| Refusal::InvalidGroup)?;
-        if !self.is_position(topic, &tiles) {
+        if !self.are_valid_positions(topic, &positions) {
             return Err(Refusal::InvalidPosition);
         }
-        if tiles.is_empty() {
+        if positions.is_empty() {
             return Ok(());
         }
-        let laid = |standing: &mut Standing| {
-            if !overlay(&mut standing.tiles, &tiles, limits::CURSOR_TILES_MAX) {
-                return Err(Refusal::TooManyTiles);
+        let merge_into = |committed: &mut GroupPositions| {
+            if !overlay(&mut committed.positions, &positions, limits::CURSOR_POSITIONS_MAX) {
+                return Err(Refusal::TooManyPositions);
             }
-            standing.committed_at = standing.committed_at.max(at);
+            committed.committed_at = committed.committed_at.max(at);
             Ok(())
         };
         let groups = self.positions.by_topic.get_mut(&topic);
         let group_count = groups.as_ref().map_or(0, |groups| groups.len());
-        if let Some(present) = groups.and_then(|groups| groups.get_mut(&group)) {
-            return laid(present);
+        if let Some(existing) = groups.and_then(|groups| groups.get_mut(&group)) {
+            return merge_into(existing);
         }
         if group_count >= limits::GROUPS_PER_TOPIC_MAX {
             return Err(Refusal::TooManyGroups);
         }
-        let mut standing = Standing::default();
-        laid(&mut standing)?;
-        self.positions.set(topic, group, standing);
+        let mut committed = GroupPositions::default();
+        merge_into(&mut committed)?;
+        self.positions.set(topic, group, committed);
         Ok(())
     }
 
@@ -152,21 +151,21 @@ impl Tables {
             return Err(Refusal::NoSuchTopic);
         }
         let group = GroupName::new(&expire.group).map_err(|_| Refusal::InvalidGroup)?;
-        let standing = self.positions.get(expire.topic, &group).ok_or(Refusal::NoSuchGroup)?;
-        if standing.committed_at >= expire.idle_since {
+        let committed = self.positions.get(expire.topic, &group).ok_or(Refusal::NoSuchGroup)?;
+        if committed.committed_at >= expire.idle_since {
             return Err(Refusal::GroupNotIdle);
         }
         self.positions.remove(expire.topic, &group);
         Ok(Reply::GroupExpired)
     }
 
-    /// Whether tiles are sorted and disjoint, and each lies inside the range it names.
-    pub(super) fn is_position(&self, topic: TopicId, tiles: &[Tile]) -> bool {
-        let ordered = tiles.is_sorted_by(|a, b| a.span.end() <= b.span.start());
-        let inside = |tile: &Tile| {
-            let range = self.ranges.get(RangeId { topic, seq: tile.range });
-            range.is_some_and(|range| range.span.covers(tile.span))
+    /// Whether the positions are sorted and disjoint, and each is within the range it names.
+    pub(super) fn are_valid_positions(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
+        let ordered = positions.is_sorted_by(|a, b| a.span.end() <= b.span.start());
+        let inside = |position: &SpanPosition| {
+            let range = self.ranges.get(RangeId { topic, seq: position.range });
+            range.is_some_and(|range| range.span.covers(position.span))
         };
-        ordered && tiles.iter().all(inside)
+        ordered && positions.iter().all(inside)
     }
 }

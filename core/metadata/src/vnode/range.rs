@@ -1,63 +1,61 @@
-//! Ranges: slices of a topic's keyspace, which of them can be read and written, and who came from whom.
-//!
-//! Owns the table and its derived indexes. How ranges are replaced is `split_merge`'s.
+//! The range table, with indexes of each topic's leaves and each range's children. Splits and merges are in
+//! `split_merge`.
 //!
 //! Invariants:
-//! - the leaves of a topic tile its keyspace;
-//! - a range is a leaf exactly while it has no children, and then active exactly while its topic is;
-//! - the indexes equal what a scan of the table gives; they are never part of a snapshot.
+//! - A topic's leaves partition its keyspace.
+//! - A range is a leaf if and only if it has no children. A leaf is active if and only if its topic is.
+//! - The indexes match a full scan of the table and are not stored in snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
-/// A contiguous slice of a topic's keyspace with its own order of records.
+/// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// The slice.
     pub span: KeySpan,
-    /// Whether it takes records, and whether others took its place.
     pub state: RangeState,
-    /// The ranges it took the place of, in the order of their spans: none for a root, one after a split, two
-    /// after a merge. Never changes.
+    /// The ranges that this one replaced, sorted by span: none for a root, one after a split, two after a
+    /// merge. Never changes.
     pub parents: Vec<RangeSeq>,
     /// Number of the next segment; only grows.
     pub next_segment_seq: SegmentSeq,
-    /// Exclusive end of the last sealed segment; survives its removal.
+    /// Exclusive end of the last sealed segment, including lost offsets. Kept when that segment is deleted.
     pub sealed_end: Offset,
-    /// When the latest of its segments was sealed that were removed since; 0 when none was. No record that is gone is later.
-    pub removed_upto: WallTime,
-    /// How many splits that led here were asked for by nobody: so many merges may undo them the same way.
+    /// The latest seal time of any deleted segment, or 0 if none was deleted. No deleted record is newer.
+    pub removed_until: WallTime,
+    /// The number of consecutive automatic splits that led to this range. Automatic merges may undo only that
+    /// many.
     pub load_splits: u8,
-    /// The segment that is to follow the active one; `None` without an active one.
+    /// The segment prepared to follow the active one. Always `None` if there is no active segment.
     pub prepared: Option<Box<Prepared>>,
 }
 
-/// A segment that was registered ahead of need. It takes no records and has no start before the one in front of it has
-/// ended.
+/// A segment registered in advance. It has no start offset and accepts no writes until its predecessor is
+/// sealed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
-    /// Its number: the last that was given.
+    /// The highest segment number allocated in the range.
     pub seq: SegmentSeq,
-    /// Who holds it; the first is the primary of the segment in front of it.
+    /// The first replica is the predecessor's primary.
     pub replicas: Vec<NodeId>,
 }
 
-/// What may be done with a range.
+/// A range's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeState {
-    /// Takes records.
+    /// Accepts writes.
     Active,
-    /// Takes none because its topic was sealed; nobody's ancestor.
+    /// A leaf that is read-only because its topic is sealed.
     Sealed,
-    /// Takes none because it was split or merged: an ancestor of the ranges that took its place.
+    /// Read-only because it was split or merged. It has children.
     Replaced,
 }
 
 impl Range {
     pub(super) fn root(keyspace: Keyspace) -> Self {
-        Self::new(keyspace.whole(), Vec::new())
+        Self::new(keyspace.full_span(), Vec::new())
     }
 
     pub(super) fn new(span: KeySpan, parents: Vec<RangeSeq>) -> Self {
@@ -67,13 +65,13 @@ impl Range {
             parents,
             next_segment_seq: SegmentSeq(0),
             sealed_end: Offset::ZERO,
-            removed_upto: WallTime(0),
+            removed_until: WallTime(0),
             load_splits: 0,
             prepared: None,
         }
     }
 
-    /// Whether readers read it as a range of its own: it is nobody's ancestor.
+    /// Whether the range has no children.
     #[must_use]
     pub fn is_leaf(&self) -> bool {
         match self.state {
@@ -83,17 +81,17 @@ impl Range {
     }
 }
 
-/// The table, and what is derived from it. Ids sort by topic first, so "ranges of a topic" needs no index.
+/// The range table and its indexes. Ids sort by topic first, so listing a topic's ranges needs no index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges {
     by_id: BTreeMap<RangeId, Range>,
     /// The leaves of each topic by the start of their span.
     leaves: BTreeMap<TopicId, BTreeMap<u64, RangeSeq>>,
-    /// Who took a range's place, in the order of their spans.
+    /// Each replaced range's children, sorted by span.
     children: BTreeMap<RangeId, Vec<RangeSeq>>,
 }
 
-fn all_of(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
+fn id_bounds(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
     RangeId { topic, seq: RangeSeq(0) }..=RangeId { topic, seq: RangeSeq(u64::MAX) }
 }
 
@@ -102,12 +100,12 @@ impl Ranges {
         self.by_id.get(&id)
     }
 
-    /// For everything but the span, the parents, and whether it is a leaf.
+    /// The caller must not change the span, the parents or the leaf status, which are indexed.
     pub(super) fn get_mut(&mut self, id: RangeId) -> Option<&mut Range> {
         self.by_id.get_mut(&id)
     }
 
-    /// Adds a range that was not there, after its parents and, where it has one, after its lower sibling.
+    /// Adds a new range. Its parents and its lower sibling, if any, must already be present.
     pub(super) fn insert(&mut self, id: RangeId, range: Range) {
         if range.is_leaf() {
             self.leaves.entry(id.topic).or_default().insert(range.span.start(), id.seq);
@@ -118,17 +116,17 @@ impl Ranges {
         self.by_id.insert(id, range);
     }
 
-    /// Makes room for the ranges that take its place. The caller adds them in the same transition.
-    pub(super) fn replace(&mut self, id: RangeId) {
+    /// Marks a leaf as replaced. The caller must add its children in the same command.
+    pub(super) fn mark_replaced(&mut self, id: RangeId) {
         let range = self.by_id.get_mut(&id).expect("the caller looked it up");
         range.state = RangeState::Replaced;
         let leaves = self.leaves.get_mut(&id.topic).expect("a topic has leaves");
         leaves.remove(&range.span.start());
     }
 
-    /// Ends every active range of a topic.
+    /// Seals every active range of a topic.
     pub(super) fn seal_topic(&mut self, topic: TopicId) {
-        for (_, range) in self.by_id.range_mut(all_of(topic)) {
+        for (_, range) in self.by_id.range_mut(id_bounds(topic)) {
             if range.state == RangeState::Active {
                 range.state = RangeState::Sealed;
             }
@@ -144,12 +142,12 @@ impl Ranges {
         self.leaves.remove(&topic);
     }
 
-    /// In the order of ids.
+    /// Sorted by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (RangeId, &Range)> {
         self.by_id.iter().map(|(id, range)| (*id, range))
     }
 
-    /// Those behind `after`, in the order of ids.
+    /// The ranges with an id greater than `after`, sorted by id.
     pub(super) fn after(&self, after: Option<RangeId>) -> impl Iterator<Item = (RangeId, &Range)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_id.range((from, Bound::Unbounded)).map(|(id, range)| (*id, range))
@@ -159,18 +157,18 @@ impl Ranges {
         self.by_id.len()
     }
 
-    /// In the order of their numbers.
+    /// Sorted by range number.
     pub(super) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
-        self.by_id.range(all_of(topic)).map(|(id, range)| (*id, range))
+        self.by_id.range(id_bounds(topic)).map(|(id, range)| (*id, range))
     }
 
-    /// In the order of their spans.
+    /// Sorted by span.
     pub(super) fn leaves(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
         let seqs = self.leaves.get(&topic).into_iter().flat_map(BTreeMap::values);
         seqs.map(move |seq| self.entry(RangeId { topic, seq: *seq }))
     }
 
-    /// The leaf of a topic that has no other.
+    /// The topic's leaf, if it has exactly one.
     pub(super) fn only_leaf(&self, topic: TopicId) -> Option<RangeId> {
         let (_, seq) = self.leaves.get(&topic).filter(|leaves| leaves.len() == 1)?.first_key_value()?;
         Some(RangeId { topic, seq: *seq })
@@ -180,11 +178,11 @@ impl Ranges {
         self.leaves.get(&topic).map_or(0, BTreeMap::len)
     }
 
-    pub(super) fn leaf_count_of_all(&self) -> usize {
+    pub(super) fn total_leaf_count(&self) -> usize {
         self.leaves.values().map(BTreeMap::len).sum()
     }
 
-    /// The leaf that owns a position.
+    /// The leaf that covers a key position.
     pub(super) fn leaf_at(&self, topic: TopicId, position: Position) -> Option<(RangeId, &Range)> {
         let (_, seq) = self.leaves.get(&topic)?.range(..=u64::from(position.0)).next_back()?;
         Some(self.entry(RangeId { topic, seq: *seq })).filter(|(_, range)| range.span.contains(position))
@@ -200,21 +198,21 @@ impl Ranges {
         seqs.map(move |seq| self.entry(RangeId { topic: id.topic, seq: *seq }))
     }
 
-    /// Everything a range came from, nearest first in no promised order, each once. A range whose `go_on` is
-    /// false is given, and its own parents are not looked at.
+    /// Yields each ancestor once, in unspecified order. A range for which `should_expand` is false is
+    /// yielded, but its parents are not visited through it.
     pub(super) fn ancestors(
         &self,
         id: RangeId,
-        go_on: impl Fn(&Range) -> bool,
+        should_expand: impl Fn(&Range) -> bool,
     ) -> impl Iterator<Item = (RangeId, &Range)> {
         let mut seen = BTreeSet::new();
-        let mut open: Vec<(RangeId, &Range)> = self.parents(id).collect();
+        let mut stack: Vec<(RangeId, &Range)> = self.parents(id).collect();
         std::iter::from_fn(move || {
             loop {
-                let (id, range) = open.pop()?;
+                let (id, range) = stack.pop()?;
                 if seen.insert(id) {
-                    if go_on(range) {
-                        open.extend(self.parents(id));
+                    if should_expand(range) {
+                        stack.extend(self.parents(id));
                     }
                     return Some((id, range));
                 }
@@ -223,6 +221,6 @@ impl Ranges {
     }
 
     fn entry(&self, id: RangeId) -> (RangeId, &Range) {
-        (id, self.by_id.get(&id).expect("the indexes name ranges of the table"))
+        (id, self.by_id.get(&id).expect("an indexed range exists"))
     }
 }

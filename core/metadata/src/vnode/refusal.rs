@@ -1,9 +1,10 @@
-//! Why a command changed nothing. The texts are stable names, for logs and for the layers above.
+//! Reasons for refusing a vnode command. The `Display` strings are stable names, used in logs and by higher
+//! layers.
 
-/// Why a command changed nothing.
+/// Why a command was refused. A refused command changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum Refusal {
-    /// No command of the effective version, or bytes too short to be one.
+    /// The command does not exist at the effective version, or the entry is too short.
     #[error("unknown_command")]
     UnknownCommand,
     /// A known command whose arguments do not decode.
@@ -12,43 +13,41 @@ pub enum Refusal {
     /// The index was applied before.
     #[error("already_applied")]
     AlreadyApplied,
-    /// The group runs at a version this build does not have: this member applies nothing more.
+    /// The Raft group runs a version that this build does not support, so this member has stopped applying
+    /// entries.
     #[error("later_version")]
-    LaterVersion,
-    /// The topic's name hashes outside the vnode's arc.
+    UnsupportedVersion,
+    /// The topic's name hashes outside the vnode's token range.
     #[error("not_owner")]
     NotOwner,
-    /// The topic is fenced for a move to another vnode, or for another move than the one named.
+    /// The topic is fenced for migration. For a migration command: it is fenced for a different migration.
     #[error("migrating")]
     Migrating,
-    /// Not a topic name.
     #[error("invalid_topic_name")]
     InvalidTopicName,
-    /// The name, or the id, belongs to a topic.
+    /// A topic with that name or id already exists.
     #[error("already_exists")]
     AlreadyExists,
-    /// Not 1 to 32.
+    /// The keyspace width is not between 1 and 32.
     #[error("invalid_keyspace_bits")]
     InvalidKeyspaceBits,
-    /// A key hash this version does not have.
+    /// The key hash is unknown at this version.
     #[error("invalid_key_hash")]
     InvalidKeyHash,
-    /// The vnode is full.
+    /// The vnode has reached its topic limit.
     #[error("too_many_topics")]
     TooManyTopics,
-    /// No such topic.
     #[error("no_such_topic")]
     NoSuchTopic,
-    /// Not a policy name.
+    /// The policy name is invalid.
     #[error("invalid_policy")]
     InvalidPolicy,
-    /// No such range.
     #[error("no_such_range")]
     NoSuchRange,
-    /// The range takes no records any more.
+    /// The range no longer accepts writes.
     #[error("sealed")]
     Sealed,
-    /// The range is a single position.
+    /// The range covers a single key position.
     #[error("cannot_split")]
     CannotSplit,
     /// The ranges belong to two topics.
@@ -57,19 +56,18 @@ pub enum Refusal {
     /// The ranges are not the halves of one block.
     #[error("not_buddies")]
     NotBuddies,
-    /// The topic has had, or has, as many ranges as it may.
+    /// The topic has reached its limit on total or active ranges.
     #[error("too_many_ranges")]
     TooManyRanges,
-    /// The segment is listed.
     #[error("segment_exists")]
     SegmentExists,
-    /// Not the range's next segment.
+    /// The id is not the range's next segment number.
     #[error("invalid_segment_id")]
     InvalidSegmentId,
-    /// Empty, repeated or too many replicas.
+    /// The replica set is empty, too large, or has duplicates.
     #[error("invalid_replica_set")]
     InvalidReplicaSet,
-    /// The replicas are not the ones the new set was worked out from.
+    /// The current replica set differs from the expected one.
     #[error("stale_replica_set")]
     StaleReplicaSet,
     /// The range, or an ancestor of it, has an active segment.
@@ -78,56 +76,54 @@ pub enum Refusal {
     /// The segment does not start where the range ends.
     #[error("offset_mismatch")]
     OffsetMismatch,
-    /// No such segment.
     #[error("no_such_segment")]
     NoSuchSegment,
-    /// Sealed before, with other values: the recorded ones hold.
+    /// The segment was already sealed with different values, which remain in effect.
     #[error("already_sealed")]
     AlreadySealed,
-    /// The segment's end cannot be counted.
+    /// The segment's end offset overflows.
     #[error("invalid_length")]
     InvalidLength,
     /// The segment is not sealed.
     #[error("segment_active")]
     SegmentActive,
-    /// Records before it are still listed; removing it would leave a hole.
+    /// Older segments still exist, so deleting this one would leave a gap.
     #[error("segment_not_oldest")]
     SegmentNotOldest,
-    /// Not a group name.
     #[error("invalid_group")]
     InvalidGroup,
     /// The group has no position on the topic.
     #[error("no_such_group")]
     NoSuchGroup,
-    /// The group committed after the time named.
+    /// The group committed at or after `idle_since`.
     #[error("group_not_idle")]
     GroupNotIdle,
-    /// Tiles out of order, overlapping, or outside the range they name.
+    /// The positions are unsorted, overlap, or lie outside the range they name.
     #[error("invalid_position")]
     InvalidPosition,
-    /// The topic has as many groups as it may have.
+    /// The topic has reached its consumer group limit.
     #[error("too_many_groups")]
     TooManyGroups,
-    /// The group's position would fall into too many tiles.
-    #[error("too_many_tiles")]
-    TooManyTiles,
-    /// The topic is not fenced under the move named, or was not when it was exported.
+    /// The commit would fragment the group's positions into too many spans.
+    #[error("too_many_positions")]
+    TooManyPositions,
+    /// The topic is not fenced for this migration, or was not fenced when it was exported.
     #[error("not_fenced")]
     NotFenced,
-    /// The topic's rows would not fit one entry of the vnode it would move to.
+    /// The topic's export does not fit one Raft entry.
     #[error("topic_too_large")]
     TopicTooLarge,
-    /// The topic is here and differs from the export, or the vnode was told that the topic belongs here: the export
-    /// is older than that.
+    /// The export is outdated: it differs from the topic that is present, or its migration has already
+    /// finished.
     #[error("stale_export")]
     StaleExport,
-    /// A later ring gave the vnode its arc, or it has another one than the step was worked out from.
+    /// The vnode has a newer ring version, or its ownership differs from the expected one.
     #[error("stale_ring")]
     StaleRing,
-    /// Whoever decided it led the vnode's group in an earlier term than that of the entry.
+    /// The command was decided by a leader of an earlier term than the entry's.
     #[error("stale_term")]
     StaleTerm,
-    /// A later holder of the cluster's lease has acted here.
+    /// The vnode has seen a newer lease token.
     #[error("stale_fence")]
     StaleFence,
 }

@@ -1,74 +1,61 @@
-//! What `apply` answers.
+//! Results of applying a command to the vnode state machine.
 
 use types::{NodeId, RangeId, SegmentId};
 
 use super::{Export, Refusal};
 use crate::machine::Version;
 
-/// The answer to one command.
+/// The result of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// The topic exists.
     TopicCreated {
-        /// Its one range.
+        /// The topic's initial range.
         root: RangeId,
     },
     /// Every range of the topic is sealed.
     TopicSealed,
-    /// Nothing of the topic is left in the tables.
     TopicDeleted {
-        /// Segments whose bytes may be deleted now, in the order of their ids.
+        /// The segments whose replicas may now be deleted, sorted by id.
         segments: Vec<Removed>,
     },
-    /// Two ranges took the place of one.
     RangeSplit {
-        /// Over the lower half.
+        /// The lower half.
         left: RangeId,
-        /// Over the upper half.
+        /// The upper half.
         right: RangeId,
     },
-    /// One range took the place of two.
     RangesMerged {
-        /// Over both slices.
         child: RangeId,
     },
     /// The segment is active.
     SegmentRegistered,
-    /// The segment is the one that follows the active one.
     SegmentPrepared,
     /// The segment is sealed with the values of the command.
     SegmentSealed,
-    /// The segment is gone from the tables.
     SegmentDeleted(Removed),
-    /// The segment has the replicas of the command.
     ReplicasSet,
-    /// The topic has the policy of the command, or none.
+    /// The topic's policy binding was set or cleared.
     PolicyBound,
-    /// One answer for each commit, in the order of the command.
+    /// One result per commit, in command order.
     PositionsCommitted(Vec<Result<(), Refusal>>),
-    /// The group has no position on the topic any more.
     GroupExpired,
-    /// The topic is fenced under the move.
+    /// The topic is fenced for the migration.
     MigrationBegun,
-    /// The topic is not fenced, or not here.
+    /// The topic is unfenced or absent.
     MigrationEnded,
-    /// Nothing of the topic is left in the tables; what was there, or `None` when nothing was.
+    /// The topic was removed. Carries its export, or `None` if it was already absent.
     TopicExtracted(Option<Box<Export>>),
-    /// The topic is in the tables as it was exported.
     TopicInserted,
-    /// The vnode has the arc of the command.
-    ArcSet,
+    OwnershipSet,
     /// The effective version now.
     Upgraded(Version),
     /// Nothing changed.
     Refused(Refusal),
 }
 
-/// A segment that is no longer listed, and who may still hold its bytes.
+/// A segment deleted from the metadata, and the nodes that may still store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removed {
-    /// Which segment.
     pub segment: SegmentId,
-    /// Its replicas.
     pub replicas: Vec<NodeId>,
 }

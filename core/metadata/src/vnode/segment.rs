@@ -1,4 +1,4 @@
-//! Segments: who holds which run of a range's records, and where each run ended.
+//! The segment table: each segment's offsets, replicas and seal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -9,92 +9,90 @@ use super::range::{Prepared, Range, RangeState};
 use super::tables::Tables;
 use super::{Refusal, Removed, Reply};
 
-/// Most replicas of one segment.
+/// Maximum number of replicas of one segment.
 pub const REPLICAS_MAX: usize = 255;
 
-/// A run of records of one range.
+/// A contiguous sequence of records in one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// Offset of its first record.
     pub start: Offset,
-    /// Who holds it; the first is the primary while it is active. At least one, all different.
+    /// Non-empty and distinct. While the segment is active, the first is the primary.
     pub replicas: Vec<NodeId>,
     /// When it was registered, by the proposer's clock.
     pub opened_at: WallTime,
-    /// Whether it ended.
     pub state: SegmentState,
 }
 
-/// Whether a segment ended.
+/// A segment's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// It takes records; its end is known to its replicas only.
+    /// Accepts writes. Only its replicas know its current end.
     Active,
-    /// It ended for good.
+    /// Permanently read-only.
     Sealed(Sealed),
 }
 
-/// What sealing recorded; never changes.
+/// The values recorded when a segment is sealed. They never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// Records in it.
+    /// Number of records.
     pub length: u64,
-    /// Bytes of its frames.
+    /// Total size of the segment's frames.
     pub byte_size: u64,
-    /// Offsets behind its end that may have been acknowledged and that no copy has: its only one was damaged. The range
-    /// goes on behind them.
+    /// The number of offsets after the end that may have been acknowledged but are lost, because the only
+    /// replica was corrupt. The next segment starts after them.
     pub lost: u64,
-    /// When, by the proposer's clock.
+    /// The seal time, by the proposer's clock.
     pub at: WallTime,
 }
 
 /// Arguments of [`Command::RegisterSegment`](super::Command::RegisterSegment).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterSegment {
-    /// The range's `next_segment_seq`.
+    /// Must have the range's `next_segment_seq`.
     pub segment: SegmentId,
-    /// The range's `sealed_end`.
+    /// Must equal the range's `sealed_end`.
     pub start: Offset,
-    /// Who holds it; the first is the primary.
+    /// The first is the primary.
     pub replicas: Vec<NodeId>,
-    /// The proposer's clock, for the age roll.
+    /// The proposer's clock, used to roll the segment by age.
     pub opened_at: WallTime,
 }
 
 /// Arguments of [`Command::SealSegment`](super::Command::SealSegment).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealSegment {
-    /// Which segment.
     pub segment: SegmentId,
-    /// Records in it.
+    /// Number of records.
     pub length: u64,
-    /// Bytes of its frames.
+    /// Total size of the segment's frames.
     pub byte_size: u64,
-    /// Offsets behind them that may have been acknowledged and are gone.
+    /// See [`Sealed::lost`].
     pub lost: u64,
     /// The proposer's clock, for retention.
     pub sealed_at: WallTime,
-    /// Whether the segment that was prepared behind it takes records from here on. If not, that one is forgotten.
-    pub goes_over: bool,
+    /// Whether the prepared successor becomes active. If false, it is discarded.
+    pub activate_prepared: bool,
 }
 
 /// Arguments of [`Command::PrepareSegment`](super::Command::PrepareSegment).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrepareSegment {
-    /// The range's `next_segment_seq`.
+    /// Must have the range's `next_segment_seq`.
     pub segment: SegmentId,
-    /// Who holds it; the first is the primary of the active segment.
+    /// The first must be the active segment's primary.
     pub replicas: Vec<NodeId>,
 }
 
 /// Arguments of [`Command::SetSegmentReplicas`](super::Command::SetSegmentReplicas).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetSegmentReplicas {
-    /// Which segment; sealed.
+    /// Must be sealed.
     pub segment: SegmentId,
-    /// The replicas the new set was worked out from, in their order.
+    /// The replica set that the proposer read. Order matters.
     pub expected: Vec<NodeId>,
-    /// Who holds it from now on.
+    /// The new replica set.
     pub replicas: Vec<NodeId>,
 }
 
@@ -108,13 +106,14 @@ impl Segment {
         }
     }
 
-    /// Where its range goes on: behind its end and what is lost behind that; `None` while it is active.
+    /// The start offset of the next segment: the end plus any lost offsets. `None` while the segment is
+    /// active.
     #[must_use]
-    pub fn goes_on(&self) -> Option<Offset> {
+    pub fn next_start(&self) -> Option<Offset> {
         Some(self.end()?.plus(self.lost()))
     }
 
-    /// Offsets behind its end that may have been acknowledged and that no copy has.
+    /// The number of offsets after the end that may have been acknowledged but that no replica has.
     #[must_use]
     pub fn lost(&self) -> u64 {
         match self.state {
@@ -132,7 +131,7 @@ impl Segment {
         }
     }
 
-    /// Bytes of its frames once it is sealed; 0 while it is active.
+    /// Total size of the frames if the segment is sealed; 0 while it is active.
     #[must_use]
     pub fn sealed_bytes(&self) -> u64 {
         match self.state {
@@ -141,17 +140,17 @@ impl Segment {
         }
     }
 
-    /// Whether it takes records.
+    /// Whether the segment accepts writes.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.state == SegmentState::Active
     }
 }
 
-/// The table, and the derived indexes of segments by the offset they start at and of those that are active.
+/// The segment table, with indexes of start offsets and of active segments.
 ///
-/// Ids sort by topic and range, so "segments of a range" needs no index; "the segment that holds an offset"
-/// does, because numbers may be missing where empty segments were removed.
+/// Ids sort by topic and range, so listing a range's segments needs no index. Lookup by offset does, because
+/// deleting empty segments leaves gaps in the numbering.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Segments {
     by_id: BTreeMap<SegmentId, Segment>,
@@ -161,7 +160,7 @@ pub(super) struct Segments {
 
 const SEQ_MAX: SegmentSeq = SegmentSeq(u64::MAX);
 
-fn all_of(range: RangeId) -> std::ops::RangeInclusive<SegmentId> {
+fn id_bounds(range: RangeId) -> std::ops::RangeInclusive<SegmentId> {
     SegmentId { range, seq: SegmentSeq(0) }..=SegmentId { range, seq: SEQ_MAX }
 }
 
@@ -170,17 +169,17 @@ impl Segments {
         self.by_id.get(&id)
     }
 
-    /// In the order of ids.
+    /// Sorted by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
         self.by_id.iter().map(|(id, segment)| (*id, segment))
     }
 
-    /// The same, of those behind `after`.
+    /// The segments with an id greater than `after`, sorted by id.
     pub(super) fn after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, &Segment)> {
         self.by_id.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(id, segment)| (*id, segment))
     }
 
-    /// The same, of those that are active.
+    /// The active segments, sorted by id.
     pub(super) fn all_active(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
         self.active.iter().map(|id| (*id, &self.by_id[id]))
     }
@@ -189,37 +188,38 @@ impl Segments {
         self.by_id.len()
     }
 
-    /// In the order of their numbers, which is the order of their offsets.
+    /// Sorted by segment number, which is also offset order.
     pub(super) fn of_range(&self, range: RangeId) -> impl DoubleEndedIterator<Item = (SegmentId, &Segment)> {
-        self.by_id.range(all_of(range)).map(|(id, segment)| (*id, segment))
+        self.by_id.range(id_bounds(range)).map(|(id, segment)| (*id, segment))
     }
 
-    /// In the order of ids.
+    /// Sorted by id.
     pub(super) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = (SegmentId, &Segment)> {
         let first = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
         let last = SegmentId { range: RangeId { topic, seq: RangeSeq(u64::MAX) }, seq: SEQ_MAX };
         self.by_id.range(first..=last).map(|(id, segment)| (*id, segment))
     }
 
-    /// The last one, when it is active: only the last can be.
+    /// The range's active segment. Only the last segment can be active.
     pub(super) fn active(&self, range: RangeId) -> Option<(SegmentId, &Segment)> {
         self.of_range(range).next_back().filter(|(_, segment)| segment.is_active())
     }
 
-    /// The segment that holds `offset`, or the first later one that holds anything.
+    /// The segment that contains `offset`, or the first non-empty one after it.
     pub(super) fn at_or_after(&self, range: RangeId, offset: Offset) -> Option<(SegmentId, &Segment)> {
-        let (first, here) = ((range, Offset::ZERO, SegmentSeq(0)), (range, offset, SEQ_MAX));
+        let (first, upper) = ((range, Offset::ZERO, SegmentSeq(0)), (range, offset, SEQ_MAX));
         let last = (range, Offset(u64::MAX), SEQ_MAX);
-        let holds = |(_, segment): &(SegmentId, &Segment)| {
+        let has_records = |(_, segment): &(SegmentId, &Segment)| {
             segment.end().is_none_or(|end| end > offset.max(segment.start))
         };
         let entry = |&(range, _, seq): &(RangeId, Offset, SegmentSeq)| {
             let id = SegmentId { range, seq };
             (id, &self.by_id[&id])
         };
-        // Of those that start at or before it only the last can hold it, and it alone of its start is not empty.
-        let before = self.by_start.range(first..=here).next_back().map(entry).filter(holds);
-        let after = || self.by_start.range((Excluded(here), Included(last))).map(entry).find(holds);
+        // Only the last segment starting at or before `offset` can contain it. Earlier ones with the same
+        // start are empty.
+        let before = self.by_start.range(first..=upper).next_back().map(entry).filter(has_records);
+        let after = || self.by_start.range((Excluded(upper), Included(last))).map(entry).find(has_records);
         before.or_else(after)
     }
 
@@ -242,7 +242,7 @@ impl Segments {
     }
 }
 
-pub(super) fn is_replica_set(replicas: &[NodeId]) -> bool {
+pub(super) fn is_valid_replica_set(replicas: &[NodeId]) -> bool {
     let distinct: BTreeSet<&NodeId> = replicas.iter().collect();
     !replicas.is_empty() && replicas.len() <= REPLICAS_MAX && distinct.len() == replicas.len()
 }
@@ -260,7 +260,7 @@ impl Tables {
         if id.seq != range.next_segment_seq || id.seq == SEQ_MAX {
             return Err(Refusal::InvalidSegmentId);
         }
-        if !is_replica_set(&register.replicas) {
+        if !is_valid_replica_set(&register.replicas) {
             return Err(Refusal::InvalidReplicaSet);
         }
         if self.segments.active(id.range).is_some() || !self.open_ancestors_of(id.range).is_empty() {
@@ -276,8 +276,8 @@ impl Tables {
         Ok(Reply::SegmentRegistered)
     }
 
-    /// Registers what follows the active segment, before it is needed. It can only go by the seal of that one: nothing
-    /// is ever appended to it before, so a seal that does not go over to it may simply forget it.
+    /// Registers the active segment's successor in advance. The active segment's seal either activates or
+    /// discards it. Discarding is safe, because nothing is appended to it before activation.
     pub(super) fn prepare_segment(&mut self, prepare: PrepareSegment) -> Result<Reply, Refusal> {
         let PrepareSegment { segment: id, replicas } = prepare;
         let range = self.ranges.get(id.range).ok_or(Refusal::NoSuchRange)?;
@@ -291,7 +291,7 @@ impl Tables {
             return Err(Refusal::InvalidSegmentId);
         }
         let (_, active) = self.segments.active(id.range).ok_or(Refusal::NoSuchSegment)?;
-        if !is_replica_set(&replicas) || active.replicas.first() != replicas.first() {
+        if !is_valid_replica_set(&replicas) || active.replicas.first() != replicas.first() {
             return Err(Refusal::InvalidReplicaSet);
         }
         let range = self.ranges.get_mut(id.range).expect("looked up above");
@@ -300,12 +300,11 @@ impl Tables {
         Ok(Reply::SegmentPrepared)
     }
 
-    /// The ancestors whose active segments must be sealed before the range may have its first segment. Their
-    /// late appends must be impossible before a descendant takes a record, or a key's order would depend on
-    /// which of the two a reader sees first.
+    /// The ancestors whose active segments must be sealed before the range can open its first segment. If an
+    /// ancestor could still accept appends, per-key order would depend on which range a consumer read first.
     ///
-    /// Whoever ever had a segment passed this test when it got its first, and ancestors get no more: so the
-    /// search ends at ranges that had one, usually the direct parents.
+    /// A range that has had a segment already passed this check, and ancestors never get new segments. The
+    /// search therefore stops at such ranges, which are usually the direct parents.
     pub(super) fn open_ancestors_of(&self, id: RangeId) -> Vec<RangeId> {
         let never_written = |range: &Range| range.next_segment_seq == SegmentSeq(0);
         if !self.ranges.get(id).is_some_and(never_written) {
@@ -318,7 +317,7 @@ impl Tables {
     pub(super) fn seal_segment(&mut self, seal: SealSegment) -> Result<Reply, Refusal> {
         let segment = self.segments.by_id.get_mut(&seal.segment).ok_or(Refusal::NoSuchSegment)?;
         match segment.state {
-            // A repeat by a proposer that did not hear the first answer; the recorded time holds.
+            // A retry after a lost reply. The original seal time is kept.
             SegmentState::Sealed(Sealed { length, byte_size, lost, at: _ })
                 if (length, byte_size, lost) == (seal.length, seal.byte_size, seal.lost) =>
             {
@@ -334,8 +333,9 @@ impl Tables {
         self.segments.active.remove(&seal.segment);
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
         range.sealed_end = end;
-        // A range that was replaced, or whose topic was sealed, takes no more segments.
-        let next = range.prepared.take().filter(|_| seal.goes_over && range.state == RangeState::Active);
+        // A replaced or sealed range gets no more segments.
+        let next =
+            range.prepared.take().filter(|_| seal.activate_prepared && range.state == RangeState::Active);
         if let Some(next) = next {
             let id = SegmentId { seq: next.seq, ..seal.segment };
             let Prepared { replicas, .. } = *next;
@@ -347,24 +347,25 @@ impl Tables {
 
     pub(super) fn delete_segment(&mut self, id: SegmentId) -> Result<Reply, Refusal> {
         let segment = self.segments.get(id).ok_or(Refusal::NoSuchSegment)?;
-        let end = segment.goes_on().ok_or(Refusal::SegmentActive)?;
+        let end = segment.next_start().ok_or(Refusal::SegmentActive)?;
         let is_oldest = self.segments.of_range(id.range).next().is_some_and(|(first, _)| first == id);
         if !is_oldest && end != segment.start {
             return Err(Refusal::SegmentNotOldest);
         }
         let segment = self.segments.remove(id).expect("looked up above");
         if let (SegmentState::Sealed(sealed), Some(range)) = (segment.state, self.ranges.get_mut(id.range)) {
-            range.removed_upto = range.removed_upto.max(sealed.at);
+            range.removed_until = range.removed_until.max(sealed.at);
         }
         Ok(Reply::SegmentDeleted(Removed { segment: id, replicas: segment.replicas }))
     }
 
     pub(super) fn set_segment_replicas(&mut self, set: SetSegmentReplicas) -> Result<Reply, Refusal> {
         let segment = self.segments.by_id.get_mut(&set.segment).ok_or(Refusal::NoSuchSegment)?;
-        if !is_replica_set(&set.replicas) {
+        if !is_valid_replica_set(&set.replicas) {
             return Err(Refusal::InvalidReplicaSet);
         }
-        // The copies of an active segment are who may acknowledge its records: losing one seals it instead.
+        // An active segment's replica set defines its quorum, so it cannot change. Losing a replica seals the
+        // segment instead.
         if segment.is_active() {
             return Err(Refusal::SegmentActive);
         }

@@ -1,42 +1,41 @@
-//! The whole state as bytes, canonically: equal states give equal bytes.
+//! The canonical snapshot encoding of a vnode: equal states give equal bytes.
 //!
 //! ```text
-//! snapshot = magic "MVN" format:u8  machine version:u16  applied:u64
-//!            ring version:u64 arc(00 | 01 after:u32 upto:u32)  lease:u64
+//! snapshot = magic "MVN" format:u8  machine_version:u16  applied:u64
+//!            ring_version:u64 ownership(00 | 01 after:u32 upto:u32 | 02)  lease:u64
 //!            migrating(count:u32 (topic:u128 migration:u128)*)  tables
 //! ```
 //!
-//! Integrity against the disk is the file's own checksum, one layer down; what is checked here is that the
-//! parts make sense together, so that no later command meets a broken table.
+//! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
+//! later command runs on invalid state.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader, Writer};
 use types::{FenceToken, RaftIndex};
 
-use super::arc::Owned;
+use super::ownership::RingView;
 use super::tables::Tables;
 use super::{Export, Vnode, fields};
 use crate::machine::Version;
 
 const MAGIC: [u8; 3] = *b"MVN";
 const FORMAT: u8 = 1;
-/// Bytes of a topic's fence.
+/// Encoded size of a migration fence: topic id and migration id.
 const MIGRATING_BYTES: usize = 32;
 
-/// Why bytes are not a snapshot, or an export, that this build can take.
+/// Why a snapshot or export could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A later build wrote it in another layout.
-    #[error("snapshot format {0} is later than this build's {FORMAT}")]
-    LaterFormat(u8),
-    /// A later build wrote it under rules this one does not have.
-    #[error("machine version {} is later than this build's {}", .0.0, Version::BUILD.0)]
-    LaterVersion(Version),
-    /// It does not decode.
-    #[error("not a snapshot: {0}")]
+    /// A newer build wrote the snapshot in an unknown format.
+    #[error("snapshot format {0} is newer than this build's {FORMAT}")]
+    UnsupportedFormat(u8),
+    /// The snapshot requires a newer state machine version.
+    #[error("state machine version {} is newer than this build's {}", .0.0, Version::BUILD.0)]
+    UnsupportedVersion(Version),
+    #[error("invalid snapshot: {0}")]
     Codec(#[from] codec::Error),
-    /// It decodes, but the rows contradict each other.
-    #[error("not a snapshot: {0}")]
+    /// The rows decode but violate an invariant.
+    #[error("invalid snapshot: {0}")]
     Inconsistent(&'static str),
 }
 
@@ -49,8 +48,8 @@ impl Vnode {
         out.put_u8(FORMAT);
         out.put_u16(self.version.0);
         out.put_u64(self.applied.0);
-        out.put_u64(self.owned.ring_version);
-        fields::put_arc(&mut out, self.owned.arc);
+        out.put_u64(self.ring_view.ring_version);
+        fields::put_ownership(&mut out, self.ring_view.ownership);
         out.put_u64(self.lease.0);
         out.put_count(self.migrating.len());
         for (topic, id) in &self.migrating {
@@ -61,25 +60,25 @@ impl Vnode {
         out.freeze()
     }
 
-    /// The state a snapshot holds.
+    /// Decodes and validates a snapshot.
     pub fn decode_snapshot(bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         if reader.take(MAGIC.len())?[..] != MAGIC {
-            return Err(Error::Inconsistent("the magic number differs"));
+            return Err(Error::Inconsistent("bad magic number"));
         }
         match reader.u8()? {
             FORMAT => {}
             0 => return Err(Error::Inconsistent("no format version")),
-            later => return Err(Error::LaterFormat(later)),
+            newer => return Err(Error::UnsupportedFormat(newer)),
         }
         let version = Version(reader.u16()?);
         if version > Version::BUILD {
-            return Err(Error::LaterVersion(version));
+            return Err(Error::UnsupportedVersion(version));
         }
         let mut state = Self::new(version);
         state.applied = RaftIndex(reader.u64()?);
         let ring_version = reader.u64()?;
-        state.owned = Owned { ring_version, arc: fields::arc(&mut reader)? };
+        state.ring_view = RingView { ring_version, ownership: fields::ownership(&mut reader)? };
         state.lease = FenceToken(reader.u64()?);
         let mut order = Ascending::default();
         for _ in 0..reader.count(MIGRATING_BYTES)? {
@@ -90,14 +89,14 @@ impl Vnode {
         state.tables = Tables::decode(&mut reader)?;
         reader.finish()?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
-            return Err(Error::Inconsistent("a topic that is not there is fenced"));
+            return Err(Error::Inconsistent("fence on an unknown topic"));
         }
         Ok(state)
     }
 }
 
 impl Export {
-    /// The canonical encoding: the tables of one topic.
+    /// The canonical encoding of the topic's rows.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -105,19 +104,19 @@ impl Export {
         out.freeze()
     }
 
-    /// The topic that was exported.
+    /// Decodes and validates an export.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let tables = Tables::decode(&mut reader)?;
         reader.finish()?;
         if tables.topics.len() != 1 {
-            return Err(Error::Inconsistent("not the rows of one topic"));
+            return Err(Error::Inconsistent("export must contain exactly one topic"));
         }
         Ok(Self { tables })
     }
 }
 
-/// Refuses rows that are repeated or out of order, so that a state has one encoding.
+/// Rejects duplicate or unsorted rows, so that each state has one encoding.
 pub(super) struct Ascending<K>(Option<K>);
 
 impl<K> Default for Ascending<K> {

@@ -1,9 +1,11 @@
-//! Ranges that take the place of others: splits and merges.
+//! Range splits and merges.
 //!
-//! Both are purely logical: no segment is moved, and no position either, because a tile names the range it
-//! stands in and that range stays readable. The parents stop taking records in the same transition in which
-//! their children start to, so no state has both; that a broker's late append is refused as well is the
-//! fence of the data plane, and `register_segment` keeps a child closed until that is done.
+//! Both change only metadata. Segments do not move, and committed positions stay valid because they name a
+//! range that remains readable.
+//!
+//! One command deactivates the parents and activates the children, so no state has both active. The data
+//! plane's fence rejects late appends to a parent, and `register_segment` keeps the children closed until the
+//! parent's segment is sealed.
 
 use types::{RangeId, RangeSeq, TopicId, limits};
 
@@ -11,66 +13,72 @@ use super::range::{Range, RangeState};
 use super::tables::Tables;
 use super::{Refusal, Reply};
 
-/// Who wants ranges to be replaced.
+/// What triggered a split or merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
-    /// A person.
-    Asked,
-    /// Nobody: a range took much, or little.
-    ByLoad,
+pub(super) enum Trigger {
+    /// An operator's request.
+    Manual,
+    /// Automatic splitting or merging by load.
+    Load,
 }
 
-impl Wish {
-    /// How many merges may undo what led to a child of a split of a range that so many led to.
-    fn split_from(self, before: u8) -> u8 {
+impl Trigger {
+    /// The `load_splits` of the children, given the parent's.
+    fn load_splits_after_split(self, parent: u8) -> u8 {
         match self {
-            Self::Asked => 0,
-            Self::ByLoad => before.saturating_add(1),
+            Self::Manual => 0,
+            Self::Load => parent.saturating_add(1),
         }
     }
 
-    /// The same of a merge of two; `None` when a person wanted one of them as it is.
-    fn merged_from(self, [a, b]: [u8; 2]) -> Option<u8> {
+    /// The `load_splits` of the merged range, given its parents'. `None` if an automatic merge would undo a
+    /// manual change.
+    fn load_splits_after_merge(self, [a, b]: [u8; 2]) -> Option<u8> {
         match self {
-            Self::Asked => Some(0),
-            Self::ByLoad => a.min(b).checked_sub(1),
+            Self::Manual => Some(0),
+            Self::Load => a.min(b).checked_sub(1),
         }
     }
 }
 
 impl Tables {
-    pub(super) fn split_range(&mut self, id: RangeId, wish: Wish) -> Result<Reply, Refusal> {
-        let range = self.open_range(id)?;
-        let load_splits = wish.split_from(range.load_splits);
+    pub(super) fn split_range(&mut self, id: RangeId, trigger: Trigger) -> Result<Reply, Refusal> {
+        let range = self.active_range(id)?;
+        let load_splits = trigger.load_splits_after_split(range.load_splits);
         let (low, high) = range.span.split().ok_or(Refusal::CannotSplit)?;
-        self.check_room(id.topic, 2, 1)?;
-        self.ranges.replace(id);
+        self.check_range_limits(id.topic, 2, 1)?;
+        self.ranges.mark_replaced(id);
         let half = |span| Range { load_splits, ..Range::new(span, vec![id.seq]) };
         let left = self.add_range(id.topic, half(low));
         let right = self.add_range(id.topic, half(high));
         Ok(Reply::RangeSplit { left, right })
     }
 
-    pub(super) fn merge_ranges(&mut self, a: RangeId, b: RangeId, wish: Wish) -> Result<Reply, Refusal> {
-        let (range_a, range_b) = (self.open_range(a)?, self.open_range(b)?);
+    pub(super) fn merge_ranges(
+        &mut self,
+        a: RangeId,
+        b: RangeId,
+        trigger: Trigger,
+    ) -> Result<Reply, Refusal> {
+        let (range_a, range_b) = (self.active_range(a)?, self.active_range(b)?);
         let (span_a, span_b) = (range_a.span, range_b.span);
-        let load_splits = wish.merged_from([range_a.load_splits, range_b.load_splits]);
+        let load_splits = trigger.load_splits_after_merge([range_a.load_splits, range_b.load_splits]);
         if a.topic != b.topic {
             return Err(Refusal::DifferentTopic);
         }
         let span = span_a.merge(span_b).ok_or(Refusal::NotBuddies)?;
         let load_splits = load_splits.ok_or(Refusal::NotBuddies)?;
-        self.check_room(a.topic, 1, 0)?;
+        self.check_range_limits(a.topic, 1, 0)?;
         let (low, high) = if span_a.start() < span_b.start() { (a, b) } else { (b, a) };
-        self.ranges.replace(low);
-        self.ranges.replace(high);
+        self.ranges.mark_replaced(low);
+        self.ranges.mark_replaced(high);
         let child = Range { load_splits, ..Range::new(span, vec![low.seq, high.seq]) };
         let child = self.add_range(a.topic, child);
         Ok(Reply::RangesMerged { child })
     }
 
-    /// A range that takes records.
-    fn open_range(&self, id: RangeId) -> Result<&Range, Refusal> {
+    /// Looks up a range and requires it to be active.
+    fn active_range(&self, id: RangeId) -> Result<&Range, Refusal> {
         let range = self.ranges.get(id).ok_or(Refusal::NoSuchRange)?;
         match range.state {
             RangeState::Active => Ok(range),
@@ -78,11 +86,11 @@ impl Tables {
         }
     }
 
-    /// Whether the topic may have `more` ranges in its life and `active` more at one time.
-    fn check_room(&self, id: TopicId, more: u64, active: usize) -> Result<(), Refusal> {
+    /// Checks that the topic can have `added` more ranges in total and `added_active` more active ranges.
+    fn check_range_limits(&self, id: TopicId, added: u64, added_active: usize) -> Result<(), Refusal> {
         let topic = self.topics.get(id).expect("a range's topic exists");
-        let total = topic.next_range_seq.0.saturating_add(more);
-        let leaves = self.ranges.leaf_count(id) + active;
+        let total = topic.next_range_seq.0.saturating_add(added);
+        let leaves = self.ranges.leaf_count(id) + added_active;
         let fits =
             total <= limits::RANGES_PER_TOPIC_MAX as u64 && leaves <= limits::ACTIVE_RANGES_PER_TOPIC_MAX;
         if fits { Ok(()) } else { Err(Refusal::TooManyRanges) }

@@ -1,13 +1,13 @@
-//! Topics, ranges, segments and positions as one value: a vnode has all its topics' rows in one, an export has
-//! one topic's.
+//! The topic, range, segment and position tables as one value. A vnode uses it for all its topics, and an
+//! export for one.
 //!
 //! ```text
 //! tables   = topics ranges segments positions           each count:u32 and its rows
 //! ```
 //!
-//! Rows stand in the order of their keys, strictly increasing, and a decoder takes nothing else, so equal
-//! tables give equal bytes. Derived indexes are not part of it. What is checked besides is that the rows make
-//! sense together, so that no later command meets a broken table.
+//! Rows are in strictly increasing key order and the decoder requires it, so equal tables give equal bytes.
+//! Derived indexes are not stored. The decoder also checks consistency between rows, so that no later command
+//! runs on invalid state.
 
 use bytes::BytesMut;
 use types::codec::{Reader, Writer};
@@ -21,7 +21,7 @@ use super::snapshot::{Ascending, Error};
 use super::topic::{TopicState, Topics};
 use super::{Range, Removed, rows};
 
-/// The rows of some topics, and what is derived from them.
+/// The rows of a set of topics, with their indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tables {
     pub(super) topics: Topics,
@@ -31,7 +31,7 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    /// The rows of one topic; none for an unknown one.
+    /// Copies one topic's rows. The result is empty for an unknown topic.
     pub(super) fn copy_topic(&self, id: TopicId) -> Self {
         let mut copy = Self::default();
         if let Some(topic) = self.topics.get(id) {
@@ -47,8 +47,8 @@ impl Tables {
         copy
     }
 
-    /// Adds rows of topics whose ids and names are not here yet.
-    pub(super) fn absorb(&mut self, other: Self) {
+    /// Adds the rows of `other`. Its topic ids and names must not be in use.
+    pub(super) fn extend(&mut self, other: Self) {
         for (id, topic) in other.topics.iter() {
             assert!(self.topics.insert(id, topic.clone()), "the caller looked up both the id and the name");
         }
@@ -63,8 +63,7 @@ impl Tables {
         }
     }
 
-    /// Forgets a topic, its ranges and its positions; gives its segments and who holds them, in the order of their
-    /// ids.
+    /// Removes all of a topic's rows. Returns its registered and prepared segments, sorted by id.
     pub(super) fn remove_topic(&mut self, id: TopicId) -> Vec<Removed> {
         let prepared = self.ranges.of_topic(id).filter_map(|(range, row)| {
             let Prepared { seq, replicas } = row.prepared.as_deref()?;
@@ -94,8 +93,8 @@ impl Tables {
             rows::put_segment(out, id, segment);
         }
         out.put_count(self.positions.iter().count());
-        for (topic, group, standing) in self.positions.iter() {
-            rows::put_position(out, topic, group, standing);
+        for (topic, group, committed) in self.positions.iter() {
+            rows::put_position(out, topic, group, committed);
         }
     }
 
@@ -114,7 +113,7 @@ impl Tables {
             let (id, topic) = rows::topic(reader)?;
             order.check(id)?;
             if !self.topics.insert(id, topic) {
-                return Err(Error::Inconsistent("two topics have one name"));
+                return Err(Error::Inconsistent("duplicate topic name"));
             }
         }
         Ok(())
@@ -128,30 +127,30 @@ impl Tables {
             self.check_range(id, &range)?;
             self.ranges.insert(id, range);
         }
-        // Ranges are never forgotten one by one, so every number given out is there.
-        let whole = |(id, topic): (TopicId, &super::Topic)| {
+        // Ranges are never deleted individually, so every allocated number must be present.
+        let has_all_ranges = |(id, topic): (TopicId, &super::Topic)| {
             self.ranges.of_topic(id).count() as u64 == topic.next_range_seq.0
         };
-        if !self.topics.iter().all(whole) {
+        if !self.topics.iter().all(has_all_ranges) {
             return Err(Error::Inconsistent("ranges of a topic are missing"));
         }
-        let replaced = |(id, range): (RangeId, &Range)| self.is_replaced_rightly(id, range);
-        if !self.ranges.iter().all(replaced) {
-            return Err(Error::Inconsistent("a range was not replaced by what covers it"));
+        let children_valid = |(id, range): (RangeId, &Range)| self.has_valid_children(id, range);
+        if !self.ranges.iter().all(children_valid) {
+            return Err(Error::Inconsistent("a range's children do not cover it"));
         }
         Ok(())
     }
 
-    /// What can be said of a range before those that took its place were read.
+    /// Validates a range against its topic and parents. Children are checked once all ranges are decoded.
     fn check_range(&self, id: RangeId, range: &Range) -> Result<(), Error> {
         let topic = self.topics.get(id.topic).ok_or(Error::Inconsistent("a range has no topic"))?;
-        // Parents are older than their children, so each was read before.
+        // Parents have lower numbers than their children, so they are already decoded.
         let parent = |at: usize| {
             let parent = self.ranges.get(RangeId { topic: id.topic, seq: range.parents[at] })?;
             (parent.state == RangeState::Replaced).then_some(parent.span)
         };
-        let fits = match range.parents.len() {
-            0 => id.seq.0 == 0 && range.span == topic.keyspace.whole(),
+        let span_valid = match range.parents.len() {
+            0 => id.seq.0 == 0 && range.span == topic.keyspace.full_span(),
             1 => parent(0)
                 .and_then(types::KeySpan::split)
                 .is_some_and(|(low, high)| range.span == low || range.span == high),
@@ -160,17 +159,21 @@ impl Tables {
                 .is_some_and(|(low, high)| low.start() < high.start() && low.merge(high) == Some(range.span)),
             _ => false,
         };
-        let state = match range.state {
+        let state_valid = match range.state {
             RangeState::Active => topic.state == TopicState::Active,
             RangeState::Sealed => topic.state == TopicState::Sealed,
             RangeState::Replaced => true,
         };
-        if fits && state { Ok(()) } else { Err(Error::Inconsistent("a range does not fit its topic")) }
+        if span_valid && state_valid {
+            Ok(())
+        } else {
+            Err(Error::Inconsistent("a range does not fit its topic"))
+        }
     }
 
-    /// Whether a range that was replaced has the two halves of it for children, or one that was merged from
-    /// it. That a leaf has none was seen at the children.
-    fn is_replaced_rightly(&self, id: RangeId, range: &Range) -> bool {
+    /// Whether a replaced range has its two halves, or one merged range, as children. `check_range` has
+    /// already verified that a leaf has none.
+    fn has_valid_children(&self, id: RangeId, range: &Range) -> bool {
         let child = |seq| self.ranges.get(RangeId { topic: id.topic, seq });
         match self.ranges.children(id) {
             [] => range.is_leaf(),
@@ -189,35 +192,35 @@ impl Tables {
             let (id, segment) = rows::segment(reader)?;
             order.check(id)?;
             let range = self.ranges.get(id.range).ok_or(Error::Inconsistent("a segment has no range"))?;
-            let follows = match last {
+            let contiguous = match last {
                 Some((range, end)) if range == id.range => end == Some(segment.start),
-                Some(_) | None => self.ends_rightly(last),
+                Some(_) | None => self.matches_sealed_end(last),
             };
-            if !follows || id.seq >= range.next_segment_seq {
+            if !contiguous || id.seq >= range.next_segment_seq {
                 return Err(Error::Inconsistent("a segment does not fit its range"));
             }
-            last = Some((id.range, segment.goes_on()));
+            last = Some((id.range, segment.next_start()));
             if segment.is_active() && segment.start != range.sealed_end {
                 return Err(Error::Inconsistent("an active segment does not start where its range ends"));
             }
             self.segments.insert(id, segment);
         }
-        if !self.ends_rightly(last) {
+        if !self.matches_sealed_end(last) {
             return Err(Error::Inconsistent("a range does not end where its last segment does"));
         }
-        let follows = |(id, range): (RangeId, &Range)| {
+        let prepared_valid = |(id, range): (RangeId, &Range)| {
             let active = self.segments.active(id);
             range.prepared.as_ref().is_none_or(|next| active.is_some_and(|(id, _)| id.seq < next.seq))
         };
-        if self.ranges.iter().all(follows) {
+        if self.ranges.iter().all(prepared_valid) {
             Ok(())
         } else {
-            Err(Error::Inconsistent("a segment is prepared behind none"))
+            Err(Error::Inconsistent("prepared segment has no active predecessor"))
         }
     }
 
-    /// Whether the last segment of a range ends where the range does; one that is active has no end.
-    fn ends_rightly(&self, last: Option<(RangeId, Option<types::Offset>)>) -> bool {
+    /// Whether a range's last segment ends at its `sealed_end`. True for an active segment, which has no end.
+    fn matches_sealed_end(&self, last: Option<(RangeId, Option<types::Offset>)>) -> bool {
         let Some((range, Some(end))) = last else { return true };
         self.ranges.get(range).is_some_and(|range| range.sealed_end == end)
     }
@@ -225,12 +228,12 @@ impl Tables {
     fn decode_positions(&mut self, reader: &mut Reader) -> Result<(), Error> {
         let mut order = Ascending::default();
         for _ in 0..reader.count(rows::POSITION_BYTES_MIN)? {
-            let (topic, group, standing) = rows::position(reader)?;
+            let (topic, group, committed) = rows::position(reader)?;
             order.check((topic, group.clone()))?;
-            if !self.is_position(topic, &standing.tiles) || !is_canonical(&standing.tiles) {
+            if !self.are_valid_positions(topic, &committed.positions) || !is_canonical(&committed.positions) {
                 return Err(Error::Inconsistent("a position does not fit its topic"));
             }
-            self.positions.set(topic, group, standing);
+            self.positions.set(topic, group, committed);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Calls in both directions: who asked what, until when, and on which stream the answer goes.
+//! Tracks in-flight RPCs in both directions: their kinds, deadlines and reply streams.
 //!
-//! Every call has a deadline. An answer that comes later, or after a cancel, is dropped; an answer to a call that
-//! was never made, or of another kind than was asked for, is a reason to give the peer up.
+//! Every call has a deadline. A reply to a call that is no longer pending, for example after a timeout or
+//! cancellation, is dropped. A reply of the wrong kind is a protocol violation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,80 +10,80 @@ use types::{Instant, limits};
 use crate::message::{Kind, kind};
 use crate::stream::StreamId;
 
-/// One call of one connection, in one direction. Numbers wrap after four thousand million calls.
+/// Identifies a call within one direction of a connection. Ids wrap after `u32::MAX`, skipping 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u32);
 
 #[derive(Clone, Copy, Debug)]
-struct Made {
+struct PendingCall {
     kind: Kind,
     deadline: Instant,
-    since: Instant,
+    sent_at: Instant,
 }
 
 /// Calls this side made.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    last: u32,
-    made: BTreeMap<u32, Made>,
+    last_id: u32,
+    pending: BTreeMap<u32, PendingCall>,
     deadlines: BTreeSet<(Instant, u32)>,
 }
 
 impl Outgoing {
-    /// A number for a new call; `None` when there are too many.
-    pub(super) fn make(&mut self, kind: Kind, now: Instant, deadline: Instant) -> Option<CallId> {
-        if self.made.len() >= limits::PEER_CALLS_MAX {
+    /// Registers a call and returns its id, or `None` if too many are pending.
+    pub(super) fn start(&mut self, kind: Kind, now: Instant, deadline: Instant) -> Option<CallId> {
+        if self.pending.len() >= limits::PEER_CALLS_MAX {
             return None;
         }
         loop {
-            self.last = self.last.checked_add(1).unwrap_or(1);
-            if !self.made.contains_key(&self.last) {
+            self.last_id = self.last_id.checked_add(1).unwrap_or(1);
+            if !self.pending.contains_key(&self.last_id) {
                 break;
             }
         }
-        self.made.insert(self.last, Made { kind, deadline, since: now });
-        self.deadlines.insert((deadline, self.last));
-        Some(CallId(self.last))
+        self.pending.insert(self.last_id, PendingCall { kind, deadline, sent_at: now });
+        self.deadlines.insert((deadline, self.last_id));
+        Some(CallId(self.last_id))
     }
 
-    /// Forgets a call; whether there was one.
-    pub(super) fn forget(&mut self, call: CallId) -> bool {
-        let made = self.made.remove(&call.0);
-        if let Some(made) = made {
-            self.deadlines.remove(&(made.deadline, call.0));
+    /// Removes a call and returns whether it was pending.
+    pub(super) fn remove(&mut self, call: CallId) -> bool {
+        let pending = self.pending.remove(&call.0);
+        if let Some(pending) = pending {
+            self.deadlines.remove(&(pending.deadline, call.0));
         }
-        made.is_some()
+        pending.is_some()
     }
 
-    /// An answer arrived: whether anybody still waits for it. The error is an answer of another kind.
-    pub(super) fn answered(&mut self, call: u32, kind: u16) -> Result<bool, &'static str> {
-        match self.made.get(&call) {
-            Some(made) if kind::answer_to(made.kind.number()) != kind => {
-                Err("an answer to something else than was asked")
+    /// Completes a call and returns whether it was still pending. Fails if the reply has the wrong kind.
+    pub(super) fn on_reply(&mut self, call: u32, kind: u16) -> Result<bool, &'static str> {
+        match self.pending.get(&call) {
+            Some(pending) if kind::reply_kind(pending.kind.number()) != kind => {
+                Err("reply kind does not match the request")
             }
-            Some(_) | None => Ok(self.forget(CallId(call))),
+            Some(_) | None => Ok(self.remove(CallId(call))),
         }
     }
 
-    /// The next call whose time is over, and when it was made.
-    pub(super) fn overdue(&mut self, now: Instant) -> Option<(CallId, Instant)> {
+    /// Removes the next expired call and returns it with its send time.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<(CallId, Instant)> {
         let (deadline, call) = *self.deadlines.first()?;
         if deadline > now {
             return None;
         }
-        let since = self.made.get(&call).expect("a deadline is of a call that was made").since;
-        self.forget(CallId(call));
-        Some((CallId(call), since))
+        let sent_at = self.pending.get(&call).expect("every deadline belongs to a pending call").sent_at;
+        self.remove(CallId(call));
+        Some((CallId(call), sent_at))
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Every call without an answer, in order of their numbers.
-    pub(super) fn abandon(&mut self) -> Vec<CallId> {
+    /// Removes and returns all pending calls, in id order.
+    pub(super) fn drain(&mut self) -> Vec<CallId> {
         self.deadlines.clear();
-        std::mem::take(&mut self.made).into_keys().map(CallId).collect()
+        std::mem::take(&mut self.pending).into_keys().map(CallId).collect()
     }
 }
 
@@ -91,8 +91,8 @@ impl Outgoing {
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     open: BTreeMap<u32, (u16, StreamId)>,
-    /// Asked in a way that is not known here, to be told so.
-    unknown: VecDeque<(u16, u32)>,
+    /// Unsupported messages still to be reported to the peer, as `(kind, call)`.
+    unsupported: VecDeque<(u16, u32)>,
 }
 
 impl Incoming {
@@ -101,30 +101,30 @@ impl Incoming {
             return Err("too many calls");
         }
         if self.open.insert(call, (kind, stream)).is_some() {
-            return Err("two calls of one number");
+            return Err("duplicate call id");
         }
         Ok(CallId(call))
     }
 
-    /// The call is over: what it asked and where its answer goes; `None` when the peer no longer wants it.
+    /// Removes a call and returns its kind and reply stream, or `None` if the peer cancelled it.
     pub(super) fn close(&mut self, call: CallId) -> Option<(u16, StreamId)> {
         self.open.remove(&call.0)
     }
 
-    /// Something of an unknown kind arrived; `call` is 0 when it asked nothing.
-    pub(super) fn not_understood(&mut self, kind: u16, call: u32) -> Result<(), &'static str> {
-        // What asked nothing is worth one line there, not one for each.
-        if call == 0 && self.unknown.contains(&(kind, 0)) {
+    /// Queues a report of an unknown message kind. `call` is 0 for a one-way message.
+    pub(super) fn record_unsupported(&mut self, kind: u16, call: u32) -> Result<(), &'static str> {
+        // Coalesce reports for one-way messages, so that the peer does not log each one.
+        if call == 0 && self.unsupported.contains(&(kind, 0)) {
             return Ok(());
         }
-        if self.unknown.len() >= limits::PEER_CALLS_MAX {
+        if self.unsupported.len() >= limits::PEER_CALLS_MAX {
             return Err("too many calls");
         }
-        self.unknown.push_back((kind, call));
+        self.unsupported.push_back((kind, call));
         Ok(())
     }
 
-    pub(super) fn next_unknown(&mut self) -> Option<(u16, u32)> {
-        self.unknown.pop_front()
+    pub(super) fn pop_unsupported(&mut self) -> Option<(u16, u32)> {
+        self.unsupported.pop_front()
     }
 }

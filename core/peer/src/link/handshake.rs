@@ -1,23 +1,24 @@
-//! Until both sides are proved: two frames each way, a bound on their size, a deadline.
+//! The mutual authentication handshake: two size-limited frames in each direction, under a deadline.
 //!
 //! ```text
-//! dialler                     accepter
-//!    hello ────────────────────▶  judged
-//!   judged ◀──────────────────── hello
-//!    proof ────────────────────▶  judged; up
-//! judged; up ◀────────────────── proof
+//!     dialer                       acceptor
+//!      hello ────────────────────▶ validate
+//!   validate ◀──────────────────── hello
+//!      proof ────────────────────▶ verify; up
+//! verify; up ◀──────────────────── proof
 //! ```
 //!
-//! The dialler proves first, so that a stranger who dials learns nothing to guess a secret by. Judged first is what
-//! costs nothing to judge: version, way of authentication, cluster, id. What is refused is told by its number alone.
+//! The dialer sends its proof first, so an attacker who connects gets no MAC to brute-force the secret with.
+//! Cheap checks run first: version, authentication method, cluster and node id. A refusal reveals only its
+//! number.
 
 use bytes::Bytes;
 use types::{Instant, NodeId};
 
-use super::frame::Own;
+use super::frame::ConnectionFrame;
 use super::{Error, Setup};
-use crate::hello::{Hello, Peer, Unusable, VERSIONS, common_version};
-use crate::proof::{Role, Transcript};
+use crate::auth::{Role, Transcript};
+use crate::hello::{Hello, HelloError, Peer, VERSIONS, common_version};
 use crate::refusal::Refusal;
 
 #[derive(Debug)]
@@ -25,152 +26,150 @@ pub(super) struct Handshake {
     setup: Setup,
     role: Role,
     deadline: Instant,
-    /// Whom this side dialled, if it knows.
-    dialled: Option<NodeId>,
-    /// Own first frame.
-    ours: Bytes,
-    theirs: Option<(Bytes, Hello)>,
+    /// The node this side dialed, if known.
+    expected_peer: Option<NodeId>,
+    /// This side's encoded hello.
+    local_hello: Bytes,
+    peer_hello: Option<(Bytes, Hello)>,
 }
 
-/// What a frame of the handshake leads to.
+/// The result of processing a handshake frame.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// Send this and go on.
-    Send(Own),
-    /// The peer is proved; the other side needs this to say the same.
-    Up(Option<Own>, Peer),
+    /// Send this frame and continue.
+    Send(ConnectionFrame),
+    /// The peer has authenticated. Send the frame, if any, so that it can authenticate this side.
+    Up(Option<ConnectionFrame>, Peer),
 }
 
 impl Handshake {
-    /// Begins; gives what is to be sent.
-    pub(super) fn begin(
+    /// Starts the handshake. For the dialer, also returns the hello to send.
+    pub(super) fn start(
         setup: Setup,
         role: Role,
-        dialled: Option<NodeId>,
+        expected_peer: Option<NodeId>,
         deadline: Instant,
-    ) -> (Self, Option<Own>) {
+    ) -> (Self, Option<ConnectionFrame>) {
         assert!(
-            setup.claim.is_valid(),
-            "a node's own name, build and address are checked before they are used"
+            setup.identity.is_valid(),
+            "the local name, build and address must be validated by the caller"
         );
         let hello = Hello {
             versions: VERSIONS,
             authentication: setup.trust.authentication(),
             nonce: setup.nonce,
-            claim: setup.claim.clone(),
-            dialled,
+            identity: setup.identity.clone(),
+            expected_peer,
         };
-        let ours = hello.encode();
-        let first = (role == Role::Dialler).then(|| Own::Hello(ours.clone()));
-        (Self { setup, role, deadline, dialled, ours, theirs: None }, first)
+        let local_hello = hello.encode();
+        let first_frame = (role == Role::Dialer).then(|| ConnectionFrame::Hello(local_hello.clone()));
+        (Self { setup, role, deadline, expected_peer, local_hello, peer_hello: None }, first_frame)
     }
 
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    pub(super) fn take(&mut self, own: Own) -> Result<Step, Error> {
-        match (own, &self.theirs) {
-            (Own::Refused(why), _) => Err(refused_by(why)),
-            (Own::Hello(bytes), None) => self.hello(bytes),
-            (Own::Proof(proof), Some(_)) => self.proof(&proof),
-            (
-                Own::Hello(_)
-                | Own::Proof(_)
-                | Own::Ping(_)
-                | Own::Pong(_)
-                | Own::Credit { .. }
-                | Own::Cancel(_)
-                | Own::Unknown { .. }
-                | Own::Later(_),
-                _,
-            ) => Err(Error::Malformed("a frame that has no place in a handshake")),
+    pub(super) fn on_frame(&mut self, frame: ConnectionFrame) -> Result<Step, Error> {
+        match (frame, &self.peer_hello) {
+            (ConnectionFrame::Refused(reason), _) => Err(refused_by_peer(reason)),
+            (ConnectionFrame::Hello(bytes), None) => self.on_hello(bytes),
+            (ConnectionFrame::Proof(proof), Some(_)) => self.on_proof(&proof),
+            _ => Err(Error::Malformed("unexpected frame during the handshake")),
         }
     }
 
-    fn hello(&mut self, bytes: Bytes) -> Result<Step, Error> {
-        let theirs = Hello::decode(bytes.clone()).map_err(|unusable| match unusable {
-            Unusable::Malformed(_) => Error::Malformed("the first frame"),
-            Unusable::Versions(lowest, highest) => {
-                let (ours, theirs) = (range(VERSIONS), range((lowest, highest)));
-                refuses(Refusal::Version, format!("it speaks version {theirs}, this build {ours}"))
+    fn on_hello(&mut self, bytes: Bytes) -> Result<Step, Error> {
+        let remote = Hello::decode(bytes.clone()).map_err(|error| match error {
+            HelloError::Malformed(_) => Error::Malformed("undecodable hello"),
+            HelloError::NoCommonVersion(lowest, highest) => {
+                let (local, remote) = (format_versions(VERSIONS), format_versions((lowest, highest)));
+                refusal_error(
+                    Refusal::Version,
+                    format!("peer supports protocol version {remote}, this build {local}"),
+                )
             }
         })?;
-        self.judge(&theirs)?;
-        self.theirs = Some((bytes, theirs));
+        self.validate_hello(&remote)?;
+        self.peer_hello = Some((bytes, remote));
         Ok(Step::Send(match self.role {
-            Role::Accepter => Own::Hello(self.ours.clone()),
-            Role::Dialler => Own::Proof(self.transcript().prove(self.setup.trust.secret(), self.role)),
+            Role::Acceptor => ConnectionFrame::Hello(self.local_hello.clone()),
+            Role::Dialer => {
+                ConnectionFrame::Proof(self.transcript().prove(self.setup.trust.secret(), self.role))
+            }
         }))
     }
 
-    /// What can be said before anything is proved.
-    fn judge(&self, theirs: &Hello) -> Result<(), Error> {
-        let (ours, peer) = (&self.setup.claim, &theirs.claim);
-        let way = self.setup.trust.authentication();
-        if theirs.authentication != way {
-            let detail = format!("it proves itself by {}, this node by {way}", theirs.authentication);
-            return Err(refuses(Refusal::Authentication, detail));
+    /// Runs the checks that do not need an authenticated peer.
+    fn validate_hello(&self, remote: &Hello) -> Result<(), Error> {
+        let (local, peer) = (&self.setup.identity, &remote.identity);
+        let method = self.setup.trust.authentication();
+        if remote.authentication != method {
+            let detail = format!("peer uses {}, but this node uses {method}", remote.authentication);
+            return Err(refusal_error(Refusal::Authentication, detail));
         }
-        if let (Some(a), Some(b)) = (ours.control_plane, peer.control_plane)
+        if let (Some(a), Some(b)) = (local.control_plane, peer.control_plane)
             && a != b
         {
-            return Err(refuses(
+            return Err(refusal_error(
                 Refusal::ControlPlane,
-                format!("{} belongs to {b}, this node to {a}", peer.name),
+                format!("{} belongs to cluster {b}, but this node belongs to {a}", peer.name),
             ));
         }
-        if peer.node == ours.node {
+        if peer.node == local.node {
             let detail = format!("{} at {:?} has this node's id {}", peer.name, peer.address, peer.node);
-            return Err(refuses(Refusal::SameNode, detail));
+            return Err(refusal_error(Refusal::SameNode, detail));
         }
-        let (dialled, answers) = match self.role {
-            Role::Dialler => (self.dialled, peer.node),
-            Role::Accepter => (theirs.dialled, ours.node),
+        let (expected_peer, actual) = match self.role {
+            Role::Dialer => (self.expected_peer, peer.node),
+            Role::Acceptor => (remote.expected_peer, local.node),
         };
-        match dialled {
-            Some(dialled) if dialled != answers => {
-                Err(refuses(Refusal::OtherNode, format!("{dialled} was dialled, {answers} answers")))
-            }
+        match expected_peer {
+            Some(expected_peer) if expected_peer != actual => Err(refusal_error(
+                Refusal::UnexpectedNode,
+                format!("expected node {expected_peer}, but reached {actual}"),
+            )),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn proof(&mut self, proof: &[u8]) -> Result<Step, Error> {
+    fn on_proof(&mut self, proof: &[u8]) -> Result<Step, Error> {
         let secret = self.setup.trust.secret();
-        if !self.transcript().is_proved(secret, self.role.other(), proof) {
-            let name = self.theirs.as_ref().map(|(_, hello)| hello.claim.name.as_str()).unwrap_or_default();
-            let detail = format!("what {name} sends is no proof of this node's secret on this connection");
-            return Err(refuses(Refusal::Secret, detail));
+        if !self.transcript().verify(secret, self.role.other(), proof) {
+            let name =
+                self.peer_hello.as_ref().map(|(_, hello)| hello.identity.name.as_str()).unwrap_or_default();
+            let detail =
+                format!("{name} sent a proof that does not match this node's secret and channel binding");
+            return Err(refusal_error(Refusal::Secret, detail));
         }
-        let answer = match self.role {
-            Role::Accepter => Some(Own::Proof(self.transcript().prove(secret, self.role))),
-            Role::Dialler => None,
+        let reply = match self.role {
+            Role::Acceptor => Some(ConnectionFrame::Proof(self.transcript().prove(secret, self.role))),
+            Role::Dialer => None,
         };
-        let (_, hello) = self.theirs.take().expect("a proof is judged after a hello");
-        let version = common_version(VERSIONS, hello.versions).expect("judged when it was decoded");
-        Ok(Step::Up(answer, Peer { claim: hello.claim, version }))
+        let (_, hello) = self.peer_hello.take().expect("the hello precedes the proof");
+        let version = common_version(VERSIONS, hello.versions).expect("checked when the hello was decoded");
+        Ok(Step::Up(reply, Peer { identity: hello.identity, version }))
     }
 
     fn transcript(&self) -> Transcript<'_> {
-        let theirs = self.theirs.as_ref().map(|(bytes, _)| &bytes[..]).unwrap_or_default();
-        let (dialler, accepter) = match self.role {
-            Role::Dialler => (&self.ours[..], theirs),
-            Role::Accepter => (theirs, &self.ours[..]),
+        let remote = self.peer_hello.as_ref().map(|(bytes, _)| &bytes[..]).unwrap_or_default();
+        let (dialer, acceptor) = match self.role {
+            Role::Dialer => (&self.local_hello[..], remote),
+            Role::Acceptor => (remote, &self.local_hello[..]),
         };
-        Transcript { binding: &self.setup.binding, dialler, accepter }
+        Transcript { binding: &self.setup.channel_binding, dialer, acceptor }
     }
 }
 
-fn refuses(refusal: Refusal, detail: String) -> Error {
-    Error::Refuses { refusal, detail }
+fn refusal_error(refusal: Refusal, detail: String) -> Error {
+    Error::Refused { refusal, detail }
 }
 
-/// The peer's last word.
-pub(super) fn refused_by(why: u16) -> Error {
-    Refusal::from_number(why).map_or(Error::RefusedByLater(why), Error::RefusedBy)
+/// Converts the number in a peer's refusal frame to an error.
+pub(super) fn refused_by_peer(reason: u16) -> Error {
+    Refusal::from_number(reason).map_or(Error::UnknownRefusal(reason), Error::RefusedByPeer)
 }
 
-fn range((lowest, highest): (u16, u16)) -> String {
+fn format_versions((lowest, highest): (u16, u16)) -> String {
     if lowest == highest { lowest.to_string() } else { format!("{lowest} to {highest}") }
 }

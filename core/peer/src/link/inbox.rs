@@ -1,7 +1,7 @@
-//! What arrives on the streams: frames become messages again.
+//! Reassembles incoming frames into messages and tracks each stream's receive window.
 //!
-//! Owns the pieces of unfinished messages and what the peer has of each window. A peer that begins a message beyond
-//! its window, or sends pieces that do not fit, is given up.
+//! Starting a message beyond the window, or sending chunks that do not match the declared length, is a
+//! protocol violation.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,26 @@ use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::Reader;
 use types::limits;
 
-use super::frame::{Frame, MORE};
-use super::outbox::cost;
-use crate::message::{Kind, Shape};
+use super::frame::{CONTINUATION, Frame};
+use super::outbox::window_cost;
+use crate::message::{Category, Kind};
 use crate::stream::StreamId;
 
-/// A message the peer sent, by the number of its kind.
+/// A reassembled message that has not been decoded yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Arrived {
+pub(super) struct RawMessage {
     pub(super) kind: u16,
     pub(super) call: u32,
-    /// Empty when the kind is not known here.
+    /// Empty if the kind is unknown.
     pub(super) bytes: Bytes,
-    pub(super) parcel: Parcel,
+    pub(super) permit: WindowPermit,
 }
 
-/// What a message holds of its stream's window until it is given back by
+/// The part of its stream's window that a received message occupies. Return it with
 /// [`Link::release`](crate::Link::release).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "a stream whose parcels are not released comes to a stop"]
-pub struct Parcel {
+#[must_use = "the stream stalls unless its permits are released"]
+pub struct WindowPermit {
     pub(super) stream: StreamId,
     pub(super) cost: u64,
 }
@@ -39,112 +39,113 @@ struct Partial {
     call: u32,
     total: usize,
     received: usize,
-    /// `None` when the kind is not known: nothing of it is kept.
+    /// `None` if the kind is unknown, in which case the body is discarded.
     bytes: Option<BytesMut>,
 }
 
 #[derive(Debug, Default)]
 struct Incoming {
-    /// Cost of what was begun and not released.
+    /// Window cost of messages started but not yet released.
     unreleased: u64,
-    /// Cost of what was released and not told.
-    untold: u64,
+    /// Window cost released but not yet credited to the peer.
+    unsent_credit: u64,
     partial: Option<Partial>,
 }
 
-/// All streams of the other direction.
+/// All incoming streams.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     streams: BTreeMap<StreamId, Incoming>,
 }
 
 impl Inbox {
-    /// Takes a frame; gives the message it completes. The error says what makes no sense.
-    pub(super) fn take(&mut self, frame: Frame) -> Result<Option<Arrived>, &'static str> {
-        let stream = StreamId::from_number(frame.stream).ok_or("no such stream")?;
+    /// Processes a frame and returns the message it completes, if any. The error describes a protocol
+    /// violation.
+    pub(super) fn on_frame(&mut self, frame: Frame) -> Result<Option<RawMessage>, &'static str> {
+        let stream = StreamId::from_number(frame.stream).ok_or("invalid stream id")?;
         let incoming = self.streams.entry(stream).or_default();
-        let (mut partial, piece) = if frame.kind == MORE {
-            let partial = incoming.partial.take().ok_or("the rest of nothing")?;
+        let (mut partial, chunk) = if frame.kind == CONTINUATION {
+            let partial = incoming.partial.take().ok_or("continuation frame without a message")?;
             if frame.body.is_empty() {
-                return Err("an empty piece");
+                return Err("empty chunk");
             }
             (partial, frame.body)
         } else {
             if incoming.partial.is_some() {
-                return Err("a message inside another");
+                return Err("new message before the previous one is complete");
             }
-            let (partial, piece) = begin(stream, frame.kind, frame.body)?;
+            let (partial, chunk) = start_message(stream, frame.kind, frame.body)?;
             if incoming.unreleased >= stream.class().window() {
-                return Err("more than the window");
+                return Err("flow-control window exceeded");
             }
-            incoming.unreleased += cost(partial.total);
-            (partial, piece)
+            incoming.unreleased += window_cost(partial.total);
+            (partial, chunk)
         };
-        partial.received += piece.len();
+        partial.received += chunk.len();
         if partial.received > partial.total {
-            return Err("more than a message");
+            return Err("message exceeds its declared length");
         }
-        let is_whole = partial.received == partial.total;
-        // The usual message is one frame, and is not copied.
+        let is_complete = partial.received == partial.total;
+        // Most messages fit in one frame and need no copy.
         let bytes = match &mut partial.bytes {
             None => Bytes::new(),
-            Some(bytes) if is_whole && bytes.is_empty() => piece,
+            Some(bytes) if is_complete && bytes.is_empty() => chunk,
             Some(bytes) => {
-                bytes.put(piece);
-                if is_whole { std::mem::take(bytes).freeze() } else { Bytes::new() }
+                bytes.put(chunk);
+                if is_complete { std::mem::take(bytes).freeze() } else { Bytes::new() }
             }
         };
-        if !is_whole {
+        if !is_complete {
             incoming.partial = Some(partial);
             return Ok(None);
         }
-        let parcel = Parcel { stream, cost: cost(partial.total) };
-        Ok(Some(Arrived { kind: partial.kind, call: partial.call, bytes, parcel }))
+        let permit = WindowPermit { stream, cost: window_cost(partial.total) };
+        Ok(Some(RawMessage { kind: partial.kind, call: partial.call, bytes, permit }))
     }
 
-    /// A message is done with.
-    pub(super) fn release(&mut self, parcel: &Parcel) {
-        let incoming = self.streams.get_mut(&parcel.stream).expect("a parcel is of a stream that brought it");
-        incoming.unreleased -= parcel.cost;
-        incoming.untold += parcel.cost;
+    /// Frees the window space of a processed message.
+    pub(super) fn release(&mut self, permit: &WindowPermit) {
+        let incoming = self.streams.get_mut(&permit.stream).expect("a permit belongs to a known stream");
+        incoming.unreleased -= permit.cost;
+        incoming.unsent_credit += permit.cost;
     }
 
-    /// The next stream whose peer should be told what was released, and how much. Small amounts wait for more: a
-    /// peer that is stopped by its window has more to be released.
-    pub(super) fn credit(&mut self) -> Option<(StreamId, u64)> {
+    /// Takes the next credit to send. Credit is batched until it reaches a quarter of the window. This cannot
+    /// deadlock, because a blocked peer has a full window outstanding.
+    pub(super) fn take_credit(&mut self) -> Option<(StreamId, u64)> {
         let (stream, incoming) = self.streams.iter_mut().find(|(stream, incoming)| {
-            incoming.untold > 0 && incoming.untold >= stream.class().window() / 4
+            incoming.unsent_credit > 0 && incoming.unsent_credit >= stream.class().window() / 4
         })?;
-        Some((*stream, std::mem::take(&mut incoming.untold)))
+        Some((*stream, std::mem::take(&mut incoming.unsent_credit)))
     }
 
-    /// Bytes kept of messages that are not whole.
+    /// Bytes buffered for incomplete messages.
     #[cfg(test)]
-    pub(super) fn kept(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         let partial = self.streams.values().filter_map(|incoming| incoming.partial.as_ref());
         partial.filter_map(|partial| partial.bytes.as_ref()).map(BytesMut::len).sum()
     }
 }
 
-/// Judges the beginning of a message.
-fn begin(stream: StreamId, kind: u16, body: Bytes) -> Result<(Partial, Bytes), &'static str> {
+/// Validates a message's first frame, and returns its reassembly state and first chunk.
+fn start_message(stream: StreamId, kind: u16, body: Bytes) -> Result<(Partial, Bytes), &'static str> {
     let mut reader = Reader::new(body);
-    let short = "a message without a head";
-    let (total, call) = (reader.u32().map_err(|_| short)? as usize, reader.u32().map_err(|_| short)?);
-    let piece = reader.take(reader.remaining()).expect("so many remain");
+    let truncated = "truncated message header";
+    let (total, call) = (reader.u32().map_err(|_| truncated)? as usize, reader.u32().map_err(|_| truncated)?);
+    let chunk = reader.take(reader.remaining()).expect("taking the remaining bytes cannot fail");
     if total > stream.class().message_bytes_max() {
-        return Err("a message above the limit");
+        return Err("message exceeds the size limit");
     }
-    if piece.is_empty() && total > 0 {
-        return Err("an empty piece");
+    if chunk.is_empty() && total > 0 {
+        return Err("empty chunk");
     }
-    match Shape::of(kind).ok_or("a kind without a shape")? {
-        Shape::Says if call != 0 => return Err("a call that asks nothing"),
-        Shape::Asks | Shape::Answers if call == 0 => return Err("a call without a number"),
-        Shape::Says | Shape::Asks | Shape::Answers => {}
+    match Category::of(kind).ok_or("invalid message kind")? {
+        Category::OneWay if call != 0 => return Err("one-way message with a call id"),
+        Category::Request | Category::Reply if call == 0 => return Err("request or reply without a call id"),
+        Category::OneWay | Category::Request | Category::Reply => {}
     }
     let bytes = Kind::from_number(kind).map(|_| BytesMut::new());
-    Ok((Partial { kind, call, total, received: 0, bytes }, piece))
+    Ok((Partial { kind, call, total, received: 0, bytes }, chunk))
 }
 
 const _: () = assert!(limits::PEER_CHUNK_BYTES <= limits::PEER_MESSAGE_BYTES_MAX);

@@ -1,13 +1,13 @@
-//! One connection between two nodes as a pure machine: bytes in, messages and bytes out.
+//! A sans-I/O state machine for one peer connection: bytes in, messages and bytes out.
 //!
-//! Owns the handshake, the frames, the streams of both directions, the calls, and when a silent peer is given up.
-//! Does not read, write or wait: whoever drives it moves the bytes, tells the time, and looks in again when
-//! [`Link::next_wake`] says so.
+//! It handles the handshake, framing, the streams of both directions, RPCs and the idle timeout. The driver
+//! moves the bytes, supplies the time, and calls [`Link::tick`] at [`Link::next_wake`].
 //!
 //! Invariants:
-//! - before the peer is proved nothing is sent or understood but the handshake;
-//! - every call comes back exactly once: answered, failed, or from [`Link::abandon`];
-//! - once broken, always broken: the last thing sent then is why.
+//! - Only handshake frames are sent or accepted until the peer has authenticated.
+//! - Every call that is not cancelled completes exactly once: with a reply, with a failure, or through
+//!   [`Link::drain_pending_calls`].
+//! - Failure is permanent. If this side refuses the peer, its last frame carries the reason.
 
 mod calls;
 mod frame;
@@ -22,131 +22,116 @@ use bytes::{Bytes, BytesMut};
 use types::{ControlPlaneId, Instant, NodeId, limits};
 
 pub use calls::CallId;
-pub use inbox::Parcel;
+pub use inbox::WindowPermit;
 
-use crate::hello::{Claim, Peer};
-use crate::message::{Kind, Message, Shape, kind};
-use crate::proof::{Role, Trust};
+use crate::auth::{Role, Trust};
+use crate::hello::{Peer, PeerIdentity};
+use crate::message::{Category, Kind, Message, kind};
 use crate::refusal::Refusal;
 use crate::rope::Rope;
 use crate::stream::StreamId;
-use frame::{Frame, OWN, Own};
+use frame::{CONNECTION_STREAM, ConnectionFrame, Frame};
 use handshake::{Handshake, Step};
-use inbox::{Arrived, Inbox};
+use inbox::{Inbox, RawMessage};
 use outbox::Outbox;
 
 const PING_AFTER: Duration = Duration::from_millis(limits::PEER_PING_MS);
-const SILENCE: Duration = Duration::from_millis(limits::PEER_SILENCE_MS);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_IDLE_TIMEOUT_MS);
 
-/// What a link begins with.
+/// The parameters of a new link.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Who this node is.
-    pub claim: Claim,
-    /// What it believes a peer for.
+    /// This node's identity.
+    pub identity: PeerIdentity,
+    /// How to authenticate the peer.
     pub trust: Trust,
-    /// What the channel below has that no other has; the same on both sides. Empty without such a channel.
-    pub binding: Bytes,
-    /// Drawn for this connection alone.
+    /// A value unique to the underlying TLS session and equal on both sides. Empty without TLS.
+    pub channel_binding: Bytes,
+    /// Random, and unique to this connection.
     pub nonce: [u8; 32],
 }
 
-/// Why a link is of no use any more; one line for a person.
+/// Why a link failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This side refuses the other.
-    #[error("peer refused: {refusal}: {detail}")]
-    Refuses {
-        /// What it was told.
+    /// This node refused the peer.
+    #[error("refused the peer: {refusal}: {detail}")]
+    Refused {
+        /// The reason sent to the peer.
         refusal: Refusal,
-        /// What it was not told.
+        /// Details for the local log. Not sent to the peer.
         detail: String,
     },
-    /// The other side refuses this one.
+    /// The peer refused this node.
     #[error("refused by the peer: {0}")]
-    RefusedBy(Refusal),
-    /// The same, for a reason of a later build.
-    #[error("refused by the peer for a reason that this build does not know, number {0}")]
-    RefusedByLater(u16),
-    /// The other side did not prove itself in time.
-    #[error("the peer did not prove itself in time")]
-    Unproved,
-    /// Nothing was heard for too long.
-    #[error("the peer is silent")]
-    Silent,
-    /// The bytes are not what the protocol says.
-    #[error("the peer sends what makes no sense: {0}")]
+    RefusedByPeer(Refusal),
+    /// The peer refused this node with a reason introduced by a newer build.
+    #[error("refused by the peer with unknown reason code {0}")]
+    UnknownRefusal(u16),
+    #[error("the peer did not complete the handshake in time")]
+    HandshakeTimeout,
+    /// Nothing was received within the timeout.
+    #[error("the peer stopped responding")]
+    IdleTimeout,
+    #[error("protocol violation by the peer: {0}")]
     Malformed(&'static str),
 }
 
-/// Why something was not sent.
+/// Why a message was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unsent {
-    /// The peer is not proved, or the link is broken.
-    #[error("the connection is not up")]
-    NotUp,
-    /// As much waits already as may wait: the peer does not keep up.
-    #[error("too much waits to be sent")]
-    Full,
-    /// It is larger than a message of its stream may be.
+pub enum SendError {
+    /// The handshake is incomplete or the link has failed.
+    #[error("the connection is not established")]
+    NotConnected,
+    /// The peer is not keeping up: the send queue or the table of pending calls is full.
+    #[error("the send queue is full")]
+    QueueFull,
+    /// The message exceeds its stream's size limit.
     #[error("the message is too large")]
     TooLarge,
 }
 
-/// Why a call has no answer.
+/// Why a call got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallFailure {
-    /// Its time is over; the peer may or may not have done what was asked.
-    Overdue,
-    /// The peer does not know such calls; nothing was done.
-    NotUnderstood,
+    /// The deadline passed. The peer may or may not have executed the request.
+    TimedOut,
+    /// The peer does not know this message kind and did not execute it.
+    Unsupported,
 }
 
-/// What a connection brought.
+/// An event from the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// The peer is proved; from now on messages may be sent. Always the first.
+    /// The peer has authenticated and messages may now be sent. Always the first event.
     Up(Peer),
-    /// A message that wants no answer.
-    Said {
-        /// The message.
+    /// A message that expects no reply.
+    OneWay {
         message: Message,
-        /// To be released when the message is taken care of.
-        parcel: Parcel,
+        /// Pass to [`Link::release`] once the message is processed.
+        permit: WindowPermit,
     },
-    /// A message that wants one: [`Link::answer`].
-    Asked {
-        /// Under which number.
+    /// A request. Respond with [`Link::reply`].
+    Request {
         call: CallId,
-        /// The message.
         message: Message,
-        /// To be released when the message is taken care of.
-        parcel: Parcel,
+        /// Pass to [`Link::release`] once the message is processed.
+        permit: WindowPermit,
     },
-    /// The answer to a call.
-    Answered {
-        /// Which one.
+    /// The reply to an outgoing call.
+    Reply {
         call: CallId,
-        /// The answer.
         message: Message,
-        /// To be released when the message is taken care of.
-        parcel: Parcel,
+        /// Pass to [`Link::release`] once the message is processed.
+        permit: WindowPermit,
     },
-    /// A call has no answer and will have none.
-    Failed {
-        /// Which one.
-        call: CallId,
-        /// Why.
-        failure: CallFailure,
-    },
-    /// The peer no longer wants the answer to what it asked.
-    Cancelled {
-        /// Which one.
-        call: CallId,
-    },
-    /// The peer does not know a kind of message that asks nothing; it was dropped there.
-    NotUnderstood {
-        /// The kind's number.
+    /// An outgoing call failed and will get no reply.
+    Failed { call: CallId, failure: CallFailure },
+    /// The peer cancelled one of its requests.
+    Cancelled { call: CallId },
+    /// The peer dropped a one-way message of a kind that it does not know.
+    Unsupported {
+        /// The message kind's wire number.
         kind: u16,
     },
 }
@@ -155,224 +140,236 @@ pub enum Received {
 enum State {
     Handshake(Box<Handshake>),
     Up,
-    Broken(Error),
+    Failed(Error),
 }
 
-/// One end of one connection.
+/// One end of a peer connection.
 #[derive(Debug)]
 pub struct Link {
-    claimed: Option<ControlPlaneId>,
+    advertised_cluster: Option<ControlPlaneId>,
     state: State,
     incoming: BytesMut,
     out: Rope,
     inbox: Inbox,
     outbox: Outbox,
-    made: calls::Outgoing,
-    asked: calls::Incoming,
+    outgoing_calls: calls::Outgoing,
+    incoming_calls: calls::Incoming,
     cancels: VecDeque<CallId>,
     events: VecDeque<Received>,
-    /// A sign of life the peer waits for.
-    pong: Option<u64>,
-    heard: Instant,
-    /// When a sign of life was asked for last, and how often.
-    pinged: (Instant, u64),
-    looked: Instant,
+    /// The sequence number of a ping that still needs a pong.
+    pending_pong: Option<u64>,
+    last_received: Instant,
+    /// The time and sequence number of the last ping sent.
+    last_ping: (Instant, u64),
+    last_polled: Instant,
 }
 
 impl Link {
-    /// The end that dialled; `node` is whom it expects, if it knows.
+    /// Creates the dialing end. `node` is the expected peer, if known.
     ///
-    /// Panics when the setup's claim is not valid.
+    /// Panics if the identity in `setup` is invalid.
     #[must_use]
     pub fn dial(setup: Setup, node: Option<NodeId>, now: Instant) -> Self {
-        Self::begin(setup, Role::Dialler, node, now)
+        Self::new(setup, Role::Dialer, node, now)
     }
 
-    /// The end that was dialled.
+    /// Creates the accepting end.
     ///
-    /// Panics when the setup's claim is not valid.
+    /// Panics if the identity in `setup` is invalid.
     #[must_use]
     pub fn accept(setup: Setup, now: Instant) -> Self {
-        Self::begin(setup, Role::Accepter, None, now)
+        Self::new(setup, Role::Acceptor, None, now)
     }
 
-    fn begin(setup: Setup, role: Role, dialled: Option<NodeId>, now: Instant) -> Self {
+    fn new(setup: Setup, role: Role, expected_peer: Option<NodeId>, now: Instant) -> Self {
         let deadline = now.plus(Duration::from_millis(limits::PEER_HANDSHAKE_MS));
-        let claimed = setup.claim.control_plane;
-        let (handshake, first) = Handshake::begin(setup, role, dialled, deadline);
+        let advertised_cluster = setup.identity.control_plane;
+        let (handshake, hello) = Handshake::start(setup, role, expected_peer, deadline);
         let mut out = Rope::new();
-        if let Some(first) = first {
-            first.put(out.fields());
+        if let Some(hello) = hello {
+            hello.encode(out.fields());
         }
         Self {
-            claimed,
+            advertised_cluster,
             state: State::Handshake(Box::new(handshake)),
             incoming: BytesMut::new(),
             out,
             inbox: Inbox::default(),
             outbox: Outbox::default(),
-            made: calls::Outgoing::default(),
-            asked: calls::Incoming::default(),
+            outgoing_calls: calls::Outgoing::default(),
+            incoming_calls: calls::Incoming::default(),
             cancels: VecDeque::new(),
             events: VecDeque::new(),
-            pong: None,
-            heard: now,
-            pinged: (now, 0),
-            looked: now,
+            pending_pong: None,
+            last_received: now,
+            last_ping: (now, 0),
+            last_polled: now,
         }
     }
 
-    /// The cluster that this end said it belongs to.
+    /// The cluster id that this end sent in its hello.
     #[must_use]
-    pub fn claimed(&self) -> Option<ControlPlaneId> {
-        self.claimed
+    pub fn advertised_cluster(&self) -> Option<ControlPlaneId> {
+        self.advertised_cluster
     }
 
-    /// Where received bytes are to be added. After each addition call [`receive`](Self::receive) until it gives
-    /// nothing: then there is never more than one unfinished frame in it.
+    /// The buffer to append received bytes to. After each append, call [`receive`](Self::receive) until it
+    /// returns `None`, so that at most one partial frame stays buffered.
     pub fn incoming(&mut self) -> &mut BytesMut {
         &mut self.incoming
     }
 
-    /// Bytes to be sent; take from the front what was. Little is put there ahead of need, so that what becomes
-    /// urgent does not wait: ask again when it was sent.
+    /// The bytes to send. Advance the buffer by what was written, then call this again. Only a little is
+    /// framed in advance, so that urgent messages do not queue behind bulk data.
     pub fn outgoing(&mut self) -> &mut Rope {
         match self.state {
-            State::Handshake(_) | State::Broken(_) => {}
-            State::Up => self.fill(),
+            State::Handshake(_) | State::Failed(_) => {}
+            State::Up => self.fill_output(),
         }
         &mut self.out
     }
 
-    /// Both at once: bytes to be sent, and where received ones go.
+    /// Borrows the outgoing and incoming buffers together.
     pub fn buffers(&mut self) -> (&mut Rope, &mut BytesMut) {
         self.outgoing();
         (&mut self.out, &mut self.incoming)
     }
 
-    fn fill(&mut self) {
+    fn fill_output(&mut self) {
         use bytes::Buf as _;
-        let mut own = || {
-            if let Some(number) = self.pong.take() {
-                return Some(Own::Pong(number));
+        let mut next_frame = || {
+            if let Some(number) = self.pending_pong.take() {
+                return Some(ConnectionFrame::Pong(number));
             }
-            if let Some((stream, bytes)) = self.inbox.credit() {
-                return Some(Own::Credit { stream: stream.number(), bytes });
+            if let Some((stream, bytes)) = self.inbox.take_credit() {
+                return Some(ConnectionFrame::Credit { stream: stream.number(), bytes });
             }
             if let Some(call) = self.cancels.pop_front() {
-                return Some(Own::Cancel(call.0));
+                return Some(ConnectionFrame::Cancel(call.0));
             }
-            self.asked.next_unknown().map(|(kind, call)| Own::Unknown { kind, call })
+            self.incoming_calls
+                .pop_unsupported()
+                .map(|(kind, call)| ConnectionFrame::Unsupported { kind, call })
         };
         while self.out.remaining() < limits::PEER_OUT_BYTES {
-            match own() {
-                Some(frame) => frame.put(self.out.fields()),
+            match next_frame() {
+                Some(frame) => frame.encode(self.out.fields()),
                 None => break,
             }
         }
         self.outbox.fill(&mut self.out);
     }
 
-    /// Sends a message that wants no answer, on its own stream.
+    /// Queues a one-way message on its default stream.
     ///
-    /// Panics on one that does, or is one.
-    pub fn say(&mut self, message: &Message) -> Result<(), Unsent> {
-        assert_eq!(message.kind().shape(), Shape::Says, "calls and answers have methods of their own");
+    /// Panics if `message` is a request or a reply.
+    pub fn send(&mut self, message: &Message) -> Result<(), SendError> {
+        assert_eq!(
+            message.kind().category(),
+            Category::OneWay,
+            "use `call` for requests and `reply` for replies"
+        );
         self.push(message.stream(), message, 0)
     }
 
-    /// Sends a message that wants an answer, on its own stream; the answer or a failure comes back under the number.
+    /// Queues a request on its default stream. The reply or failure carries the returned id.
     ///
-    /// Panics on any other.
-    pub fn call(&mut self, message: &Message, now: Instant, deadline: Instant) -> Result<CallId, Unsent> {
-        assert_eq!(message.kind().shape(), Shape::Asks, "only what asks has an answer");
-        let call = self.made.make(message.kind(), now, deadline).ok_or(Unsent::Full)?;
-        if let Err(unsent) = self.push(message.stream(), message, call.0) {
-            self.made.forget(call);
-            return Err(unsent);
+    /// Panics if `message` is not a request.
+    pub fn call(&mut self, message: &Message, now: Instant, deadline: Instant) -> Result<CallId, SendError> {
+        assert_eq!(message.kind().category(), Category::Request, "`call` requires a request message");
+        let call = self.outgoing_calls.start(message.kind(), now, deadline).ok_or(SendError::QueueFull)?;
+        if let Err(error) = self.push(message.stream(), message, call.0) {
+            self.outgoing_calls.remove(call);
+            return Err(error);
         }
         Ok(call)
     }
 
-    /// Answers a call, on the stream it came by. Nothing happens when the peer no longer wants it.
+    /// Queues the reply to `call` on the request's stream. Does nothing if the peer cancelled the call.
     ///
-    /// Panics on an answer of another kind than was asked for.
-    pub fn answer(&mut self, call: CallId, message: &Message) -> Result<(), Unsent> {
-        let Some((asked, stream)) = self.asked.close(call) else { return Ok(()) };
-        assert_eq!(message.kind().number(), kind::answer_to(asked), "an answer fits its question");
+    /// Panics if the reply's kind does not match the request.
+    pub fn reply(&mut self, call: CallId, message: &Message) -> Result<(), SendError> {
+        let Some((request_kind, stream)) = self.incoming_calls.close(call) else { return Ok(()) };
+        assert_eq!(
+            message.kind().number(),
+            kind::reply_kind(request_kind),
+            "reply kind must match the request"
+        );
         self.push(stream, message, call.0)
     }
 
-    /// The answer to a call is not wanted any more; it does not come back.
+    /// Cancels an outgoing call. No reply or failure will be reported for it.
     pub fn cancel(&mut self, call: CallId) {
-        if self.made.forget(call) {
+        if self.outgoing_calls.remove(call) {
             self.cancels.push_back(call);
         }
     }
 
-    fn push(&mut self, stream: StreamId, message: &Message, call: u32) -> Result<(), Unsent> {
+    fn push(&mut self, stream: StreamId, message: &Message, call: u32) -> Result<(), SendError> {
         use bytes::Buf as _;
         match self.state {
-            State::Handshake(_) | State::Broken(_) => return Err(Unsent::NotUp),
+            State::Handshake(_) | State::Failed(_) => return Err(SendError::NotConnected),
             State::Up => {}
         }
         let mut bytes = Rope::new();
         message.encode(&mut bytes);
         if bytes.remaining() > stream.class().message_bytes_max() {
-            return Err(Unsent::TooLarge);
+            return Err(SendError::TooLarge);
         }
         let pushed = self.outbox.push(stream, message.kind().number(), call, bytes);
-        if pushed { Ok(()) } else { Err(Unsent::Full) }
+        if pushed { Ok(()) } else { Err(SendError::QueueFull) }
     }
 
-    /// A message is taken care of: its stream may bring more.
-    pub fn release(&mut self, parcel: &Parcel) {
-        self.inbox.release(parcel);
+    /// Returns a processed message's flow-control credit to its stream.
+    pub fn release(&mut self, permit: &WindowPermit) {
+        self.inbox.release(permit);
     }
 
-    /// Bytes that wait to be put into frames.
+    /// Bytes queued but not yet framed.
     #[must_use]
-    pub fn waiting_bytes(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
-    /// The next thing among the received bytes; `None` when more bytes are needed.
+    /// Returns the next event, or `None` if more bytes are needed.
     ///
-    /// After an error the link is of no use: send what is [`outgoing`](Self::outgoing), which tells the other side
-    /// why, and close.
+    /// An error is fatal. Flush [`outgoing`](Self::outgoing), which may hold the refusal for the peer, and
+    /// close the connection.
     pub fn receive(&mut self, now: Instant) -> Result<Option<Received>, Error> {
-        self.looked = now;
+        self.last_polled = now;
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(Some(event));
             }
             let limit = match &self.state {
-                State::Broken(error) => return Err(error.clone()),
+                State::Failed(error) => return Err(error.clone()),
                 State::Handshake(_) => limits::PEER_HANDSHAKE_BYTES_MAX,
                 State::Up => limits::PEER_CHUNK_BYTES,
             };
             let frame = match frame::take(&mut self.incoming, limit) {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(None),
-                Err(frame::TooLarge) => return Err(self.fail(Error::Malformed("a frame above the limit"))),
+                Err(frame::TooLarge) => {
+                    return Err(self.fail(Error::Malformed("frame exceeds the size limit")));
+                }
             };
-            self.heard = now;
-            self.take(frame).map_err(|error| self.fail(error))?;
+            self.last_received = now;
+            self.on_frame(frame).map_err(|error| self.fail(error))?;
         }
     }
 
-    fn take(&mut self, frame: Frame) -> Result<(), Error> {
+    fn on_frame(&mut self, frame: Frame) -> Result<(), Error> {
         match &mut self.state {
-            State::Broken(error) => Err(error.clone()),
+            State::Failed(error) => Err(error.clone()),
             State::Handshake(handshake) => {
-                if frame.stream != OWN {
-                    return Err(Error::Malformed("a message before a proof"));
+                if frame.stream != CONNECTION_STREAM {
+                    return Err(Error::Malformed("message before authentication"));
                 }
-                match handshake.take(decode_own(frame)?)? {
-                    Step::Send(own) => own.put(self.out.fields()),
-                    Step::Up(own, peer) => {
-                        if let Some(own) = own {
-                            own.put(self.out.fields());
+                match handshake.on_frame(decode_connection_frame(frame)?)? {
+                    Step::Send(frame) => frame.encode(self.out.fields()),
+                    Step::Up(frame, peer) => {
+                        if let Some(frame) = frame {
+                            frame.encode(self.out.fields());
                         }
                         self.state = State::Up;
                         self.events.push_back(Received::Up(peer));
@@ -380,104 +377,110 @@ impl Link {
                 }
                 Ok(())
             }
-            State::Up if frame.stream == OWN => self.take_own(decode_own(frame)?),
-            State::Up => match self.inbox.take(frame).map_err(Error::Malformed)? {
+            State::Up if frame.stream == CONNECTION_STREAM => {
+                self.on_connection_frame(decode_connection_frame(frame)?)
+            }
+            State::Up => match self.inbox.on_frame(frame).map_err(Error::Malformed)? {
                 None => Ok(()),
-                Some(arrived) => self.arrived(arrived),
+                Some(raw) => self.on_message(raw),
             },
         }
     }
 
-    fn take_own(&mut self, own: Own) -> Result<(), Error> {
-        match own {
-            Own::Hello(_) | Own::Proof(_) => return Err(Error::Malformed("a second handshake")),
-            Own::Refused(why) => return Err(handshake::refused_by(why)),
-            Own::Ping(number) => self.pong = Some(number),
-            // Hearing it is all there is to it. What a later build adds here is its own affair.
-            Own::Pong(_) | Own::Later(_) => {}
-            Own::Credit { stream, bytes } => {
-                let stream = StreamId::from_number(stream).ok_or(Error::Malformed("no such stream"))?;
-                let credit = self.outbox.credit(stream, bytes);
-                credit.map_err(|outbox::TooMuch| Error::Malformed("more credit than was used"))?;
+    fn on_connection_frame(&mut self, frame: ConnectionFrame) -> Result<(), Error> {
+        match frame {
+            ConnectionFrame::Hello(_) | ConnectionFrame::Proof(_) => {
+                return Err(Error::Malformed("handshake frame on an established connection"));
             }
-            Own::Cancel(call) => {
+            ConnectionFrame::Refused(reason) => return Err(handshake::refused_by_peer(reason)),
+            ConnectionFrame::Ping(number) => self.pending_pong = Some(number),
+            // A pong only refreshes the idle timer. Frame kinds from newer builds are ignored.
+            ConnectionFrame::Pong(_) | ConnectionFrame::Unrecognized(_) => {}
+            ConnectionFrame::Credit { stream, bytes } => {
+                let stream = StreamId::from_number(stream).ok_or(Error::Malformed("invalid stream id"))?;
+                let credit = self.outbox.credit(stream, bytes);
+                credit
+                    .map_err(|outbox::ExcessCredit| Error::Malformed("credit exceeds the bytes in flight"))?;
+            }
+            ConnectionFrame::Cancel(call) => {
                 let call = CallId(call);
-                if self.asked.close(call).is_some() {
+                if self.incoming_calls.close(call).is_some() {
                     self.events.push_back(Received::Cancelled { call });
                 }
             }
-            Own::Unknown { kind, call: 0 } => self.events.push_back(Received::NotUnderstood { kind }),
-            Own::Unknown { call, .. } => {
+            ConnectionFrame::Unsupported { kind, call: 0 } => {
+                self.events.push_back(Received::Unsupported { kind })
+            }
+            ConnectionFrame::Unsupported { call, .. } => {
                 let call = CallId(call);
-                if self.made.forget(call) {
-                    self.events.push_back(Received::Failed { call, failure: CallFailure::NotUnderstood });
+                if self.outgoing_calls.remove(call) {
+                    self.events.push_back(Received::Failed { call, failure: CallFailure::Unsupported });
                 }
             }
         }
         Ok(())
     }
 
-    fn arrived(&mut self, arrived: Arrived) -> Result<(), Error> {
-        let Arrived { kind: number, call, bytes, parcel } = arrived;
+    fn on_message(&mut self, arrived: RawMessage) -> Result<(), Error> {
+        let RawMessage { kind: number, call, bytes, permit } = arrived;
         let Some(kind) = Kind::from_number(number) else {
-            self.inbox.release(&parcel);
-            return match Shape::of(number) {
-                Some(Shape::Says | Shape::Asks) => {
-                    self.asked.not_understood(number, call).map_err(Error::Malformed)
+            self.inbox.release(&permit);
+            return match Category::of(number) {
+                Some(Category::OneWay | Category::Request) => {
+                    self.incoming_calls.record_unsupported(number, call).map_err(Error::Malformed)
                 }
-                Some(Shape::Answers) | None => Err(Error::Malformed("an answer to nothing")),
+                Some(Category::Reply) | None => Err(Error::Malformed("reply of an unknown kind")),
             };
         };
-        let message =
-            Message::decode(kind, bytes).map_err(|_| Error::Malformed("a message that does not decode"))?;
-        let event = match kind.shape() {
-            Shape::Says => Received::Said { message, parcel },
-            Shape::Asks => {
-                let call = self.asked.open(call, number, parcel.stream).map_err(Error::Malformed)?;
-                Received::Asked { call, message, parcel }
+        let message = Message::decode(kind, bytes).map_err(|_| Error::Malformed("undecodable message"))?;
+        let event = match kind.category() {
+            Category::OneWay => Received::OneWay { message, permit },
+            Category::Request => {
+                let call = self.incoming_calls.open(call, number, permit.stream).map_err(Error::Malformed)?;
+                Received::Request { call, message, permit }
             }
-            Shape::Answers => {
-                if !self.made.answered(call, number).map_err(Error::Malformed)? {
-                    self.inbox.release(&parcel);
+            Category::Reply => {
+                if !self.outgoing_calls.on_reply(call, number).map_err(Error::Malformed)? {
+                    self.inbox.release(&permit);
                     return Ok(());
                 }
-                Received::Answered { call: CallId(call), message, parcel }
+                Received::Reply { call: CallId(call), message, permit }
             }
         };
         self.events.push_back(event);
         Ok(())
     }
 
-    /// Looks at the time: calls that are overdue fail, a quiet peer is asked for a sign of life, a silent one given
-    /// up. Received bytes come first: what has arrived is not silence.
+    /// Runs timers: fails expired calls, pings an idle peer, and fails the link on the idle timeout. Process
+    /// received bytes first, so that they count as activity.
     pub fn tick(&mut self, now: Instant) -> Result<(), Error> {
-        // Whoever was not looking cannot say that the other side was silent meanwhile.
-        if now.since(self.looked) > SILENCE / 2 {
-            self.heard = self.heard.max(now);
+        // If this process was paused, the gap says nothing about the peer. Restart the idle timer.
+        if now.since(self.last_polled) > IDLE_TIMEOUT / 2 {
+            self.last_received = self.last_received.max(now);
         }
-        self.looked = now;
+        self.last_polled = now;
         match &self.state {
-            State::Broken(error) => return Err(error.clone()),
+            State::Failed(error) => return Err(error.clone()),
             State::Handshake(handshake) => {
                 let in_time = now < handshake.deadline();
-                return if in_time { Ok(()) } else { Err(self.fail(Error::Unproved)) };
+                return if in_time { Ok(()) } else { Err(self.fail(Error::HandshakeTimeout)) };
             }
             State::Up => {}
         }
-        if now.since(self.heard) >= SILENCE {
-            return Err(self.fail(Error::Silent));
+        if now.since(self.last_received) >= IDLE_TIMEOUT {
+            return Err(self.fail(Error::IdleTimeout));
         }
-        while let Some((call, since)) = self.made.overdue(now) {
+        while let Some((call, sent_at)) = self.outgoing_calls.pop_expired(now) {
             self.cancels.push_back(call);
-            self.events.push_back(Received::Failed { call, failure: CallFailure::Overdue });
-            // Neither the answer nor the sign of life that was asked for meanwhile.
-            if self.heard <= since && now.since(since) >= 2 * PING_AFTER {
-                return Err(self.fail(Error::Silent));
+            self.events.push_back(Received::Failed { call, failure: CallFailure::TimedOut });
+            // Nothing has arrived since the call was sent, not even a pong.
+            if self.last_received <= sent_at && now.since(sent_at) >= 2 * PING_AFTER {
+                return Err(self.fail(Error::IdleTimeout));
             }
         }
-        if now.since(self.heard) >= PING_AFTER && now.since(self.pinged.0) >= PING_AFTER {
-            self.pinged = (now, self.pinged.1 + 1);
-            Own::Ping(self.pinged.1).put(self.out.fields());
+        if now.since(self.last_received) >= PING_AFTER && now.since(self.last_ping.0) >= PING_AFTER {
+            self.last_ping = (now, self.last_ping.1 + 1);
+            ConnectionFrame::Ping(self.last_ping.1).encode(self.out.fields());
         }
         Ok(())
     }
@@ -487,46 +490,50 @@ impl Link {
     pub fn next_wake(&self) -> Instant {
         match &self.state {
             State::Handshake(handshake) => handshake.deadline(),
-            State::Broken(_) => self.looked,
+            State::Failed(_) => self.last_polled,
             State::Up => {
-                let ping = self.heard.max(self.pinged.0).plus(PING_AFTER);
-                self.made.next_deadline().map_or(ping, |deadline| deadline.min(ping))
+                let ping = self.last_received.max(self.last_ping.0).plus(PING_AFTER);
+                self.outgoing_calls.next_deadline().map_or(ping, |deadline| deadline.min(ping))
             }
         }
     }
 
-    /// Ends the connection from this side; the other is told why.
+    /// Fails the link and queues a refusal frame for the peer.
     pub fn refuse(&mut self, refusal: Refusal, detail: String) -> Error {
-        self.fail(Error::Refuses { refusal, detail })
+        self.fail(Error::Refused { refusal, detail })
     }
 
     fn fail(&mut self, error: Error) -> Error {
-        if let State::Broken(first) = &self.state {
+        if let State::Failed(first) = &self.state {
             return first.clone();
         }
-        let last_word = match &error {
-            Error::Refuses { refusal, .. } => Some(*refusal),
+        let final_refusal = match &error {
+            Error::Refused { refusal, .. } => Some(*refusal),
             Error::Malformed(_) => Some(Refusal::Malformed),
-            Error::RefusedBy(_) | Error::RefusedByLater(_) | Error::Unproved | Error::Silent => None,
+            Error::RefusedByPeer(_)
+            | Error::UnknownRefusal(_)
+            | Error::HandshakeTimeout
+            | Error::IdleTimeout => None,
         };
-        if let Some(refusal) = last_word {
-            Own::Refused(refusal.number()).put(self.out.fields());
+        if let Some(refusal) = final_refusal {
+            ConnectionFrame::Refused(refusal.number()).encode(self.out.fields());
         }
         self.incoming = BytesMut::new();
-        self.state = State::Broken(error.clone());
+        self.state = State::Failed(error.clone());
         error
     }
 
-    /// Gives up: every call without an answer, in the order they were made until numbers wrap.
-    pub fn abandon(&mut self) -> Vec<CallId> {
-        self.made.abandon()
+    /// Removes and returns all outgoing calls that await a reply, in id order.
+    pub fn drain_pending_calls(&mut self) -> Vec<CallId> {
+        self.outgoing_calls.drain()
     }
 }
 
-fn decode_own(frame: Frame) -> Result<Own, Error> {
-    Own::decode(frame.kind, frame.body).map_err(|_| Error::Malformed("a frame of the connection"))
+fn decode_connection_frame(frame: Frame) -> Result<ConnectionFrame, Error> {
+    ConnectionFrame::decode(frame.kind, frame.body)
+        .map_err(|_| Error::Malformed("undecodable connection frame"))
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#[allow(clippy::unwrap_used)]
 mod tests;

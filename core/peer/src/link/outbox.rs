@@ -1,9 +1,10 @@
-//! What waits to be sent, and which of it goes next.
+//! Send queues and stream scheduling.
 //!
-//! Messages are cut into frames only when there is room for them, so that what is urgent passes what is large.
-//! Control goes first; the other streams take turns, a frame each. A stream begins a message only while less than
-//! its window is on its way, counted in whole messages: what was begun is always finished, so a message larger than
-//! the window cannot get stuck.
+//! Messages are split into frames only when the output buffer has space, so urgent messages can overtake
+//! large ones. Control streams go first, and the others are served round-robin, one frame each.
+//!
+//! A stream starts a message only while its in-flight bytes are below the window. A started message is always
+//! finished, so a message larger than the window cannot get stuck.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -11,21 +12,21 @@ use std::ops::Bound;
 use bytes::{Buf, BufMut};
 use types::limits;
 
-use super::frame::{self, HEAD_BYTES, MESSAGE_HEAD_BYTES, MORE};
+use super::frame::{self, CONTINUATION, HEADER_BYTES, MESSAGE_HEADER_BYTES};
 use crate::rope::Rope;
 use crate::stream::{Class, StreamId};
 
-/// What a message costs of a window beside its bytes, so that many small ones are bounded too.
-const MESSAGE_COST: u64 = 64;
+/// Fixed window cost per message, which bounds the number of small messages in flight.
+const MESSAGE_OVERHEAD: u64 = 64;
 
-/// What a message of so many bytes costs of its stream's window.
-pub(super) fn cost(bytes: usize) -> u64 {
-    bytes as u64 + MESSAGE_COST
+/// The window space that a message of `bytes` bytes occupies.
+pub(super) fn window_cost(bytes: usize) -> u64 {
+    bytes as u64 + MESSAGE_OVERHEAD
 }
 
-/// A message that was encoded.
+/// An encoded message waiting to be framed.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedMessage {
     kind: u16,
     call: u32,
     bytes: Rope,
@@ -33,111 +34,116 @@ struct Waiting {
 
 #[derive(Debug, Default)]
 struct Queue {
-    waiting: VecDeque<Waiting>,
-    /// What is left of the message that was begun.
-    begun: Option<Rope>,
-    /// Cost of what was begun and not released by the peer.
-    on_its_way: u64,
+    messages: VecDeque<QueuedMessage>,
+    /// The unsent remainder of the message in progress.
+    partial: Option<Rope>,
+    /// Window cost of started messages that the peer has not credited yet.
+    in_flight: u64,
 }
 
 impl Queue {
     fn is_ready(&self, class: Class) -> bool {
-        self.begun.is_some() || (!self.waiting.is_empty() && self.on_its_way < class.window())
+        self.partial.is_some() || (!self.messages.is_empty() && self.in_flight < class.window())
     }
 }
 
-/// All streams of one direction.
+/// All outgoing streams.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queues: BTreeMap<StreamId, Queue>,
     bytes: usize,
-    /// Whose turn it was last: of control, of the others.
-    last: (Option<StreamId>, Option<StreamId>),
+    /// Round-robin positions: the last control stream and the last other stream served.
+    last_served: (Option<StreamId>, Option<StreamId>),
 }
 
-/// The peer returned more than it was given.
+/// The peer returned more credit than was in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TooMuch;
+pub(super) struct ExcessCredit;
 
 impl Outbox {
-    /// Bytes that wait, with what they cost to keep.
+    /// Queued bytes, including per-message overhead.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Puts a message behind those of its stream; `false` when there is no room.
+    /// Queues a message on its stream. Returns `false` if the outbox is full.
     pub(super) fn push(&mut self, stream: StreamId, kind: u16, call: u32, bytes: Rope) -> bool {
-        let size = bytes.remaining() + MESSAGE_COST as usize;
+        let size = bytes.remaining() + MESSAGE_OVERHEAD as usize;
         if self.bytes + size > limits::PEER_QUEUE_BYTES_MAX {
             return false;
         }
         self.bytes += size;
-        self.queues.entry(stream).or_default().waiting.push_back(Waiting { kind, call, bytes });
+        self.queues.entry(stream).or_default().messages.push_back(QueuedMessage { kind, call, bytes });
         true
     }
 
-    /// The peer is done with messages of such a cost.
-    pub(super) fn credit(&mut self, stream: StreamId, bytes: u64) -> Result<(), TooMuch> {
-        let queue = self.queues.get_mut(&stream).ok_or(TooMuch)?;
-        queue.on_its_way = queue.on_its_way.checked_sub(bytes).ok_or(TooMuch)?;
+    /// Applies flow-control credit from the peer.
+    pub(super) fn credit(&mut self, stream: StreamId, bytes: u64) -> Result<(), ExcessCredit> {
+        let queue = self.queues.get_mut(&stream).ok_or(ExcessCredit)?;
+        queue.in_flight = queue.in_flight.checked_sub(bytes).ok_or(ExcessCredit)?;
         Ok(())
     }
 
-    /// Puts frames into `out` until it holds enough or nothing may be sent.
+    /// Appends frames until `out` reaches `PEER_OUT_BYTES` or no stream is ready.
     pub(super) fn fill(&mut self, out: &mut Rope) {
         while out.remaining() < limits::PEER_OUT_BYTES {
-            let Some(stream) = self.next() else { return };
+            let Some(stream) = self.next_stream() else { return };
             self.put_frame(stream, out);
         }
     }
 
-    fn next(&mut self) -> Option<StreamId> {
-        let first_other = StreamId::of(Class::Request, 0);
-        if let Some(stream) = self.turn(self.last.0, |stream| stream < first_other) {
-            self.last.0 = Some(stream);
+    fn next_stream(&mut self) -> Option<StreamId> {
+        let first_non_control = StreamId::for_key(Class::Request, 0);
+        if let Some(stream) = self.round_robin(self.last_served.0, |stream| stream < first_non_control) {
+            self.last_served.0 = Some(stream);
             return Some(stream);
         }
-        let stream = self.turn(self.last.1, |stream| stream >= first_other)?;
-        self.last.1 = Some(stream);
+        let stream = self.round_robin(self.last_served.1, |stream| stream >= first_non_control)?;
+        self.last_served.1 = Some(stream);
         Some(stream)
     }
 
-    /// The first stream that is ready after the last one, around.
-    fn turn(&self, last: Option<StreamId>, among: impl Fn(StreamId) -> bool) -> Option<StreamId> {
+    /// The first ready candidate after `last`, wrapping around.
+    fn round_robin(
+        &self,
+        last: Option<StreamId>,
+        is_candidate: impl Fn(StreamId) -> bool,
+    ) -> Option<StreamId> {
         let after = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let around = self.queues.range((after, Bound::Unbounded)).chain(&self.queues);
-        let mut ready = around.filter(|(stream, queue)| among(**stream) && queue.is_ready(stream.class()));
+        let rotation = self.queues.range((after, Bound::Unbounded)).chain(&self.queues);
+        let mut ready =
+            rotation.filter(|(stream, queue)| is_candidate(**stream) && queue.is_ready(stream.class()));
         ready.next().map(|(stream, _)| *stream)
     }
 
     fn put_frame(&mut self, stream: StreamId, out: &mut Rope) {
-        let queue = self.queues.get_mut(&stream).expect("only known streams have a turn");
-        let (mut rest, room, kind) = match queue.begun.take() {
-            Some(rest) => (rest, limits::PEER_CHUNK_BYTES, MORE),
+        let queue = self.queues.get_mut(&stream).expect("a scheduled stream has a queue");
+        let (mut rest, capacity, kind) = match queue.partial.take() {
+            Some(rest) => (rest, limits::PEER_CHUNK_BYTES, CONTINUATION),
             None => {
-                let waiting = queue.waiting.pop_front().expect("a stream without a message is not ready");
-                let total = waiting.bytes.remaining();
-                queue.on_its_way += cost(total);
-                self.bytes -= MESSAGE_COST as usize;
-                let room = limits::PEER_CHUNK_BYTES - MESSAGE_HEAD_BYTES;
-                let length = MESSAGE_HEAD_BYTES + total.min(room);
-                frame::put_head(out.fields(), length, stream.number(), waiting.kind);
+                let message = queue.messages.pop_front().expect("a ready stream has a message");
+                let total = message.bytes.remaining();
+                queue.in_flight += window_cost(total);
+                self.bytes -= MESSAGE_OVERHEAD as usize;
+                let capacity = limits::PEER_CHUNK_BYTES - MESSAGE_HEADER_BYTES;
+                let length = MESSAGE_HEADER_BYTES + total.min(capacity);
+                frame::put_header(out.fields(), length, stream.number(), message.kind);
                 out.fields().put_u32(u32::try_from(total).expect("messages are far below 4 GiB"));
-                out.fields().put_u32(waiting.call);
-                (waiting.bytes, room, waiting.kind)
+                out.fields().put_u32(message.call);
+                (message.bytes, capacity, message.kind)
             }
         };
-        let now = rest.remaining().min(room);
-        if kind == MORE {
-            frame::put_head(out.fields(), now, stream.number(), MORE);
+        let chunk_len = rest.remaining().min(capacity);
+        if kind == CONTINUATION {
+            frame::put_header(out.fields(), chunk_len, stream.number(), CONTINUATION);
         }
-        rest.move_to(out, now);
-        self.bytes -= now;
-        queue.begun = (!rest.is_empty()).then_some(rest);
+        rest.move_to(out, chunk_len);
+        self.bytes -= chunk_len;
+        queue.partial = (!rest.is_empty()).then_some(rest);
     }
 }
 
-const _: () = assert!(limits::PEER_CHUNK_BYTES > HEAD_BYTES + MESSAGE_HEAD_BYTES);
+const _: () = assert!(limits::PEER_CHUNK_BYTES > HEADER_BYTES + MESSAGE_HEADER_BYTES);
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -148,15 +154,15 @@ mod tests {
 
     fn rope(bytes: usize) -> Rope {
         let mut rope = Rope::new();
-        rope.link(Bytes::from(vec![1; bytes]));
+        rope.push_shared(Bytes::from(vec![1; bytes]));
         rope
     }
 
     fn stream(class: Class, lane: u64) -> StreamId {
-        StreamId::of(class, lane)
+        StreamId::for_key(class, lane)
     }
 
-    /// Streams of the frames there are, in order.
+    /// Fills one output buffer and returns the stream of each frame.
     fn order(outbox: &mut Outbox) -> Vec<StreamId> {
         let mut out = Rope::new();
         outbox.fill(&mut out);
@@ -170,12 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn control_passes_a_large_message_and_the_others_take_turns() {
+    fn control_goes_first_and_other_streams_round_robin() {
         let mut outbox = Outbox::default();
         let [heartbeat, request, bulk] =
             [Class::Control, Class::Request, Class::Bulk].map(|class| stream(class, 0));
         assert!(outbox.push(bulk, 0x1002, 0, rope(500_000)));
-        assert_eq!(order(&mut outbox), [bulk, bulk], "no more than there is room for");
+        assert_eq!(order(&mut outbox), [bulk, bulk], "framing stops when the output buffer is full");
         assert!(outbox.push(request, 0x2001, 1, rope(200_000)));
         assert!(outbox.push(heartbeat, 0x1001, 0, rope(100)));
         assert_eq!(order(&mut outbox), [heartbeat, request, bulk]);
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_stops_a_stream_and_credit_lets_it_go_on() {
+    fn full_window_blocks_a_stream_until_credited() {
         let mut outbox = Outbox::default();
         let bulk = stream(Class::Bulk, 3);
         for _ in 0..3 {
@@ -191,23 +197,23 @@ mod tests {
         }
         let mut frames = 0;
         loop {
-            let some = order(&mut outbox).len();
-            frames += some;
-            if some == 0 {
+            let emitted = order(&mut outbox).len();
+            frames += emitted;
+            if emitted == 0 {
                 break;
             }
         }
-        // A second was begun because the first left room.
+        // The second message started because the first did not quite fill the window.
         assert_eq!(frames, 2 * 16);
-        let message = cost(limits::PEER_BULK_MESSAGE_BYTES_MAX - 1000);
-        assert_eq!(outbox.credit(bulk, 2 * message + 1), Err(TooMuch));
-        assert_eq!(outbox.credit(stream(Class::Bulk, 4), 1), Err(TooMuch));
+        let message = window_cost(limits::PEER_BULK_MESSAGE_BYTES_MAX - 1000);
+        assert_eq!(outbox.credit(bulk, 2 * message + 1), Err(ExcessCredit));
+        assert_eq!(outbox.credit(stream(Class::Bulk, 4), 1), Err(ExcessCredit));
         outbox.credit(bulk, message).unwrap();
         assert_eq!(order(&mut outbox), [bulk, bulk]);
     }
 
     #[test]
-    fn a_full_queue_takes_no_more_and_counts_down_to_nothing() {
+    fn full_queue_rejects_messages_and_drains_to_zero() {
         let mut outbox = Outbox::default();
         let control = stream(Class::Control, 0);
         let mut count = 0;
@@ -219,8 +225,8 @@ mod tests {
             if order(&mut outbox).is_empty() {
                 break;
             }
-            let way = outbox.queues[&control].on_its_way;
-            outbox.credit(control, way).unwrap();
+            let in_flight = outbox.queues[&control].in_flight;
+            outbox.credit(control, in_flight).unwrap();
         }
         assert_eq!(outbox.bytes(), 0);
     }

@@ -1,21 +1,22 @@
-//! A message's bytes.
+//! Encoding and decoding of peer messages.
 //!
 //! ```text
 //! raft             = list<vnode:u64 message:blob>                 at least one
-//! raft_part        = vnode:u64 message:blob
+//! raft_bulk        = vnode:u64 message:blob
 //! attributes       = control_plane:opt<u128> incarnation:u64 name:blob address:blob
 //!                    list<key:blob value:blob> list<capability:blob> ring_version:u64 list<vnode:u64 term:u64>
 //! forward          = session:u64 user:blob revision:u64 body:blob
-//! follow           = vnode:u64 from:u64 part:opt<index:u64 arrived:u64> wait_ms:u32
+//! observe          = vnode:u64 from:u64 snapshot_progress:opt<index:u64 received:u64> wait_ms:u32
 //! propose          = vnode:u64 fence:opt<u64> command:blob
 //! read_index       = vnode:u64
-//! forward_reply    = 0 answer:blob | 1 hint:opt<u128> | 2
-//! follow_reply     = 0 list<term:u64 blob> | 1 index:u64 total:u64 offset:u64 bytes:blob | 2 hint:opt<u128> | 3
+//! forward_reply    = 0 response:blob | 1 hint:opt<u128> | 2
+//! observe_reply    = 0 list<term:u64 blob> | 1 index:u64 total:u64 offset:u64 bytes:blob | 2 hint:opt<u128> | 3
 //! propose_reply    = 0 index:u64 reply:blob | 1 hint:opt<u128> | 2 | 3 refusal:u8
 //! read_index_reply = 0 index:u64 | 1 hint:opt<u128> | 2
 //! ```
 //!
-//! The rest is in `copy`, `part`, `attend` and `load`. Maps and sets are in order and without repetition, so that a value has one encoding.
+//! The other layouts are in the modules `replica`, `primary`, `group` and `load`. Maps and sets are sorted
+//! and free of duplicates, so each value has one canonical encoding.
 
 use std::collections::BTreeMap;
 
@@ -24,24 +25,24 @@ use types::codec::{Error, Reader, Writer};
 use types::{ControlPlaneId, FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId, limits};
 
 use super::{
-    Attributes, Follow, FollowReply, Forward, ForwardReply, Kind, Message, OfGroup, Propose, ProposeRefusal,
-    ProposeReply, ReadIndexReply, attend, copy, load, part,
+    Attributes, Forward, ForwardReply, Kind, Message, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply, group, load, primary, replica,
 };
 use crate::hello::{opt_u128, put_opt_u128, text};
 use crate::rope::Rope;
 
-/// Indexes are below this, so that counting them up cannot overflow.
+/// Exclusive upper bound on Raft indexes, so that arithmetic on them cannot overflow.
 const INDEX_END: u64 = 1 << 62;
 
 impl Message {
-    /// Its bytes, without its kind. Opaque slices are linked in, not copied.
+    /// Encodes the message body, without its kind. Opaque slices are shared, not copied.
     pub fn encode(&self, out: &mut Rope) {
         match self {
             Self::Raft(batch) => {
                 out.fields().put_count(batch.len());
                 batch.iter().for_each(|message| message.encode(out));
             }
-            Self::RaftPart(message) => message.encode(out),
+            Self::RaftBulk(message) => message.encode(out),
             Self::Attributes(attributes) => attributes.encode(out.fields()),
             Self::Forward(Forward { session, user, revision, body }) => {
                 out.fields().put_u64(*session);
@@ -49,14 +50,14 @@ impl Message {
                 out.fields().put_u64(*revision);
                 put_slice(out, body);
             }
-            Self::Follow(Follow { vnode, from, part, wait_ms }) => {
+            Self::Observe(Observe { vnode, from, snapshot_progress, wait_ms }) => {
                 let fields = out.fields();
                 fields.put_u64(vnode.0);
                 fields.put_u64(from.0);
-                fields.put_bool(part.is_some());
-                if let Some((index, arrived)) = part {
+                fields.put_bool(snapshot_progress.is_some());
+                if let Some((index, received)) = snapshot_progress {
                     fields.put_u64(index.0);
-                    fields.put_u64(*arrived);
+                    fields.put_u64(*received);
                 }
                 fields.put_u32(*wait_ms);
             }
@@ -70,19 +71,19 @@ impl Message {
             }
             Self::ReadIndex { vnode } => out.fields().put_u64(vnode.0),
             Self::ForwardReply(reply) => encode_forward_reply(reply, out),
-            Self::FollowReply(reply) => encode_follow_reply(reply, out),
+            Self::ObserveReply(reply) => encode_observe_reply(reply, out),
             Self::ProposeReply(reply) => encode_propose_reply(reply, out),
             Self::ReadIndexReply(reply) => encode_read_index_reply(reply, out.fields()),
-            Self::Copy(of) => of.encode(out),
-            Self::CopyReply(reply) => reply.encode(out),
+            Self::Replica(request) => request.encode(out),
+            Self::ReplicaReply(reply) => reply.encode(out),
             Self::Append(append) => append.encode(out),
             Self::AppendReply(reply) => reply.encode(out),
-            Self::Watch(watch) => watch.encode(out),
-            Self::WatchReply(reply) => reply.encode(out),
-            Self::Assigned(assigned) => assigned.encode(out.fields()),
-            Self::Attend(members) => attend::encode_attend(members, out.fields()),
-            Self::AttendReply(standings) => attend::encode_standings(standings, out.fields()),
-            Self::CommitAs(commit) => commit.encode(out),
+            Self::Watermark(request) => request.encode(out),
+            Self::WatermarkReply(reply) => reply.encode(out),
+            Self::AssignmentChanged(change) => change.encode(out.fields()),
+            Self::MemberHeartbeats(heartbeats) => group::encode_heartbeats(heartbeats, out.fields()),
+            Self::MemberHeartbeatReply(statuses) => group::encode_statuses(statuses, out.fields()),
+            Self::MemberCommit(commit) => commit.encode(out),
             Self::CommitReply(reply) => reply.encode(out.fields()),
             Self::Members(key) => key.encode(out.fields()),
             Self::MembersReply(reply) => reply.encode(out.fields()),
@@ -90,7 +91,7 @@ impl Message {
         }
     }
 
-    /// Reads a message of a kind, which takes all of `bytes`.
+    /// Decodes a message body of `kind` and rejects trailing bytes.
     pub fn decode(kind: Kind, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let message = Self::read(kind, &mut reader)?;
@@ -101,7 +102,7 @@ impl Message {
     fn read(kind: Kind, reader: &mut Reader) -> Result<Self, Error> {
         Ok(match kind {
             Kind::Raft => Self::Raft(raft_batch(reader)?),
-            Kind::RaftPart => Self::RaftPart(OfGroup::read(reader)?),
+            Kind::RaftBulk => Self::RaftBulk(RaftGroupMessage::read(reader)?),
             Kind::Attributes => Self::Attributes(Attributes::read(reader)?),
             Kind::Forward => {
                 let (session, user, revision) = (reader.u64()?, reader.blob()?, reader.u64()?);
@@ -110,20 +111,20 @@ impl Message {
                 }
                 Self::Forward(Forward { session, user, revision, body: reader.blob()? })
             }
-            Kind::Follow => Self::Follow(follow(reader)?),
+            Kind::Observe => Self::Observe(read_observe(reader)?),
             Kind::Propose => Self::Propose(propose(reader)?),
             Kind::ReadIndex => Self::ReadIndex { vnode: VnodeId(reader.u64()?) },
             Kind::ForwardReply => Self::ForwardReply(match reader.u8()? {
-                0 => ForwardReply::Answer(reader.blob()?),
+                0 => ForwardReply::Response(reader.blob()?),
                 1 => ForwardReply::NotServed { hint: node(reader)? },
                 2 => ForwardReply::Overloaded,
                 _ => return Err(Error::Invalid("an outcome")),
             }),
-            Kind::FollowReply => Self::FollowReply(match reader.u8()? {
-                0 => FollowReply::Entries(entries(reader)?),
-                1 => part(reader)?,
-                2 => FollowReply::NotHere { hint: node(reader)? },
-                3 => FollowReply::Overloaded,
+            Kind::ObserveReply => Self::ObserveReply(match reader.u8()? {
+                0 => ObserveReply::Entries(entries(reader)?),
+                1 => read_snapshot_chunk(reader)?,
+                2 => ObserveReply::NotHosted { hint: node(reader)? },
+                3 => ObserveReply::Overloaded,
                 _ => return Err(Error::Invalid("an outcome")),
             }),
             Kind::ProposeReply => Self::ProposeReply(match reader.u8()? {
@@ -139,25 +140,25 @@ impl Message {
                 2 => ReadIndexReply::Overloaded,
                 _ => return Err(Error::Invalid("an outcome")),
             }),
-            Kind::Copy => Self::Copy(copy::OfCopy::read(reader)?),
-            Kind::CopyReply => Self::CopyReply(copy::Reply::read(reader)?),
-            Kind::Append => Self::Append(part::Append::read(reader)?),
-            Kind::AppendReply => Self::AppendReply(part::AppendReply::read(reader)?),
-            Kind::Watch => Self::Watch(part::Watch::read(reader)?),
-            Kind::WatchReply => Self::WatchReply(part::WatchReply::read(reader)?),
-            Kind::Assigned => Self::Assigned(attend::Assigned::read(reader)?),
-            Kind::Attend => Self::Attend(attend::read_attend(reader)?),
-            Kind::AttendReply => Self::AttendReply(attend::read_standings(reader)?),
-            Kind::CommitAs => Self::CommitAs(attend::CommitAs::read(reader)?),
-            Kind::CommitReply => Self::CommitReply(attend::CommitReply::read(reader)?),
-            Kind::Members => Self::Members(attend::Key::read(reader)?),
-            Kind::MembersReply => Self::MembersReply(attend::MembersReply::read(reader)?),
+            Kind::Replica => Self::Replica(replica::ReplicaRequest::read(reader)?),
+            Kind::ReplicaReply => Self::ReplicaReply(replica::Reply::read(reader)?),
+            Kind::Append => Self::Append(primary::Append::read(reader)?),
+            Kind::AppendReply => Self::AppendReply(primary::AppendReply::read(reader)?),
+            Kind::Watermark => Self::Watermark(primary::WatermarkRequest::read(reader)?),
+            Kind::WatermarkReply => Self::WatermarkReply(primary::WatermarkReply::read(reader)?),
+            Kind::AssignmentChanged => Self::AssignmentChanged(group::AssignmentChanged::read(reader)?),
+            Kind::MemberHeartbeats => Self::MemberHeartbeats(group::read_heartbeats(reader)?),
+            Kind::MemberHeartbeatReply => Self::MemberHeartbeatReply(group::read_statuses(reader)?),
+            Kind::MemberCommit => Self::MemberCommit(group::MemberCommit::read(reader)?),
+            Kind::CommitReply => Self::CommitReply(group::CommitReply::read(reader)?),
+            Kind::Members => Self::Members(group::GroupKey::read(reader)?),
+            Kind::MembersReply => Self::MembersReply(group::MembersReply::read(reader)?),
             Kind::Loads => Self::Loads(load::loads(reader)?),
         })
     }
 }
 
-impl OfGroup {
+impl RaftGroupMessage {
     fn encode(&self, out: &mut Rope) {
         out.fields().put_u64(self.vnode.0);
         put_slice(out, &self.message);
@@ -170,12 +171,12 @@ impl OfGroup {
     }
 }
 
-fn raft_batch(reader: &mut Reader) -> Result<Vec<OfGroup>, Error> {
-    let count = counted(reader, 8 + 4, limits::PEER_BATCH_MESSAGES_MAX)?;
+fn raft_batch(reader: &mut Reader) -> Result<Vec<RaftGroupMessage>, Error> {
+    let count = bounded_count(reader, 8 + 4, limits::PEER_BATCH_MESSAGES_MAX)?;
     if count == 0 {
-        return Err(Error::Invalid("a batch of nothing"));
+        return Err(Error::Invalid("an empty batch"));
     }
-    (0..count).map(|_| OfGroup::read(reader)).collect()
+    (0..count).map(|_| RaftGroupMessage::read(reader)).collect()
 }
 
 impl Attributes {
@@ -194,8 +195,8 @@ impl Attributes {
             bytes.put_blob(capability);
         }
         bytes.put_u64(self.ring_version);
-        bytes.put_count(self.leads.len());
-        for (vnode, term) in &self.leads {
+        bytes.put_count(self.led_vnodes.len());
+        for (vnode, term) in &self.led_vnodes {
             bytes.put_u64(vnode.0);
             bytes.put_u64(term.0);
         }
@@ -207,46 +208,55 @@ impl Attributes {
         let name = text(reader, limits::NODE_NAME_BYTES_MAX)?;
         let address = text(reader, limits::NODE_ADDRESS_BYTES_MAX)?;
         let mut attributes = BTreeMap::new();
-        for _ in 0..counted(reader, 4 + 4, limits::NODE_ATTRIBUTES_MAX)? {
-            let key = short(reader, limits::POLICY_NAME_BYTES_MAX)?;
-            let value = short(reader, limits::NODE_ATTRIBUTE_BYTES_MAX)?;
-            append(&mut attributes, key, value)?;
+        for _ in 0..bounded_count(reader, 4 + 4, limits::NODE_ATTRIBUTES_MAX)? {
+            let key = owned_blob(reader, limits::POLICY_NAME_BYTES_MAX)?;
+            let value = owned_blob(reader, limits::NODE_ATTRIBUTE_BYTES_MAX)?;
+            insert_ascending(&mut attributes, key, value)?;
         }
         let mut capabilities: Vec<Bytes> = Vec::new();
-        for _ in 0..counted(reader, 4, limits::NODE_ATTRIBUTES_MAX)? {
-            let capability = short(reader, limits::POLICY_NAME_BYTES_MAX)?;
+        for _ in 0..bounded_count(reader, 4, limits::NODE_ATTRIBUTES_MAX)? {
+            let capability = owned_blob(reader, limits::POLICY_NAME_BYTES_MAX)?;
             if capabilities.last().is_some_and(|last| *last >= capability) {
-                return Err(Error::Invalid("an order"));
+                return Err(Error::Invalid("the sort order"));
             }
             capabilities.push(capability);
         }
         let ring_version = reader.u64()?;
-        let mut leads = BTreeMap::new();
-        for _ in 0..counted(reader, 8 + 8, limits::NODE_LEADS_MAX)? {
-            append(&mut leads, VnodeId(reader.u64()?), Term(reader.u64()?))?;
+        let mut led_vnodes = BTreeMap::new();
+        for _ in 0..bounded_count(reader, 8 + 8, limits::NODE_LED_VNODES_MAX)? {
+            insert_ascending(&mut led_vnodes, VnodeId(reader.u64()?), Term(reader.u64()?))?;
         }
-        Ok(Self { control_plane, incarnation, name, address, attributes, capabilities, ring_version, leads })
+        Ok(Self {
+            control_plane,
+            incarnation,
+            name,
+            address,
+            attributes,
+            capabilities,
+            ring_version,
+            led_vnodes,
+        })
     }
 }
 
-fn follow(reader: &mut Reader) -> Result<Follow, Error> {
+fn read_observe(reader: &mut Reader) -> Result<Observe, Error> {
     let (vnode, from) = (VnodeId(reader.u64()?), index(reader)?);
-    let part = if reader.bool()? { Some((index(reader)?, reader.u64()?)) } else { None };
-    Ok(Follow { vnode, from, part, wait_ms: reader.u32()? })
+    let snapshot_progress = if reader.bool()? { Some((index(reader)?, reader.u64()?)) } else { None };
+    Ok(Observe { vnode, from, snapshot_progress, wait_ms: reader.u32()? })
 }
 
-fn part(reader: &mut Reader) -> Result<FollowReply, Error> {
+fn read_snapshot_chunk(reader: &mut Reader) -> Result<ObserveReply, Error> {
     let index = index(reader)?;
     let (total, offset, bytes) = (reader.u64()?, reader.u64()?, reader.blob()?);
     let fits = offset.checked_add(bytes.len() as u64).is_some_and(|end| end <= total);
     if total > limits::RAFT_SNAPSHOT_BYTES_MAX as u64 || !fits {
-        return Err(Error::Invalid("a part of a snapshot"));
+        return Err(Error::Invalid("a snapshot chunk"));
     }
-    Ok(FollowReply::Part { index, total, offset, bytes })
+    Ok(ObserveReply::SnapshotChunk { index, total, offset, bytes })
 }
 
 fn entries(reader: &mut Reader) -> Result<Vec<(Term, Bytes)>, Error> {
-    let count = counted(reader, 8 + 4, limits::PEER_BATCH_MESSAGES_MAX)?;
+    let count = bounded_count(reader, 8 + 4, limits::PEER_BATCH_MESSAGES_MAX)?;
     (0..count).map(|_| Ok((Term(reader.u64()?), reader.blob()?))).collect()
 }
 
@@ -262,7 +272,7 @@ fn propose(reader: &mut Reader) -> Result<Propose, Error> {
 
 fn encode_forward_reply(reply: &ForwardReply, out: &mut Rope) {
     match reply {
-        ForwardReply::Answer(body) => {
+        ForwardReply::Response(body) => {
             out.fields().put_u8(0);
             put_slice(out, body);
         }
@@ -271,9 +281,9 @@ fn encode_forward_reply(reply: &ForwardReply, out: &mut Rope) {
     }
 }
 
-fn encode_follow_reply(reply: &FollowReply, out: &mut Rope) {
+fn encode_observe_reply(reply: &ObserveReply, out: &mut Rope) {
     match reply {
-        FollowReply::Entries(entries) => {
+        ObserveReply::Entries(entries) => {
             out.fields().put_u8(0);
             out.fields().put_count(entries.len());
             for (term, entry) in entries {
@@ -281,7 +291,7 @@ fn encode_follow_reply(reply: &FollowReply, out: &mut Rope) {
                 put_slice(out, entry);
             }
         }
-        FollowReply::Part { index, total, offset, bytes } => {
+        ObserveReply::SnapshotChunk { index, total, offset, bytes } => {
             let fields = out.fields();
             fields.put_u8(1);
             fields.put_u64(index.0);
@@ -289,8 +299,8 @@ fn encode_follow_reply(reply: &FollowReply, out: &mut Rope) {
             fields.put_u64(*offset);
             put_slice(out, bytes);
         }
-        FollowReply::NotHere { hint } => put_hint(out.fields(), 2, *hint),
-        FollowReply::Overloaded => out.fields().put_u8(3),
+        ObserveReply::NotHosted { hint } => put_hint(out.fields(), 2, *hint),
+        ObserveReply::Overloaded => out.fields().put_u8(3),
     }
 }
 
@@ -338,7 +348,7 @@ fn encode_read_index_reply(reply: &ReadIndexReply, bytes: &mut BytesMut) {
 
 fn put_slice(out: &mut Rope, slice: &Bytes) {
     out.fields().put_count(slice.len());
-    out.link(slice.clone());
+    out.push_shared(slice.clone());
 }
 
 fn put_hint(bytes: &mut BytesMut, tag: u8, hint: Option<NodeId>) {
@@ -355,8 +365,8 @@ pub(super) fn index(reader: &mut Reader) -> Result<RaftIndex, Error> {
     if value < INDEX_END { Ok(RaftIndex(value)) } else { Err(Error::Invalid("an index")) }
 }
 
-/// A copy, because it is kept for long and must not keep the buffer it came in.
-fn short(reader: &mut Reader, bytes_max: usize) -> Result<Bytes, Error> {
+/// Reads a length-limited blob and copies it, so that a long-lived value does not pin the receive buffer.
+fn owned_blob(reader: &mut Reader, bytes_max: usize) -> Result<Bytes, Error> {
     let bytes = reader.blob()?;
     if bytes.len() > bytes_max {
         return Err(Error::Invalid("the length of a name"));
@@ -364,14 +374,14 @@ fn short(reader: &mut Reader, bytes_max: usize) -> Result<Bytes, Error> {
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-fn counted(reader: &mut Reader, item_bytes_min: usize, count_max: usize) -> Result<usize, Error> {
+fn bounded_count(reader: &mut Reader, item_bytes_min: usize, count_max: usize) -> Result<usize, Error> {
     let count = reader.count(item_bytes_min)?;
     if count > count_max { Err(Error::Invalid("a count")) } else { Ok(count) }
 }
 
-fn append<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) -> Result<(), Error> {
+fn insert_ascending<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) -> Result<(), Error> {
     if map.last_key_value().is_some_and(|(last, _)| *last >= key) {
-        return Err(Error::Invalid("an order"));
+        return Err(Error::Invalid("the sort order"));
     }
     map.insert(key, value);
     Ok(())

@@ -1,204 +1,173 @@
-//! The number of each kind of message, and what shape it has.
+//! Wire numbers of message kinds.
 //!
 //! ```text
-//! kind = shape:4 bits number:12 bits         shape 1 = says something, 2 = asks, 3 = answers the ask of that number
+//! kind = category:4 bits number:12 bits      category 1 = one-way, 2 = request, 3 = reply to that request number
 //! ```
 //!
-//! So a message of a later build is told apart as well: what asks is answered that it is not understood, what says
-//! is dropped. A number is never reused.
+//! The category lets a node handle kinds from a newer build: it fails an unknown request as unsupported and
+//! drops an unknown one-way message. Numbers are never reused.
 
 use super::Message;
 
-const SAYS: u16 = 0x1000;
-const ASKS: u16 = 0x2000;
-const ANSWERS: u16 = 0x3000;
-const SHAPE: u16 = 0xf000;
+const ONE_WAY: u16 = 0x1000;
+const REQUEST: u16 = 0x2000;
+const REPLY: u16 = 0x3000;
+const CATEGORY_MASK: u16 = 0xf000;
 
-/// Whether a message wants an answer, or is one.
+/// A message's role in an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    /// Neither.
-    Says,
-    /// It wants one.
-    Asks,
-    /// It is one.
-    Answers,
+pub enum Category {
+    OneWay,
+    Request,
+    Reply,
 }
 
-/// Kinds of messages.
+/// The kind of a [`Message`], with one variant per message variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// [`Message::Raft`]
     Raft,
-    /// [`Message::RaftPart`]
-    RaftPart,
-    /// [`Message::Attributes`]
+    RaftBulk,
     Attributes,
-    /// [`Message::Forward`]
     Forward,
-    /// [`Message::Follow`]
-    Follow,
-    /// [`Message::Propose`]
+    Observe,
     Propose,
-    /// [`Message::ReadIndex`]
     ReadIndex,
-    /// [`Message::ForwardReply`]
     ForwardReply,
-    /// [`Message::FollowReply`]
-    FollowReply,
-    /// [`Message::ProposeReply`]
+    ObserveReply,
     ProposeReply,
-    /// [`Message::ReadIndexReply`]
     ReadIndexReply,
-    /// [`Message::Copy`]
-    Copy,
-    /// [`Message::CopyReply`]
-    CopyReply,
-    /// [`Message::Append`]
+    Replica,
+    ReplicaReply,
     Append,
-    /// [`Message::AppendReply`]
     AppendReply,
-    /// [`Message::Watch`]
-    Watch,
-    /// [`Message::WatchReply`]
-    WatchReply,
-    /// [`Message::Assigned`]
-    Assigned,
-    /// [`Message::Attend`]
-    Attend,
-    /// [`Message::AttendReply`]
-    AttendReply,
-    /// [`Message::CommitAs`]
-    CommitAs,
-    /// [`Message::CommitReply`]
+    Watermark,
+    WatermarkReply,
+    AssignmentChanged,
+    MemberHeartbeats,
+    MemberHeartbeatReply,
+    MemberCommit,
     CommitReply,
-    /// [`Message::Members`]
     Members,
-    /// [`Message::MembersReply`]
     MembersReply,
-    /// [`Message::Loads`]
     Loads,
 }
 
 impl Kind {
-    /// All of them, by number.
     pub const ALL: [Self; 25] = [
         Self::Raft,
-        Self::RaftPart,
+        Self::RaftBulk,
         Self::Attributes,
         Self::Forward,
-        Self::Follow,
+        Self::Observe,
         Self::Propose,
         Self::ReadIndex,
         Self::ForwardReply,
-        Self::FollowReply,
+        Self::ObserveReply,
         Self::ProposeReply,
         Self::ReadIndexReply,
-        Self::Copy,
-        Self::CopyReply,
+        Self::Replica,
+        Self::ReplicaReply,
         Self::Append,
         Self::AppendReply,
-        Self::Watch,
-        Self::WatchReply,
-        Self::Assigned,
-        Self::Attend,
-        Self::AttendReply,
-        Self::CommitAs,
+        Self::Watermark,
+        Self::WatermarkReply,
+        Self::AssignmentChanged,
+        Self::MemberHeartbeats,
+        Self::MemberHeartbeatReply,
+        Self::MemberCommit,
         Self::CommitReply,
         Self::Members,
         Self::MembersReply,
         Self::Loads,
     ];
 
-    /// Its number in a frame.
+    /// The number on the wire.
     #[must_use]
     pub fn number(self) -> u16 {
         match self {
-            Self::Raft => SAYS | 1,
-            Self::RaftPart => SAYS | 2,
-            Self::Attributes => SAYS | 3,
-            Self::Forward => ASKS | 1,
-            Self::Follow => ASKS | 2,
-            Self::Propose => ASKS | 3,
-            Self::ReadIndex => ASKS | 4,
-            Self::ForwardReply => ANSWERS | 1,
-            Self::FollowReply => ANSWERS | 2,
-            Self::ProposeReply => ANSWERS | 3,
-            Self::ReadIndexReply => ANSWERS | 4,
-            Self::Copy => ASKS | 5,
-            Self::CopyReply => ANSWERS | 5,
-            Self::Append => ASKS | 6,
-            Self::AppendReply => ANSWERS | 6,
-            Self::Watch => ASKS | 7,
-            Self::WatchReply => ANSWERS | 7,
-            Self::Assigned => SAYS | 4,
-            Self::Attend => ASKS | 8,
-            Self::AttendReply => ANSWERS | 8,
-            Self::CommitAs => ASKS | 9,
-            Self::CommitReply => ANSWERS | 9,
-            Self::Members => ASKS | 10,
-            Self::MembersReply => ANSWERS | 10,
-            Self::Loads => SAYS | 5,
+            Self::Raft => ONE_WAY | 1,
+            Self::RaftBulk => ONE_WAY | 2,
+            Self::Attributes => ONE_WAY | 3,
+            Self::Forward => REQUEST | 1,
+            Self::Observe => REQUEST | 2,
+            Self::Propose => REQUEST | 3,
+            Self::ReadIndex => REQUEST | 4,
+            Self::ForwardReply => REPLY | 1,
+            Self::ObserveReply => REPLY | 2,
+            Self::ProposeReply => REPLY | 3,
+            Self::ReadIndexReply => REPLY | 4,
+            Self::Replica => REQUEST | 5,
+            Self::ReplicaReply => REPLY | 5,
+            Self::Append => REQUEST | 6,
+            Self::AppendReply => REPLY | 6,
+            Self::Watermark => REQUEST | 7,
+            Self::WatermarkReply => REPLY | 7,
+            Self::AssignmentChanged => ONE_WAY | 4,
+            Self::MemberHeartbeats => REQUEST | 8,
+            Self::MemberHeartbeatReply => REPLY | 8,
+            Self::MemberCommit => REQUEST | 9,
+            Self::CommitReply => REPLY | 9,
+            Self::Members => REQUEST | 10,
+            Self::MembersReply => REPLY | 10,
+            Self::Loads => ONE_WAY | 5,
         }
     }
 
-    /// The kind of a number; `None` for one of a later build.
+    /// Returns `None` for a kind introduced by a newer build.
     #[must_use]
     pub fn from_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
-    /// Its shape.
     #[must_use]
-    pub fn shape(self) -> Shape {
-        Shape::of(self.number()).expect("every kind has a shape")
+    pub fn category(self) -> Category {
+        Category::of(self.number()).expect("every kind has a category")
     }
 }
 
-impl Shape {
-    /// The shape of any kind's number, known or not; `None` when it has none.
+impl Category {
+    /// The category of any kind number, known or not. `None` if the category bits are invalid.
     #[must_use]
     pub fn of(number: u16) -> Option<Self> {
-        match number & SHAPE {
-            SAYS => Some(Self::Says),
-            ASKS => Some(Self::Asks),
-            ANSWERS => Some(Self::Answers),
+        match number & CATEGORY_MASK {
+            ONE_WAY => Some(Self::OneWay),
+            REQUEST => Some(Self::Request),
+            REPLY => Some(Self::Reply),
             _ => None,
         }
     }
 }
 
-/// The number of the answer to a kind that asks.
-pub(crate) fn answer_to(asks: u16) -> u16 {
-    asks & !SHAPE | ANSWERS
+/// The kind number of the reply to a request kind.
+pub(crate) fn reply_kind(request: u16) -> u16 {
+    request & !CATEGORY_MASK | REPLY
 }
 
 impl Message {
-    /// Which kind it is.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
             Self::Raft(_) => Kind::Raft,
-            Self::RaftPart(_) => Kind::RaftPart,
+            Self::RaftBulk(_) => Kind::RaftBulk,
             Self::Attributes(_) => Kind::Attributes,
             Self::Forward(_) => Kind::Forward,
-            Self::Follow(_) => Kind::Follow,
+            Self::Observe(_) => Kind::Observe,
             Self::Propose(_) => Kind::Propose,
             Self::ReadIndex { .. } => Kind::ReadIndex,
             Self::ForwardReply(_) => Kind::ForwardReply,
-            Self::FollowReply(_) => Kind::FollowReply,
+            Self::ObserveReply(_) => Kind::ObserveReply,
             Self::ProposeReply(_) => Kind::ProposeReply,
             Self::ReadIndexReply(_) => Kind::ReadIndexReply,
-            Self::Copy(_) => Kind::Copy,
-            Self::CopyReply(_) => Kind::CopyReply,
+            Self::Replica(_) => Kind::Replica,
+            Self::ReplicaReply(_) => Kind::ReplicaReply,
             Self::Append(_) => Kind::Append,
             Self::AppendReply(_) => Kind::AppendReply,
-            Self::Watch(_) => Kind::Watch,
-            Self::WatchReply(_) => Kind::WatchReply,
-            Self::Assigned(_) => Kind::Assigned,
-            Self::Attend(_) => Kind::Attend,
-            Self::AttendReply(_) => Kind::AttendReply,
-            Self::CommitAs(_) => Kind::CommitAs,
+            Self::Watermark(_) => Kind::Watermark,
+            Self::WatermarkReply(_) => Kind::WatermarkReply,
+            Self::AssignmentChanged(_) => Kind::AssignmentChanged,
+            Self::MemberHeartbeats(_) => Kind::MemberHeartbeats,
+            Self::MemberHeartbeatReply(_) => Kind::MemberHeartbeatReply,
+            Self::MemberCommit(_) => Kind::MemberCommit,
             Self::CommitReply(_) => Kind::CommitReply,
             Self::Members(_) => Kind::Members,
             Self::MembersReply(_) => Kind::MembersReply,
@@ -212,15 +181,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_has_a_number_of_its_own_and_an_ask_has_an_answer() {
+    fn kind_numbers_are_unique_and_every_request_has_a_reply() {
         for kind in Kind::ALL {
             assert_eq!(Kind::from_number(kind.number()), Some(kind));
-            if kind.shape() == Shape::Asks {
-                let answer = Kind::from_number(answer_to(kind.number()));
-                assert!(answer.is_some_and(|answer| answer.shape() == Shape::Answers), "{kind:?}");
+            if kind.category() == Category::Request {
+                let reply = Kind::from_number(reply_kind(kind.number()));
+                assert!(reply.is_some_and(|reply| reply.category() == Category::Reply), "{kind:?}");
             }
         }
-        assert_eq!(Shape::of(0x0001), None);
-        assert_eq!(Shape::of(0x2fff), Some(Shape::Asks));
+        assert_eq!(Category::of(0x0001), None);
+        assert_eq!(Category::of(0x2fff), Some(Category::Request));
     }
 }

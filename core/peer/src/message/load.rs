@@ -1,31 +1,29 @@
-//! What a node says of the ranges whose records it takes, to the node that leads their metadata.
+//! Load reports, which a range's primary sends to the leader of the range's vnode.
 //!
 //! ```text
 //! loads  = list<topic:u128 range:u64 records:u64 bytes:u64 keyless:u16 list<position:u32>>          at least one
 //! ```
 //!
-//! Owns these words and their bytes. A load that is not told of is no load of zero: whoever hears nothing knows nothing.
+//! A missing report means that the load is unknown, not that it is zero.
 
 use bytes::{BufMut, BytesMut};
-use types::codec::{Error as Bad, Reader, Writer};
+use types::codec::{Error as CodecError, Reader, Writer};
 use types::{Position, RangeId, RangeSeq, TopicId, limits};
 
-/// Bytes of the smallest load.
+/// Minimum encoded size of a report.
 const LOAD_BYTES_MIN: usize = 16 + 8 + 8 + 8 + 2 + 4;
 
-/// What one range takes.
+/// The write load on one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// Which one.
     pub range: RangeId,
-    /// Records in a second.
+    /// Records per second.
     pub records: u64,
-    /// Bytes of records in a second.
+    /// Record bytes per second.
     pub bytes: u64,
-    /// Of a thousand records that were looked at, those without a key.
+    /// Records without a key, per thousand sampled.
     pub keyless: u16,
-    /// Where keys lay that were looked at: ascending, repeated as often as they came; at most
-    /// [`limits::LOAD_KEYS_MAX`].
+    /// Positions of the sampled keys, sorted and with duplicates kept. At most [`limits::LOAD_KEYS_MAX`].
     pub keys: Vec<Position>,
 }
 
@@ -42,25 +40,26 @@ pub(super) fn encode_loads(loads: &[Load], out: &mut BytesMut) {
     }
 }
 
-pub(super) fn loads(reader: &mut Reader) -> Result<Vec<Load>, Bad> {
+pub(super) fn loads(reader: &mut Reader) -> Result<Vec<Load>, CodecError> {
     let count = reader.count(LOAD_BYTES_MIN)?;
     if !(1..=limits::LOADS_PER_MESSAGE_MAX).contains(&count) {
-        return Err(Bad::Invalid("a count of loads"));
+        return Err(CodecError::Invalid("a load report count"));
     }
     (0..count).map(|_| load(reader)).collect()
 }
 
-fn load(reader: &mut Reader) -> Result<Load, Bad> {
+fn load(reader: &mut Reader) -> Result<Load, CodecError> {
     let topic = TopicId(reader.u128()?);
     let range = RangeId { topic, seq: RangeSeq(reader.u64()?) };
     let (records, bytes, keyless) = (reader.u64()?, reader.u64()?, reader.u16()?);
     let count = reader.count(4)?;
     if keyless > 1000 || count > limits::LOAD_KEYS_MAX {
-        return Err(Bad::Invalid("a load"));
+        return Err(CodecError::Invalid("a load report"));
     }
-    let keys: Vec<Position> = (0..count).map(|_| reader.u32().map(Position)).collect::<Result<_, Bad>>()?;
+    let keys: Vec<Position> =
+        (0..count).map(|_| reader.u32().map(Position)).collect::<Result<_, CodecError>>()?;
     if !keys.is_sorted() {
-        return Err(Bad::Invalid("an order"));
+        return Err(CodecError::Invalid("the sort order"));
     }
     Ok(Load { range, records, bytes, keyless, keys })
 }

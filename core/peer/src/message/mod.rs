@@ -1,289 +1,271 @@
-//! What nodes say to each other once both are proved.
+//! The messages that authenticated nodes exchange.
 //!
-//! Owns the messages, the number of each kind, and which stream each goes on by itself. What Raft, a command or a
-//! request says is opaque: slices that pass through. Does not know of frames, calls or windows.
+//! This module defines each message, its kind number and its default stream. Raft messages, commands and
+//! client requests are carried as opaque slices. Framing, calls and flow control are in `link`.
 
-pub mod attend;
 mod codec;
-pub mod copy;
+pub mod group;
 pub(crate) mod kind;
 pub mod load;
-pub mod part;
+pub mod primary;
+pub mod replica;
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use types::{ControlPlaneId, FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId};
 
-pub use kind::{Kind, Shape};
+pub use kind::{Category, Kind};
 
 use crate::rope::Rope;
 use crate::stream::{Class, StreamId};
 
-/// One message.
+/// A node-to-node message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Raft messages of any groups, in order; at least one.
+    /// A non-empty, ordered batch of Raft messages for any Raft groups.
     ///
-    /// Those of one group keep their order among themselves; a batch of several groups (heartbeats) does not wait for
-    /// a batch of one group (entries), nor the other way round.
-    Raft(Vec<OfGroup>),
-    /// A Raft message that is large, but no larger than bulk takes.
-    RaftPart(OfGroup),
-    /// What the sender is and has; sent once a connection is up and whenever it changes.
+    /// Single-group batches (log entries) stay in order per group. Multi-group batches (heartbeats) use a
+    /// separate stream, so neither kind blocks the other.
+    Raft(Vec<RaftGroupMessage>),
+    /// A large Raft message that fits the bulk streams' size limit.
+    RaftBulk(RaftGroupMessage),
+    /// The sender's attributes. Sent when the connection comes up and after every change.
     Attributes(Attributes),
-    /// A client's request for a node that can serve it.
+    /// A client request, forwarded to a node that can serve it.
     Forward(Forward),
-    /// What became of it.
     ForwardReply(ForwardReply),
-    /// Asks for what a vnode has applied, or applies before long.
-    Follow(Follow),
-    /// What it did.
-    FollowReply(FollowReply),
-    /// Asks the leader of a vnode to have a command agreed.
+    /// Long-polls for the entries that a vnode has applied.
+    Observe(Observe),
+    ObserveReply(ObserveReply),
+    /// Proposes a command to a vnode's leader.
     Propose(Propose),
-    /// What became of it.
     ProposeReply(ProposeReply),
-    /// Asks the leader of a vnode how far a reader must have applied to be up to date.
+    /// Asks a vnode's leader for the index that a linearizable read must wait for.
     ReadIndex {
-        /// Which one.
         vnode: VnodeId,
     },
-    /// How far.
     ReadIndexReply(ReadIndexReply),
-    /// Asks something of a copy that the receiver holds.
-    Copy(copy::OfCopy),
-    /// What became of it.
-    CopyReply(copy::Reply),
+    /// A request to a segment replica on the receiver.
+    Replica(replica::ReplicaRequest),
+    ReplicaReply(replica::Reply),
     /// Asks the primary of a range to append records.
-    Append(part::Append),
-    /// What became of them.
-    AppendReply(part::AppendReply),
-    /// Asks the primary of a range how far readers may go.
-    Watch(part::Watch),
-    /// How far.
-    WatchReply(part::WatchReply),
-    /// Whoever has members of a group asks for their shares again.
-    Assigned(attend::Assigned),
-    /// Members of groups that the receiver coordinates; at least one.
-    Attend(Vec<attend::Attends>),
-    /// What they are to it, one by one.
-    AttendReply(Vec<attend::Standing>),
-    /// Asks the coordinator of a group to store a member's positions.
-    CommitAs(attend::CommitAs),
-    /// What became of them.
-    CommitReply(attend::CommitReply),
-    /// Asks the coordinator of a group for its members.
-    Members(attend::Key),
-    /// Who they are.
-    MembersReply(attend::MembersReply),
-    /// What ranges take whose metadata the receiver leads; at least one.
+    Append(primary::Append),
+    AppendReply(primary::AppendReply),
+    /// Long-polls a range's primary for the high watermark.
+    Watermark(primary::WatermarkRequest),
+    WatermarkReply(primary::WatermarkReply),
+    /// Notifies a node that its members of a consumer group must refresh their assignments.
+    AssignmentChanged(group::AssignmentChanged),
+    /// A non-empty batch of heartbeats for consumer groups that the receiver coordinates.
+    MemberHeartbeats(Vec<group::MemberHeartbeat>),
+    /// One status per heartbeat, in the same order.
+    MemberHeartbeatReply(Vec<group::MemberStatus>),
+    /// Asks a consumer group's coordinator to commit a member's positions.
+    MemberCommit(group::MemberCommit),
+    CommitReply(group::CommitReply),
+    /// Asks a consumer group's coordinator for the member list.
+    Members(group::GroupKey),
+    MembersReply(group::MembersReply),
+    /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(Vec<load::Load>),
 }
 
-/// An encoded Raft message and the group it belongs to.
+/// An encoded Raft message and the Raft group it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfGroup {
-    /// The group.
+pub struct RaftGroupMessage {
     pub vnode: VnodeId,
-    /// The message.
     pub message: Bytes,
 }
 
-/// What a node is and has.
+/// What a node advertises about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
-    /// The cluster it belongs to by now.
+    /// The node's current cluster, if it has joined one.
     pub control_plane: Option<ControlPlaneId>,
-    /// Its incarnation; what it said under a lower one is outdated.
+    /// Attributes from a lower incarnation are stale.
     pub incarnation: Incarnation,
-    /// Its name, printable.
+    /// Printable ASCII.
     pub name: String,
-    /// Where others reach it, as `host:port`.
+    /// Peer address, as `host:port`.
     pub address: String,
     /// Placement attributes.
     pub attributes: BTreeMap<Bytes, Bytes>,
-    /// Cluster flags its build can honour, in order.
+    /// The feature flags that the node's build supports, sorted.
     pub capabilities: Vec<Bytes>,
-    /// Version of the newest ring it knows.
+    /// The newest ring version the node knows.
     pub ring_version: u64,
-    /// Vnodes it leads, and in which term; in order of the vnodes.
-    pub leads: BTreeMap<VnodeId, Term>,
+    /// The vnodes that the node leads, with their terms.
+    pub led_vnodes: BTreeMap<VnodeId, Term>,
 }
 
-/// A client's request on its way to a node that can serve it.
+/// A forwarded client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
-    /// The client's session on the node it is connected to; requests of one keep their order.
+    /// The client's session on the forwarding node. Requests of one session stay in order.
     pub session: u64,
-    /// Whose session it is; empty for none.
+    /// The session's user; empty if there is none.
     pub user: Bytes,
-    /// Revision of the users and rights the sender judged it by: a receiver that is behind catches up first.
+    /// The user and ACL revision that the sender authorized against. A lagging receiver catches up first.
     pub revision: u64,
-    /// The request.
     pub body: Bytes,
 }
 
-/// What became of a forwarded request.
+/// The outcome of a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardReply {
-    /// The answer for the client.
-    Answer(Bytes),
-    /// Nothing was done: the receiver does not serve it.
+    /// The encoded response for the client.
+    Response(Bytes),
+    /// Not executed: the receiver does not serve this request.
     NotServed {
-        /// Who does, as far as it knows.
+        /// The node that does, if known.
         hint: Option<NodeId>,
     },
-    /// Nothing was done: there is too much to do.
+    /// Not executed: the receiver is overloaded.
     Overloaded,
 }
 
-/// Asks for what a vnode applies. Whoever follows asks again and again; there is no more to it.
+/// A long poll for a vnode's applied entries. A non-member observes a Raft group by repeating this request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follow {
-    /// The vnode.
+pub struct Observe {
     pub vnode: VnodeId,
-    /// First entry it has not applied.
+    /// The first entry the observer has not applied.
     pub from: RaftIndex,
-    /// The snapshot it is in the middle of: the last entry in it, and bytes that have arrived.
-    pub part: Option<(RaftIndex, u64)>,
-    /// How long to wait for something new, milliseconds.
+    /// The snapshot transfer in progress: the snapshot's last index and the bytes received so far.
+    pub snapshot_progress: Option<(RaftIndex, u64)>,
+    /// Long-poll timeout, in milliseconds.
     pub wait_ms: u32,
 }
 
-/// What a vnode applied.
+/// The reply to [`Observe`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FollowReply {
-    /// From the index asked for, contiguous, each with the term of the leader that appended it; none when nothing was
-    /// new for as long as the follower would wait.
+pub enum ObserveReply {
+    /// Contiguous entries from the requested index, each with its term. Empty if the long poll timed out.
     Entries(Vec<(Term, Bytes)>),
-    /// Those are gone: a part of the state that stands in for them. Parts come in order and without gaps.
-    Part {
-        /// Last entry in the state.
+    /// A snapshot chunk, sent when the requested entries are no longer retained. Chunks arrive in order and
+    /// without gaps.
+    SnapshotChunk {
+        /// The last entry included in the snapshot.
         index: RaftIndex,
-        /// Bytes of the whole state.
+        /// Size of the whole snapshot, in bytes.
         total: u64,
-        /// Where the part begins in it; the part ends at `total` at most.
+        /// Byte offset of this chunk. The chunk ends at or before `total`.
         offset: u64,
-        /// The part.
         bytes: Bytes,
     },
-    /// The vnode is not here.
-    NotHere {
-        /// Who leads it, as far as is known.
+    /// The receiver has no replica of the vnode.
+    NotHosted {
+        /// The vnode's leader, if known.
         hint: Option<NodeId>,
     },
-    /// There are too many followers.
+    /// The receiver has too many observers.
     Overloaded,
 }
 
 /// A command for the leader of a vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Propose {
-    /// The vnode.
     pub vnode: VnodeId,
-    /// The lease it is given under; refused when a later one was granted.
+    /// The proposer's lease token. The command is refused if a newer lease was granted.
     pub fence: Option<FenceToken>,
-    /// The command.
     pub command: Bytes,
 }
 
-/// What became of a command.
+/// The outcome of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeReply {
-    /// Agreed and applied.
+    /// Committed and applied.
     Applied {
-        /// Where in the log.
+        /// The command's log index.
         index: RaftIndex,
-        /// What the machine answered.
+        /// The state machine's encoded reply.
         reply: Bytes,
     },
-    /// Nothing was done: the receiver does not lead.
+    /// Not proposed: the receiver is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<NodeId>,
     },
-    /// It may be applied, now or later, or never.
+    /// The outcome is unknown: the command may have been applied, or may still be.
     Unknown,
-    /// Nothing was done.
+    /// Not proposed.
     Refused(ProposeRefusal),
 }
 
-/// Why a leader did not take a command.
+/// Why a node refused a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeRefusal {
-    /// There is no such vnode here.
+    /// The receiver has no replica of the vnode.
     NoVnode,
-    /// There is too much to do.
     Overloaded,
-    /// A later lease was granted.
+    /// A newer lease was granted.
     Fenced,
-    /// It is larger than a command may be.
+    /// The command exceeds the size limit.
     TooLarge,
 }
 
-/// How far a reader must have applied.
+/// The reply to [`Message::ReadIndex`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadIndexReply {
-    /// So far.
+    /// The reader must apply up to this index, inclusive.
     Ready(RaftIndex),
-    /// The receiver does not lead.
+    /// The receiver is not the leader.
     NotLeader {
-        /// Who does, as far as it knows.
+        /// The leader, if known.
         hint: Option<NodeId>,
     },
-    /// There are too many readers, or no quorum answers.
+    /// Too many reads are pending, or no quorum responded.
     Overloaded,
 }
 
 impl Message {
-    /// Whether the stream it goes on unless the sender says otherwise takes one of its size. What does not fit is never
-    /// sent: whoever makes messages has to see to it that they do.
+    /// Whether the encoded message is within its default stream's size limit. Oversized messages are never
+    /// sent, so senders must ensure this.
     #[must_use]
-    pub fn fits(&self) -> bool {
+    pub fn fits_stream(&self) -> bool {
         let mut bytes = Rope::new();
         self.encode(&mut bytes);
         bytes.remaining() <= self.stream().class().message_bytes_max()
     }
 
-    /// The stream it goes on unless the sender says otherwise.
+    /// The message's default stream. Replies use their request's stream instead.
     #[must_use]
     pub fn stream(&self) -> StreamId {
-        let own = |vnode: VnodeId| StreamId::of(Class::Request, vnode.0);
+        let request_stream = |vnode: VnodeId| StreamId::for_key(Class::Request, vnode.0);
         match self {
             Self::Raft(batch) => match batch.as_slice() {
-                // Lane 0 is for batches of several groups, which are small.
+                // Lane 0 is reserved for multi-group batches, which are small.
                 [first, rest @ ..] if rest.iter().all(|other| other.vnode == first.vnode) => {
                     let lanes = u64::from(types::limits::PEER_LANES_MAX) - 1;
-                    StreamId::of(Class::Control, 1 + first.vnode.0 % lanes)
+                    StreamId::for_key(Class::Control, 1 + first.vnode.0 % lanes)
                 }
-                _ => StreamId::of(Class::Control, 0),
+                _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::Attributes(_) => StreamId::of(Class::Control, 0),
-            Self::RaftPart(part) => StreamId::of(Class::Bulk, part.vnode.0),
-            Self::Forward(forward) => StreamId::of(Class::Request, forward.session),
-            Self::Follow(follow) => StreamId::of(Class::Bulk, follow.vnode.0),
-            Self::Propose(propose) => own(propose.vnode),
-            Self::ReadIndex { vnode } => own(*vnode),
-            Self::Copy(of) => StreamId::of(if of.bulk { Class::Bulk } else { Class::Request }, of.lane()),
-            Self::Append(append) => StreamId::of(Class::Request, part::lane(append.range)),
-            Self::Watch(watch) => StreamId::of(Class::Request, part::lane(watch.segment.range)),
+            Self::Attributes(_) => StreamId::for_key(Class::Control, 0),
+            Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
+            Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
+            Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),
+            Self::Propose(propose) => request_stream(propose.vnode),
+            Self::ReadIndex { vnode } => request_stream(*vnode),
+            Self::Replica(request) => StreamId::for_key(if request.bulk { Class::Bulk } else { Class::Request }, request.lane()),
+            Self::Append(append) => StreamId::for_key(Class::Request, primary::lane(append.range)),
+            Self::Watermark(request) => StreamId::for_key(Class::Request, primary::lane(request.segment.range)),
             Self::ForwardReply(_)
-            | Self::FollowReply(_)
+            | Self::ObserveReply(_)
             | Self::ProposeReply(_)
             | Self::ReadIndexReply(_)
-            | Self::CopyReply(_)
+            | Self::ReplicaReply(_)
             | Self::AppendReply(_)
-            | Self::WatchReply(_)
-            // Who comes and goes must be heard in order.
-            | Self::Assigned(_)
-            | Self::Attend(_)
-            | Self::AttendReply(_)
-            | Self::CommitAs(_)
+            | Self::WatermarkReply(_)
+            // Consumer group messages share one stream, so that joins and leaves stay in order.
+            | Self::AssignmentChanged(_)
+            | Self::MemberHeartbeats(_)
+            | Self::MemberHeartbeatReply(_)
+            | Self::MemberCommit(_)
             | Self::CommitReply(_)
             | Self::Members(_)
             | Self::MembersReply(_)
-            | Self::Loads(_) => StreamId::of(Class::Request, 0),
+            | Self::Loads(_) => StreamId::for_key(Class::Request, 0),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Placements against the text of the rules, written down a second time in the slowest way.
+//! Checks placement against a naive reference implementation.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,56 +19,56 @@ fn nodes(ids: &[u128]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId(*id)).collect()
 }
 
-fn some_nodes() -> impl Strategy<Value = Vec<u128>> {
+fn any_nodes() -> impl Strategy<Value = Vec<u128>> {
     prop::collection::vec(0..16_u128, 1..12)
 }
 
 /// Up to three racks, and nodes without one.
-fn some_domains() -> impl Strategy<Value = Domains> {
+fn any_domains() -> impl Strategy<Value = Domains> {
     prop::collection::btree_map(0..16_u128, 0..3_u8, 0..16).prop_map(|racks| {
         Domains::new(racks.into_iter().map(|(id, rack)| (NodeId(id), Bytes::from(vec![rack]))))
     })
 }
 
-/// The best of some nodes: compared one by one.
+/// The highest-ranked node, by linear search.
 fn best(item: Item, nodes: &[NodeId]) -> NodeId {
     let mut best = nodes[0];
     for &node in nodes {
-        let (ours, theirs) = (score(item, node), score(item, best));
-        if ours > theirs || (ours == theirs && node > best) {
+        let (node_score, best_score) = (score(item, node), score(item, best));
+        if node_score > best_score || (node_score == best_score && node > best) {
             best = node;
         }
     }
     best
 }
 
-/// Round by round: of the domains with the fewest chosen so far, and something left, the one whose best node of
-/// all is best gives its best that is left.
-fn slow(item: Item, nodes: &[NodeId], rf: usize, spread: Option<&Domains>) -> Vec<NodeId> {
+/// In each round, considers the least used domains that still have nodes, picks the one whose top node ranks
+/// highest, and takes its best remaining node.
+fn reference_place(item: Item, nodes: &[NodeId], rf: usize, spread: Option<&Domains>) -> Vec<NodeId> {
     let domain = |node: NodeId| spread.map_or_else(|| (None, node.0), |spread| (spread.of(node), 0));
     let all: Vec<NodeId> = nodes.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
-    let (mut left, mut chosen) = (all.clone(), Vec::new());
-    while chosen.len() < rf && !left.is_empty() {
-        let of = |nodes: &[NodeId], which| {
-            nodes.iter().copied().filter(|n| domain(*n) == which).collect::<Vec<_>>()
+    let (mut remaining, mut chosen) = (all.clone(), Vec::new());
+    while chosen.len() < rf && !remaining.is_empty() {
+        let in_domain = |nodes: &[NodeId], target| {
+            nodes.iter().copied().filter(|n| domain(*n) == target).collect::<Vec<_>>()
         };
-        let count = |node: NodeId| of(&chosen, domain(node)).len();
-        let fewest = left.iter().map(|node| count(*node)).min().unwrap();
-        let heads: Vec<NodeId> = left
+        let count = |node: NodeId| in_domain(&chosen, domain(node)).len();
+        let fewest = remaining.iter().map(|node| count(*node)).min().unwrap();
+        let heads: Vec<NodeId> = remaining
             .iter()
             .filter(|node| count(**node) == fewest)
-            .map(|node| best(item, &of(&all, domain(*node))))
+            .map(|node| best(item, &in_domain(&all, domain(*node))))
             .collect();
         let winner = domain(best(item, &heads));
-        let next = best(item, &of(&left, winner));
+        let next = best(item, &in_domain(&remaining, winner));
         chosen.push(next);
-        left.retain(|node| *node != next);
+        remaining.retain(|node| *node != next);
     }
     chosen
 }
 
 #[test]
-fn what_cannot_be_placed_has_a_name() {
+fn invalid_input_is_rejected() {
     let options = Options::default();
     assert_eq!(place(item(1), &[], 0, options), Err(Error::InvalidReplicationFactor));
     assert_eq!(place(item(1), &[], 1, options), Err(Error::NoBrokers));
@@ -84,47 +84,48 @@ fn a_hard_minimum_refuses_and_a_soft_one_does_not() {
         let min_domains = Some(MinDomains { count, policy });
         place(item(1), &nodes(ids), 3, Options { spread, min_domains }).map(|chosen| chosen.len())
     };
-    let short = |covered, wanted| Err(Error::InsufficientDomains { covered, wanted });
-    assert_eq!(place(&[1, 2], 2, Policy::Hard, Some(&domains)), short(1, 2));
+    let insufficient = |covered, required| Err(Error::InsufficientDomains { covered, required });
+    assert_eq!(place(&[1, 2], 2, Policy::Hard, Some(&domains)), insufficient(1, 2));
     assert_eq!(place(&[1, 2], 2, Policy::Soft, Some(&domains)), Ok(2));
-    // All nodes without a value are one more.
+    // Nodes without a value share one additional domain.
     assert_eq!(place(&[1, 2, 3, 4], 2, Policy::Hard, Some(&domains)), Ok(3));
-    assert_eq!(place(&[1, 2, 3, 4], 3, Policy::Hard, Some(&domains)), short(2, 3));
+    assert_eq!(place(&[1, 2, 3, 4], 3, Policy::Hard, Some(&domains)), insufficient(2, 3));
     // Without a spread each node is a domain of its own.
     assert_eq!(place(&[1, 2, 3], 3, Policy::Hard, None), Ok(3));
-    assert_eq!(place(&[1, 2], 3, Policy::Hard, None), short(2, 3));
+    assert_eq!(place(&[1, 2], 3, Policy::Hard, None), insufficient(2, 3));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_placement_is_what_the_rules_say(
-        mut ids in some_nodes(),
+    fn placement_matches_the_reference(
+        mut ids in any_nodes(),
         vnode in any::<u64>(),
         rf in 1..6_usize,
-        domains in prop::option::of(some_domains()),
+        domains in prop::option::of(any_domains()),
     ) {
         let item = item(vnode);
         let options = Options { spread: domains.as_ref(), min_domains: None };
         let chosen = place(item, &nodes(&ids), rf, options).unwrap();
-        prop_assert_eq!(&chosen, &slow(item, &nodes(&ids), rf, domains.as_ref()));
+        prop_assert_eq!(&chosen, &reference_place(item, &nodes(&ids), rf, domains.as_ref()));
         let distinct: BTreeSet<NodeId> = chosen.iter().copied().collect();
         let all: BTreeSet<NodeId> = nodes(&ids).into_iter().collect();
         prop_assert_eq!(distinct.len(), chosen.len());
         prop_assert_eq!(chosen.len(), rf.min(all.len()));
         prop_assert!(distinct.is_subset(&all));
         if let Some(domains) = &domains {
-            let there = domains.count(&nodes(&ids));
-            prop_assert_eq!(domains.count(&chosen), there.min(chosen.len()), "as many domains as can be");
+            let available = domains.count(&nodes(&ids));
+            prop_assert_eq!(domains.count(&chosen), available.min(chosen.len()), "the set covers as many domains as possible");
         }
         ids.reverse();
         prop_assert_eq!(place(item, &nodes(&ids), rf, options).unwrap(), chosen);
     }
 
-    /// With a spread the loss of one node can change which domain gives two; without one it changes one place.
+    /// Without a spread, losing a node changes only that replica. With one, it may also change which domain
+    /// has two.
     #[test]
-    fn losing_a_node_moves_nothing_else(ids in some_nodes(), vnode in any::<u64>(), rf in 1..6_usize) {
+    fn losing_a_node_moves_nothing_else(ids in any_nodes(), vnode in any::<u64>(), rf in 1..6_usize) {
         let item = item(vnode);
         let chosen = place(item, &nodes(&ids), rf, Options::default()).unwrap();
         for lost in &chosen {
@@ -136,39 +137,39 @@ proptest! {
     }
 
     #[test]
-    fn a_set_is_balanced_and_never_smaller(
-        ids in some_nodes(),
+    fn place_all_balances_load_without_shrinking_sets(
+        ids in any_nodes(),
         count in 1..30_u64,
         rf in 1..5_usize,
         skew in 0..4_usize,
-        domains in prop::option::of(some_domains()),
+        domains in prop::option::of(any_domains()),
     ) {
         let items: Vec<Item> = (0..count).map(item).collect();
         let all: BTreeSet<NodeId> = nodes(&ids).into_iter().collect();
         let options = Options { spread: domains.as_ref(), min_domains: None };
         let placed = place_all(&items, &nodes(&ids), rf, options, Some(skew)).unwrap();
         prop_assert_eq!(placed.iter().map(|(item, _)| *item).collect::<Vec<_>>(), items.clone());
-        let load = |upto: usize, node: NodeId| {
-            placed[..upto].iter().filter(|(_, chosen)| chosen.contains(&node)).count()
+        let load = |prefix: usize, node: NodeId| {
+            placed[..prefix].iter().filter(|(_, chosen)| chosen.contains(&node)).count()
         };
         let cap = (items.len() * rf.min(all.len())).div_ceil(all.len()) + skew.max(1) - 1;
         for (i, (item, chosen)) in placed.iter().enumerate() {
             prop_assert_eq!(chosen.iter().collect::<BTreeSet<_>>().len(), rf.min(all.len()));
-            // Within the cap it is a placement like any other; a node above it comes only when all below are in.
+            // Nodes below the cap are chosen normally. A capped node is used only after all of them.
             let below: Vec<NodeId> = all.iter().copied().filter(|node| load(i, *node) < cap).collect();
-            let within = below.len().min(rf);
-            if within > 0 {
-                prop_assert_eq!(&chosen[..within], &slow(*item, &below, rf, domains.as_ref())[..]);
+            let within_cap = below.len().min(rf);
+            if within_cap > 0 {
+                prop_assert_eq!(&chosen[..within_cap], &reference_place(*item, &below, rf, domains.as_ref())[..]);
             }
-            for node in &chosen[within..] {
-                let passed = all.iter().filter(|other| !chosen.contains(other));
-                prop_assert!(passed.into_iter().all(|other| load(i, *other) >= load(i, *node)));
+            for node in &chosen[within_cap..] {
+                let skipped = all.iter().filter(|other| !chosen.contains(other));
+                prop_assert!(skipped.into_iter().all(|other| load(i, *other) >= load(i, *node)));
             }
         }
         if rf == 1 {
             prop_assert!(all.iter().all(|node| load(items.len(), *node) <= cap));
         }
-        // Where the cap is never met, and where there is none, it is the plain placement.
+        // A cap that is never reached gives the same result as no cap.
         let plain = place_all(&items, &nodes(&ids), rf, options, None).unwrap();
         let wide = place_all(&items, &nodes(&ids), rf, options, Some(1000)).unwrap();
         prop_assert_eq!(wide, plain);

@@ -1,8 +1,8 @@
-//! Our words in the engine's, and back.
+//! Conversions between our types and those of raft-rs.
 //!
-//! The engine tells apart entries that change the members from all others, and wants to read the change when it is
-//! proposed; apart from that an entry's bytes mean nothing to it. What is stored of an entry travels in the engine's
-//! entry as its data, or, for a change of members, as its context.
+//! The engine distinguishes membership changes from other entries and parses a change when it is proposed.
+//! Otherwise entry bytes are opaque to it. Our stored payload goes in the engine entry's `data` or, for a
+//! membership change, its `context`.
 
 use bytes::Bytes;
 use raft_engine::eraftpb::{
@@ -10,25 +10,24 @@ use raft_engine::eraftpb::{
 };
 use types::{RaftIndex, Term};
 
-use crate::entry::is_about_members;
+use crate::entry::is_membership_entry;
 use crate::event::{Entry, EntryId, SnapshotMark};
-use crate::members::{Amendment, Member, Members, ReplicaId};
+use crate::members::{ConfChange, Member, Members, ReplicaId};
 use crate::message::{Body, Message};
 
-/// How the engine marks an election that a leader asked for.
+/// The context with which raft-rs marks an election caused by a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// Both directions of what needs no context.
-pub(crate) trait Translation<T> {
-    /// In the engine's words.
+/// A context-free conversion to a raft-rs type.
+pub(crate) trait ToEngine<T> {
     fn to_engine(&self) -> T;
 }
 
-impl Translation<eraftpb::Entry> for Entry {
+impl ToEngine<eraftpb::Entry> for Entry {
     fn to_engine(&self) -> eraftpb::Entry {
         let mut entry =
             eraftpb::Entry { index: self.index.0, term: self.term.0, ..eraftpb::Entry::default() };
-        if is_about_members(&self.data) {
+        if is_membership_entry(&self.data) {
             entry.entry_type = EntryType::EntryConfChangeV2;
             entry.context = self.data.clone();
         } else {
@@ -38,7 +37,7 @@ impl Translation<eraftpb::Entry> for Entry {
     }
 }
 
-impl Translation<ConfState> for Members {
+impl ToEngine<ConfState> for Members {
     fn to_engine(&self) -> ConfState {
         ConfState {
             voters: self.voters().map(|member| member.replica.0).collect(),
@@ -48,7 +47,7 @@ impl Translation<ConfState> for Members {
     }
 }
 
-/// What is stored of an engine's entry.
+/// Converts an engine entry to its stored form.
 pub(crate) fn entry_from_engine(entry: &eraftpb::Entry) -> Entry {
     let data = match entry.entry_type {
         EntryType::EntryNormal => &entry.data,
@@ -57,18 +56,18 @@ pub(crate) fn entry_from_engine(entry: &eraftpb::Entry) -> Entry {
     Entry { index: RaftIndex(entry.index), term: Term(entry.term), data: data.clone() }
 }
 
-/// One change of the members.
-pub(crate) fn amendment_to_engine(amendment: Amendment) -> ConfChangeV2 {
-    let (change_type, node_id) = match amendment {
-        Amendment::Add(member) => (ConfChangeType::AddLearnerNode, member.replica.0),
-        Amendment::Promote(replica) => (ConfChangeType::AddNode, replica.0),
-        Amendment::Remove(replica) => (ConfChangeType::RemoveNode, replica.0),
+pub(crate) fn conf_change_to_engine(conf_change: ConfChange) -> ConfChangeV2 {
+    let (change_type, node_id) = match conf_change {
+        ConfChange::Add(member) => (ConfChangeType::AddLearnerNode, member.replica.0),
+        ConfChange::Promote(replica) => (ConfChangeType::AddNode, replica.0),
+        ConfChange::Remove(replica) => (ConfChangeType::RemoveNode, replica.0),
     };
     let single = ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() };
     ConfChangeV2 { changes: vec![single].into(), ..ConfChangeV2::default() }
 }
 
-/// A message as the engine of a member in `term` takes it; `None` for one that is not the engine's.
+/// Converts a message for the engine of a member in `term`. Returns `None` for snapshot chunks and their
+/// replies.
 pub(crate) fn message_to_engine(message: &Message, to: ReplicaId, term: Term) -> Option<eraftpb::Message> {
     let mut out = eraftpb::Message {
         from: message.from.replica.0,
@@ -80,10 +79,10 @@ pub(crate) fn message_to_engine(message: &Message, to: ReplicaId, term: Term) ->
         Body::Vote { pre, transfer, last, commit } => {
             out.msg_type = if *pre { MessageType::MsgRequestPreVote } else { MessageType::MsgRequestVote };
             (out.index, out.log_term) = (last.index.0, last.term.0);
-            // The engine takes over what a candidate knows to be committed. With a real request the receiver takes
-            // over its term before. With a pre-vote, whose term is the one after the candidate's, it might know what a
-            // later term committed and still follow an earlier one's leader, to which it then confirms entries by
-            // index alone.
+            // The engine adopts a candidate's commit index. For a real vote request it adopts the term first,
+            // but not for a pre-vote (whose term is the candidate's plus one). The receiver could then learn
+            // a later term's commit index while still following an earlier leader, and acknowledge that
+            // leader's entries by index alone.
             if !pre || message.term.0 <= term.0.saturating_add(1) {
                 (out.commit, out.commit_term) = (commit.index.0, commit.term.0);
             }
@@ -124,14 +123,14 @@ pub(crate) fn message_to_engine(message: &Message, to: ReplicaId, term: Term) ->
             out.commit = commit.0;
             out.context = context(*round);
         }
-        Body::TakeOver => out.msg_type = MessageType::MsgTimeoutNow,
-        Body::Part { .. } | Body::PartReply { .. } => return None,
+        Body::TimeoutNow => out.msg_type = MessageType::MsgTimeoutNow,
+        Body::SnapshotChunk { .. } | Body::SnapshotChunkReply { .. } => return None,
     }
     Some(out)
 }
 
-/// What the engine wants sent; `None` for messages it never sends in the way it is driven here, and for a
-/// snapshot, which is sent in parts.
+/// Converts an outgoing engine message. Returns `None` for snapshots, which are sent in chunks, and for types
+/// that the engine never sends as we drive it.
 pub(crate) fn message_from_engine(message: &eraftpb::Message, from: Member) -> Option<Message> {
     let commit = EntryId { index: RaftIndex(message.commit), term: Term(message.commit_term) };
     let body = match message.msg_type {
@@ -165,7 +164,7 @@ pub(crate) fn message_from_engine(message: &eraftpb::Message, from: Member) -> O
         MessageType::MsgHeartbeatResponse => {
             Body::HeartbeatReply { commit: commit.index, round: round_of(&message.context) }
         }
-        MessageType::MsgTimeoutNow => Body::TakeOver,
+        MessageType::MsgTimeoutNow => Body::TimeoutNow,
         MessageType::MsgHup
         | MessageType::MsgBeat
         | MessageType::MsgPropose
@@ -180,10 +179,11 @@ pub(crate) fn message_from_engine(message: &eraftpb::Message, from: Member) -> O
     Some(Message { from, to: ReplicaId(message.to), term: Term(message.term), body })
 }
 
-/// A snapshot that arrived whole.
+/// Builds the engine message for a fully received snapshot.
 ///
-/// The engine installs none that does not list it. One that is older than the member is made to list it as a
-/// learner, which counts for nothing; the entry that makes it one for everybody follows, and changes nothing here.
+/// The engine ignores a snapshot that does not list the receiver. If the snapshot predates this member, we
+/// add it as a learner, which affects no quorum. The entry that really adds it follows, and is then a no-op
+/// for the engine.
 pub(crate) fn snapshot_message(
     from: ReplicaId,
     to: ReplicaId,
@@ -200,20 +200,20 @@ pub(crate) fn snapshot_message(
     };
     let metadata = out.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term) = (mark.index.0, mark.term.0);
-    let mut list = members.to_engine();
+    let mut conf_state = members.to_engine();
     if members.of_replica(to).is_none() {
-        list.learners.push(to.0);
+        conf_state.learners.push(to.0);
     }
-    metadata.set_conf_state(list);
+    metadata.set_conf_state(conf_state);
     out
 }
 
-/// A round of reads, as the engine carries it.
+/// Encodes a ReadIndex round as a heartbeat context.
 pub(crate) fn context(round: Option<u64>) -> Bytes {
     round.map_or_else(Bytes::new, |round| Bytes::copy_from_slice(&round.to_be_bytes()))
 }
 
-/// The round of such a context; `None` for an empty one.
+/// Decodes the ReadIndex round from a heartbeat context, or returns `None` if it is empty.
 pub(crate) fn round_of(context: &[u8]) -> Option<u64> {
     context.try_into().ok().map(u64::from_be_bytes)
 }

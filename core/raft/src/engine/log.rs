@@ -1,6 +1,6 @@
-//! The log as the engine reads it: in memory, from where it was last compacted.
+//! The in-memory log that raft-rs reads, starting at the last compaction.
 //!
-//! Holds what is stored *or on its way to storage*: what is durable is known to the engine by other means.
+//! It includes entries whose write is still in flight. The engine tracks durability separately.
 
 use std::collections::VecDeque;
 
@@ -9,20 +9,19 @@ use raft_engine::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::event::{EntryId, SnapshotMark};
 
-/// See the module.
 pub(crate) struct Log {
-    /// The entry before the first that is held.
+    /// The entry before the first retained one.
     base: EntryId,
     entries: VecDeque<Entry>,
     /// The latest durable snapshot, which may be later than `base`, and the members at it.
     snapshot: SnapshotMark,
     snapshot_members: ConfState,
-    /// Asked for once, when the engine is made.
+    /// Read once, when the engine is created.
     initial: (HardState, ConfState),
 }
 
 impl Log {
-    /// What storage holds: entries follow the snapshot.
+    /// Builds the log from recovered state. `entries` follow the snapshot.
     pub(crate) fn new(
         snapshot: SnapshotMark,
         snapshot_members: ConfState,
@@ -37,18 +36,20 @@ impl Log {
         self.base.index.0 + self.entries.len() as u64
     }
 
-    /// Takes entries, dropping what they overlap.
+    /// Appends entries, first truncating any that they overlap.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let keep =
-            first.index.checked_sub(self.base.index.0 + 1).expect("the engine keeps what is committed");
+        let keep = first
+            .index
+            .checked_sub(self.base.index.0 + 1)
+            .expect("the engine never overwrites committed entries");
         let keep = usize::try_from(keep).expect("the log is in memory");
         assert!(keep <= self.entries.len(), "the engine leaves no gap");
         self.entries.truncate(keep);
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Begins anew after a snapshot from a leader.
+    /// Resets the log to a snapshot from the leader.
     pub(crate) fn restore(&mut self, mark: SnapshotMark, members: ConfState) {
         self.base = EntryId { index: mark.index, term: mark.term };
         self.entries.clear();
@@ -56,14 +57,14 @@ impl Log {
         self.snapshot_members = members;
     }
 
-    /// A snapshot of what was applied here is durable: members that lag behind it can be sent that.
-    pub(crate) fn snapshot_saved(&mut self, mark: SnapshotMark, members: ConfState) {
+    /// Records a durable local snapshot, which can now be sent to lagging members.
+    pub(crate) fn on_snapshot_saved(&mut self, mark: SnapshotMark, members: ConfState) {
         self.snapshot = mark;
         self.snapshot_members = members;
     }
 
-    /// Lets go of entries up to `needed_from`, exclusive, and of older ones than the last `bytes_max` bytes before
-    /// the snapshot. What the snapshot does not cover stays.
+    /// Drops entries below `needed_from`, and keeps at most `bytes_max` bytes of the entries that the
+    /// snapshot covers. Entries after the snapshot are always kept.
     pub(crate) fn compact(&mut self, needed_from: u64, bytes_max: u64) {
         let covered = self.snapshot.index.0.saturating_sub(self.base.index.0);
         let covered = usize::try_from(covered).expect("the log is in memory").min(self.entries.len());
@@ -82,10 +83,10 @@ impl Log {
         }
     }
 
-    /// The entries' place of an index; `None` for one that is not held.
-    fn place(&self, index: u64) -> Option<usize> {
-        let place = usize::try_from(index.checked_sub(self.base.index.0 + 1)?).ok()?;
-        (place < self.entries.len()).then_some(place)
+    /// Position of `index` in `entries`, or `None` if it is not retained.
+    fn slot_of(&self, index: u64) -> Option<usize> {
+        let slot = usize::try_from(index.checked_sub(self.base.index.0 + 1)?).ok()?;
+        (slot < self.entries.len()).then_some(slot)
     }
 }
 
@@ -109,11 +110,11 @@ impl Storage for Log {
         let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
         let mut bytes = 0_u64;
         let mut found = Vec::new();
-        let from = self.place(low).unwrap_or(self.entries.len());
+        let from = self.slot_of(low).unwrap_or(self.entries.len());
         let count = usize::try_from(high.saturating_sub(low)).expect("the log is in memory");
         for entry in self.entries.iter().skip(from).take(count) {
             bytes += entry.data.len() as u64 + entry.context.len() as u64;
-            // One entry goes whatever its size.
+            // Always return at least one entry, regardless of size.
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
@@ -129,8 +130,8 @@ impl Storage for Log {
         if index < self.base.index.0 {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let place = self.place(index).ok_or(Error::Store(StorageError::Unavailable))?;
-        Ok(self.entries[place].term)
+        let slot = self.slot_of(index).ok_or(Error::Store(StorageError::Unavailable))?;
+        Ok(self.entries[slot].term)
     }
 
     fn first_index(&self) -> Result<u64, Error> {
@@ -170,32 +171,32 @@ mod tests {
         Log::new(SnapshotMark::default(), ConfState::default(), entries, Default::default())
     }
 
-    fn saved(log: &mut Log, index: u64) {
-        log.snapshot_saved(SnapshotMark { index: RaftIndex(index), term: Term(1) }, ConfState::default());
+    fn save_snapshot(log: &mut Log, index: u64) {
+        log.on_snapshot_saved(SnapshotMark { index: RaftIndex(index), term: Term(1) }, ConfState::default());
     }
 
-    fn held(log: &Log) -> (u64, u64) {
+    fn bounds(log: &Log) -> (u64, u64) {
         (log.first_index().unwrap(), log.last_index().unwrap())
     }
 
     #[test]
-    fn compaction_keeps_what_is_needed_and_what_no_snapshot_covers() {
+    fn compaction_keeps_needed_and_uncovered_entries() {
         let mut log = log(10);
         log.compact(11, 1000);
-        assert_eq!(held(&log), (1, 10), "there is no snapshot");
-        saved(&mut log, 8);
+        assert_eq!(bounds(&log), (1, 10), "there is no snapshot");
+        save_snapshot(&mut log, 8);
         log.compact(4, 1000);
-        assert_eq!(held(&log), (4, 10));
+        assert_eq!(bounds(&log), (4, 10));
         assert_eq!(log.term(3).unwrap(), 1, "the entry before the first is remembered");
         assert!(log.term(2).is_err());
         log.compact(4, 25);
-        assert_eq!(held(&log), (7, 10), "two of the covered entries have room");
+        assert_eq!(bounds(&log), (7, 10), "two covered entries fit the byte limit");
         log.compact(100, 1000);
-        assert_eq!(held(&log), (9, 10));
+        assert_eq!(bounds(&log), (9, 10));
     }
 
     #[test]
-    fn entries_are_cut_by_size_and_there_is_always_one() {
+    fn entries_are_limited_by_size_but_never_to_zero() {
         let log = log(10);
         let read = |low, high, max| {
             log.entries(low, high, Some(max), GetEntriesContext::empty(false)).unwrap().len()
@@ -204,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn an_append_drops_what_it_overlaps() {
+    fn append_truncates_overlapping_entries() {
         let mut log = log(10);
         log.append(&[entry(5, 2, 1), entry(6, 2, 1)]);
-        assert_eq!(held(&log), (1, 6));
+        assert_eq!(bounds(&log), (1, 6));
         assert_eq!((log.term(4).unwrap(), log.term(5).unwrap()), (1, 2));
     }
 }

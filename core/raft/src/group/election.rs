@@ -1,47 +1,48 @@
-//! When a member stands for election, and the passing of time in general.
+//! Ticks and election timeouts.
 //!
-//! The engine's own timeout never fires: it would be drawn from a generator nobody seeded. The engine still counts
-//! the ticks since a leader was last heard of; here they are compared with a timeout drawn from the member's seed,
-//! anew for every attempt and every term, so that two members that got in each other's way part.
+//! The engine's own timeout is disabled because it uses an unseeded generator. The engine still counts ticks
+//! since the last leader contact. This module compares that count with a seeded timeout, randomized for every
+//! attempt and term to break split votes.
 //!
-//! A member that was told that its leader cannot be reached does not wait for that: the leader's silence counts from
-//! then on as one that has lasted, so that whoever asks for its vote is heard, and the members stand one after the other
-//! in the order of their numbers. One that is mistaken asks in vain: those who hear the leader do not listen to it.
-//! Two that stood at the same moment all the same refuse each other, and take their turns again.
+//! When the leader is reported unreachable, a member skips the timeout. It treats the leader's lease as
+//! expired, so it responds to vote requests, and members campaign at staggered times in replica id order.
+//! Candidates that still split the vote retry with the same stagger.
+//!
+//! A false report is harmless: members that are still in contact with the leader ignore the pre-vote.
 
 use types::NodeId;
 
 use super::Group;
-use crate::engine::{NOBODY, StateRole};
+use crate::engine::{NO_REPLICA, StateRole};
 use crate::event::Action;
 use crate::members::ReplicaId;
 
-/// Between two members that stand for election because their leader cannot be reached, and before one of them tries
-/// again, ticks.
-const TURN_TICKS: usize = 2;
+/// Ticks between the campaigns of successive members when the leader is unreachable, and before a retry.
+const STAGGER_TICKS: usize = 2;
 
-/// Draws timeouts.
+/// Election timer state.
 #[derive(Clone, Debug)]
 pub(super) struct Election {
     state: u64,
     ticks: u32,
     timeout: usize,
-    /// Who led before this member stood for election in this term.
-    led_before: u64,
-    /// The leader cannot be reached, as of the tick that comes.
-    hurries: bool,
+    /// The leader in this term before this member started a pre-vote.
+    previous_leader: u64,
+    /// Applies to the next tick only.
+    leader_unreachable: bool,
 }
 
 impl Election {
-    /// Timeouts between `ticks` and twice that, exclusive.
+    /// Timeouts are drawn from `[ticks, 2 * ticks)`.
     pub(super) fn new(seed: u64, ticks: u32) -> Self {
-        let mut election = Self { state: seed, ticks, timeout: 0, led_before: NOBODY, hurries: false };
-        election.redraw();
+        let mut election =
+            Self { state: seed, ticks, timeout: 0, previous_leader: NO_REPLICA, leader_unreachable: false };
+        election.randomize_timeout();
         election
     }
 
-    /// The next timeout (splitmix64).
-    pub(super) fn redraw(&mut self) {
+    /// Draws the next timeout with SplitMix64.
+    pub(super) fn randomize_timeout(&mut self) {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -51,9 +52,9 @@ impl Election {
         self.timeout = (u64::from(self.ticks) + extra) as usize;
     }
 
-    /// A term began in which nobody was followed yet.
+    /// Clears the previous leader when a new term starts.
     pub(super) fn forget_leader(&mut self) {
-        self.led_before = NOBODY;
+        self.previous_leader = NO_REPLICA;
     }
 }
 
@@ -63,109 +64,113 @@ impl Group {
             return;
         }
         self.engine.tick();
-        let patience = self.patience();
+        let timeout = self.take_election_timeout();
         let raft = &self.engine.raft;
-        let waited = raft.state != StateRole::Leader && raft.election_elapsed >= patience;
-        if waited && raft.promotable() {
+        let timed_out = raft.state != StateRole::Leader && raft.election_elapsed >= timeout;
+        if timed_out && raft.promotable() {
             self.campaign(out);
         }
         self.tick_transfers(out);
         self.drive(out);
     }
 
-    /// How many ticks this member waits in the part it has, once. In a hurry, its turn.
-    fn patience(&mut self) -> usize {
+    /// The election timeout for this tick. It is shortened to this member's stagger if the leader is
+    /// unreachable or a vote was rejected. Clears the `leader_unreachable` flag.
+    fn take_election_timeout(&mut self) -> usize {
         let raft = &self.engine.raft;
         let is_refused = raft.state == StateRole::Candidate && raft.prs().tally_votes().1 > 0;
-        if !std::mem::take(&mut self.election.hurries) && !is_refused {
+        if !std::mem::take(&mut self.election.leader_unreachable) && !is_refused {
             return self.election.timeout;
         }
-        let followed = self.followed_replica();
-        let mine = self.me.replica;
-        let before = |voter: &crate::members::Member| voter.replica < mine && Some(voter.replica) != followed;
-        let turn = TURN_TICKS * self.members.voters().filter(before).count();
+        let leader = self.last_leader_replica();
+        let own_id = self.me.replica;
+        let precedes =
+            |voter: &crate::members::Member| voter.replica < own_id && Some(voter.replica) != leader;
+        let stagger = STAGGER_TICKS * self.members.voters().filter(precedes).count();
         match self.engine.raft.state {
-            StateRole::Follower => self.election.timeout.min(self.config.election_ticks as usize + 1 + turn),
-            StateRole::PreCandidate => self.election.timeout.min(TURN_TICKS + turn),
-            StateRole::Candidate if is_refused => self.election.timeout.min(TURN_TICKS + turn),
-            // Votes are on their way, or it leads.
+            StateRole::Follower => {
+                self.election.timeout.min(self.config.election_ticks as usize + 1 + stagger)
+            }
+            StateRole::PreCandidate => self.election.timeout.min(STAGGER_TICKS + stagger),
+            StateRole::Candidate if is_refused => self.election.timeout.min(STAGGER_TICKS + stagger),
+            // Votes are in flight, or this member is the leader.
             StateRole::Candidate | StateRole::Leader => self.election.timeout,
         }
     }
 
-    /// The node of whoever leads, or led until this member asked whether it may stand for election.
+    /// The leader that this member follows, or followed until it started a pre-vote.
     #[must_use]
-    pub fn followed(&self) -> Option<NodeId> {
-        self.node_of(self.followed_replica()?)
+    pub fn last_known_leader(&self) -> Option<NodeId> {
+        self.node_of(self.last_leader_replica()?)
     }
 
-    fn followed_replica(&self) -> Option<ReplicaId> {
+    fn last_leader_replica(&self) -> Option<ReplicaId> {
         let raft = &self.engine.raft;
-        let followed = match raft.state {
+        let leader = match raft.state {
             StateRole::Follower => raft.leader_id,
-            StateRole::PreCandidate => self.election.led_before,
-            StateRole::Candidate | StateRole::Leader => NOBODY,
+            StateRole::PreCandidate => self.election.previous_leader,
+            StateRole::Candidate | StateRole::Leader => NO_REPLICA,
         };
-        (followed != NOBODY).then_some(ReplicaId(followed))
+        (leader != NO_REPLICA).then_some(ReplicaId(leader))
     }
 
-    /// The node of [`Group::followed`] cannot be reached.
-    pub(super) fn leader_away(&mut self) {
-        if self.is_running() && self.followed_replica().is_some() {
-            self.election.hurries = true;
-            self.miss_leader();
+    /// Handles a report that [`Group::last_known_leader`] is unreachable.
+    pub(super) fn on_leader_unreachable(&mut self) {
+        if self.is_running() && self.last_leader_replica().is_some() {
+            self.election.leader_unreachable = true;
+            self.expire_leader_lease();
         }
     }
 
-    /// What the leader is owed, it has been given: others may ask for a vote.
-    fn miss_leader(&mut self) {
+    /// Treats the election timeout as elapsed, so that this follower responds to vote requests.
+    fn expire_leader_lease(&mut self) {
         let raft = &mut self.engine.raft;
         if raft.state == StateRole::Follower {
             raft.election_elapsed = raft.election_elapsed.max(self.config.election_ticks as usize);
         }
     }
 
-    /// Whether the member leads, or heard from a leader within the longest time after which one stands for election.
+    /// Whether this member is the leader, or had contact with one within the maximum election timeout.
     #[must_use]
-    pub fn hears_leader(&self) -> bool {
+    pub fn has_recent_leader(&self) -> bool {
         let raft = &self.engine.raft;
-        let patience = 2 * self.config.election_ticks as usize;
-        self.is_running() && raft.leader_id != NOBODY && raft.election_elapsed < patience
+        let timeout = 2 * self.config.election_ticks as usize;
+        self.is_running() && raft.leader_id != NO_REPLICA && raft.election_elapsed < timeout
     }
 
-    /// Whether the member can stand for election now.
+    /// Whether this member can start an election now.
     ///
-    /// Not while a snapshot is being installed: the engine would look for changes of members among entries that the
-    /// snapshot replaced. And not while anything is on its way to storage if the member is alone: it would lead with
-    /// entries that are not durable, which the engine takes for impossible. Others are safe, because their requests
-    /// wait for what came before.
-    pub(super) fn can_stand(&self) -> bool {
-        !self.snapshots.is_installing() && (self.flights.is_empty() || !self.is_alone())
+    /// It cannot while installing a snapshot, because the engine would search the replaced entries for
+    /// membership changes. A sole voter also cannot while writes are in flight: it would lead with
+    /// non-durable entries, which the engine assumes is impossible. Other members are safe because their vote
+    /// requests wait for earlier writes.
+    pub(super) fn can_campaign(&self) -> bool {
+        !self.snapshots.is_installing() && (self.persists.is_empty() || !self.is_sole_voter())
     }
 
-    /// Asks for votes; a member that is alone wins at once.
+    /// Starts an election. A sole voter wins immediately.
     pub(super) fn campaign(&mut self, out: &mut Vec<Action>) {
-        if !self.can_stand() {
+        if !self.can_campaign() {
             return;
         }
-        if self.engine.raft.leader_id != NOBODY {
-            self.election.led_before = self.engine.raft.leader_id;
+        if self.engine.raft.leader_id != NO_REPLICA {
+            self.election.previous_leader = self.engine.raft.leader_id;
         }
         self.engine.raft.election_elapsed = 0;
-        self.election.redraw();
-        // Refused while a committed change of members waits to be applied: then the next timeout tries again.
+        self.election.randomize_timeout();
+        // The engine refuses while a committed membership change is unapplied. The next timeout retries.
         let _ = self.engine.campaign();
         self.drive(out);
     }
 
-    pub(super) fn unreachable(&mut self, node: NodeId, out: &mut Vec<Action>) {
+    pub(super) fn on_unreachable(&mut self, node: NodeId, out: &mut Vec<Action>) {
         if let Some((replica, _)) = self.members.of_node(node)
             && self.is_running()
         {
             self.engine.report_unreachable(replica.0);
-            if self.followed_replica() == Some(replica) {
-                // The tick that comes may be later than the question of another member who noticed as well.
-                self.miss_leader();
+            if self.last_leader_replica() == Some(replica) {
+                // Another member's vote request may arrive before the next tick.
+                self.expire_leader_lease();
             }
             self.drive(out);
         }
@@ -181,7 +186,7 @@ mod tests {
         let mut election = Election::new(7, 10);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..200 {
-            election.redraw();
+            election.randomize_timeout();
             assert!((10..20).contains(&election.timeout));
             seen.insert(election.timeout);
         }

@@ -1,30 +1,32 @@
-//! One member of one group: the step function and its state.
+//! One member of a Raft group: its state and step function.
 //!
-//! The engine decides who leads and what is committed; this drives it, and owns everything its contract leaves to
-//! the caller. Invariants:
-//! - nothing binding is disclosed before its [`Event::Persisted`]: a vote, a term, an entry taken or a snapshot
-//!   installed is durable before a message that tells of it leaves, also when the member won an election by its own
-//!   vote alone;
-//! - a member's own copy of an entry counts, and is applied, only once it is durable;
-//! - a member that restarts is a follower of a term it has already seen, and leads, if at all, in a *later* one:
-//!   entries it had sent but not stored are never taken up again under their old term;
-//! - every change of what is stored carries the commit index known by then. A member that holds a change of members
-//!   therefore knows the one before to be committed, and never campaigns among members two changes old;
-//! - entries are applied in order, each once, and a read waits for all that was committed when it was asked for;
-//! - what contradicts the member's own durable log stops the member: it never goes on with a shortened history.
+//! raft-rs decides leadership and commitment. This module drives it and implements everything that its
+//! contract leaves to the caller. Node addressing, time, storage and transport are outside its scope.
 //!
-//! Not here: who is a node and where it is, when time passes, how bytes are stored or sent.
+//! Invariants:
+//! - A vote, term, accepted entry or installed snapshot is durable ([`Event::Persisted`]) before any message
+//!   reveals it, even if the member was elected by its own vote alone.
+//! - A member counts its own entry towards a quorum, and applies it, only once it is durable.
+//! - A restarted member is a follower and can lead only in a *later* term, so entries that it sent but did
+//!   not persist are never resumed under their old term.
+//! - Every persisted change includes the current commit index. A member that holds a membership change
+//!   therefore knows that the previous one is committed, and never campaigns with a configuration that is two
+//!   changes old.
+//! - Entries are applied exactly once, in order. A read waits for everything that was committed when it was
+//!   requested.
+//! - A message that contradicts the member's durable log stops the member, so it never continues with lost
+//!   history.
 
 mod apply;
 mod drive;
 mod election;
-mod flights;
-mod lead;
+mod leader;
+mod persist_queue;
 mod reads;
 mod receive;
 mod recover;
+mod snapshot_transfer;
 mod snapshots;
-mod transfer;
 
 use std::collections::BTreeMap;
 
@@ -32,51 +34,51 @@ use types::{NodeId, RaftIndex, Term, limits, quorum};
 
 use crate::engine::{Engine, StateRole};
 use crate::event::{Action, Entry, EntryId, Event, HardState, ProposalId, Refusal, Role, SnapshotMark};
-use crate::members::{Member, Members, Part, ReplicaId};
-#[cfg(feature = "planted")]
-use crate::planted::Bug;
+use crate::members::{Member, MemberRole, Members, ReplicaId};
+#[cfg(feature = "mutants")]
+use crate::mutants::Mutant;
 use election::Election;
-use flights::Flights;
+use persist_queue::PersistQueue;
 use reads::Reads;
 use snapshots::Snapshots;
 
-/// What a member must be told.
+/// Configuration of a Raft group member.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The members of a group that begins, all with a vote, this node included; every founder is told the same.
-    /// Looked at only when nothing is stored. Empty for a node that joins a group.
+    /// The initial voters of a new group, including this node. All initial members must use the same list.
+    /// Ignored if state is stored, and empty for a joining node.
     pub voters: Vec<NodeId>,
-    /// Which replica this is, for a node that joins or that storage does not tell: as the message that led to it
-    /// says. A number under which this node may have forgotten something must not be used again.
+    /// This member's replica id, if it is joining or storage does not record it. Take it from the message
+    /// that created the member. Never reuse an id under which this node may have lost state.
     pub replica: Option<ReplicaId>,
-    /// Election timeouts are drawn from it; different for each member and each life.
+    /// Seeds the election timeouts. Must differ between members and across restarts.
     pub seed: u64,
-    /// A follower that hears from no leader for between one and two times this many ticks stands for election; a
-    /// leader that hears from no quorum for so many steps down. How long a tick is, is the caller's to choose.
+    /// A follower campaigns after one to two times this many ticks without a leader. A leader steps down
+    /// after this many ticks without a quorum. The caller chooses the tick length.
     pub election_ticks: u32,
-    /// A leader is heard of this often; less than half of `election_ticks`.
+    /// Heartbeat interval. Must be less than half of `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// A snapshot is asked for when the entries applied since the last one hold this many bytes.
+    /// A snapshot is requested after this many entry bytes have been applied since the last one.
     pub snapshot_bytes: u64,
-    /// Or when there are this many of them.
+    /// A snapshot is also requested after this many entries have been applied since the last one.
     pub snapshot_entries: u64,
-    /// Bytes of a snapshot that travel in one message; from 1 to [`types::limits::RAFT_SNAPSHOT_CHUNK_BYTES`].
-    pub part_bytes: usize,
-    /// A bug put in on purpose.
-    #[cfg(feature = "planted")]
-    pub bug: Option<Bug>,
+    /// Snapshot bytes per message, from 1 to [`types::limits::RAFT_SNAPSHOT_CHUNK_BYTES`].
+    pub snapshot_chunk_bytes: usize,
+    /// The deliberately injected bug, if any.
+    #[cfg(feature = "mutants")]
+    pub mutant: Option<Mutant>,
 }
 
 impl Config {
-    /// A group of this node alone, with the settings of most groups.
+    /// Default settings for a group whose only member is this node.
     #[must_use]
-    pub fn alone(node: NodeId) -> Self {
+    pub fn single_node(node: NodeId) -> Self {
         Self { voters: vec![node], ..Self::joining(node) }
     }
 
-    /// A node that joins a group, or whose part in it is stored, with the settings of most groups.
+    /// Default settings for a node that joins a group or restarts from stored state.
     #[must_use]
     pub fn joining(node: NodeId) -> Self {
         Self {
@@ -88,34 +90,34 @@ impl Config {
             heartbeat_ticks: 2,
             snapshot_bytes: 8 * 1024 * 1024,
             snapshot_entries: 10_000,
-            part_bytes: limits::RAFT_SNAPSHOT_CHUNK_BYTES,
-            #[cfg(feature = "planted")]
-            bug: None,
+            snapshot_chunk_bytes: limits::RAFT_SNAPSHOT_CHUNK_BYTES,
+            #[cfg(feature = "mutants")]
+            mutant: None,
         }
     }
 
-    #[cfg(feature = "planted")]
-    pub(crate) fn has_bug(&self, bug: Bug) -> bool {
-        self.bug == Some(bug)
+    #[cfg(feature = "mutants")]
+    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 }
 
-/// What storage holds of the member.
+/// A member's state as recovered from storage.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// All zero for a new member.
     pub hard_state: HardState,
-    /// The snapshot the machine was restored from; all zero when there is none.
+    /// The snapshot that the state machine was restored from; all zero if there is none.
     pub snapshot: SnapshotMark,
-    /// The members at the snapshot, out of its image; none when there is none.
+    /// The membership from the snapshot image; empty if there is no snapshot.
     pub members: Members,
     /// Contiguous, from the entry after the snapshot.
     pub entries: Vec<Entry>,
 }
 
 impl Recovered {
-    /// Whether nothing was ever decided: there is no snapshot, and no entry is a command. An earlier start may have
-    /// left what a group begins with, and gone no further.
+    /// Whether there is no snapshot and no command. An earlier start may still have written bootstrap and
+    /// no-op entries.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.snapshot.index == RaftIndex::ZERO
@@ -123,35 +125,32 @@ impl Recovered {
     }
 }
 
-/// Why a member cannot be made.
+/// Why a member cannot be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The node is not among the members that are stored or given, and was not told which replica it is.
-    #[error("node {0} is no member of the group")]
+    /// The node is in neither the stored nor the configured membership, and no replica id was given.
+    #[error("node {0} is not a member of the group")]
     NotAMember(NodeId),
-    /// More founders than a group may have.
+    /// The initial voters exceed the member limit.
     #[error("{0} members are too many")]
     TooManyMembers(usize),
     /// Heartbeats would come too late to prevent elections.
     #[error("the heartbeat must be shorter than half of the election timeout")]
     Timing,
-    /// What was recovered contradicts itself.
     #[error("recovered state is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
-/// What is known of another member; a leader knows, others guess.
+/// Another member's replication progress. It is accurate only on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who.
     pub member: Member,
-    /// Its part.
-    pub part: Part,
-    /// Up to where it is known to hold the leader's log durably.
+    pub role: MemberRole,
+    /// Raft's match index: the highest entry known to be durable on the peer.
     pub matched: RaftIndex,
-    /// Up to where it is known to know that entries are committed; durably, as far as they are about members.
+    /// The peer's last reported commit index. For membership entries, the peer has also persisted it.
     pub commit: RaftIndex,
-    /// Whether it was heard of within the last election timeout.
+    /// Whether the peer responded within the last election timeout.
     pub is_active: bool,
 }
 
@@ -170,24 +169,24 @@ pub struct Group {
     engine: Engine,
     /// As of the last entry applied, or the snapshot being installed.
     members: Members,
-    /// The entry that made them, or a later one.
+    /// Index of the entry that established `members`, or a later one.
     members_since: RaftIndex,
-    /// Nodes of replicas that are not members as far as this one knows: a later list may know them.
-    strangers: BTreeMap<ReplicaId, NodeId>,
+    /// Nodes of senders that are not in the local membership, which may be out of date.
+    unknown_peers: BTreeMap<ReplicaId, NodeId>,
     /// The last entry applied.
     applied: EntryId,
     /// The first entry of a new group, until it is handed to storage.
-    founding: Option<Entry>,
-    flights: Flights,
-    /// By the index they got; only while this member leads.
+    bootstrap_entry: Option<Entry>,
+    persists: PersistQueue,
+    /// Pending proposals by log index. Empty unless this member is the leader.
     proposals: BTreeMap<RaftIndex, ProposalId>,
     reads: Reads,
     election: Election,
     snapshots: Snapshots,
-    /// Index of the entry that opened the term this member leads or led last, and that term.
-    opened: EntryId,
-    /// What was last told of the member's part.
-    told: (Role, Term),
+    /// The no-op entry of the latest term in which this member was leader.
+    term_start: EntryId,
+    /// The role and term last reported to the caller.
+    reported_role: (Role, Term),
 }
 
 impl std::fmt::Debug for Group {
@@ -203,52 +202,50 @@ impl std::fmt::Debug for Group {
 }
 
 impl Group {
-    /// Takes one event and adds what must be done about it.
+    /// Handles one event and appends the resulting actions to `out`.
     pub fn step(&mut self, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Start => self.start(out),
             Event::Tick => self.tick(out),
             Event::Receive(message) => self.receive(message, out),
-            Event::Unreachable(node) => self.unreachable(node, out),
-            Event::LeaderAway => self.leader_away(),
+            Event::Unreachable(node) => self.on_unreachable(node, out),
+            Event::LeaderUnreachable => self.on_leader_unreachable(),
             Event::Propose { id, data } => self.propose(id, data, out),
             Event::Reconfigure { id, change } => self.reconfigure(id, change, out),
             Event::Transfer { to } => self.transfer(to, out),
-            Event::Persisted(id) => self.persisted(id, out),
+            Event::Persisted(id) => self.on_persisted(id, out),
             Event::PersistFailed(_) => self.stop(out),
             Event::Read { id } => self.read(id, out),
-            Event::SnapshotSaved { index } => self.snapshot_saved(index, out),
-            Event::SnapshotFailed { index } => self.snapshot_failed(index, out),
-            Event::SnapshotLoaded { mark, image } => self.snapshot_loaded(mark, &image, out),
-            Event::SnapshotNotLoaded { mark } => self.snapshot_not_loaded(mark, out),
+            Event::SnapshotSaved { index } => self.on_snapshot_saved(index, out),
+            Event::SnapshotFailed { index } => self.on_snapshot_failed(index, out),
+            Event::SnapshotLoaded { mark, image } => self.on_snapshot_loaded(mark, &image, out),
+            Event::SnapshotLoadFailed { mark } => self.on_snapshot_load_failed(mark, out),
         }
     }
 
-    /// The member's part.
     #[must_use]
     pub fn role(&self) -> Role {
         if self.phase == Phase::Stopped {
             return Role::Stopped;
         }
         match self.engine.raft.state {
-            // Won by its own vote alone, which is not durable yet.
-            StateRole::Leader if self.flights.durable().term < self.term() => Role::Candidate,
+            // Elected by its own vote alone, which is not durable yet.
+            StateRole::Leader if self.persists.durable().term < self.term() => Role::Candidate,
             StateRole::Leader => Role::Leader,
             StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
             StateRole::Follower => match self.members.of_replica(self.me.replica) {
-                Some((_, Part::Voter)) => Role::Follower,
-                Some((_, Part::Learner)) | None => Role::Learner,
+                Some((_, MemberRole::Voter)) => Role::Follower,
+                Some((_, MemberRole::Learner)) | None => Role::Learner,
             },
         }
     }
 
-    /// The member's term.
     #[must_use]
     pub fn term(&self) -> Term {
         Term(self.engine.raft.term)
     }
 
-    /// Who leads, if known.
+    /// The current leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match self.role() {
@@ -258,11 +255,11 @@ impl Group {
         }
     }
 
-    /// Whether the member leads and has applied everything that earlier leaders committed, so that proposals
-    /// and reads are answered without waiting for the start of its term.
+    /// Whether this member is the leader and has applied its no-op entry, and therefore everything that
+    /// earlier leaders committed.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.role() == Role::Leader && self.applied.index >= self.opened.index
+        self.role() == Role::Leader && self.applied.index >= self.term_start.index
     }
 
     /// Highest index known to be committed.
@@ -283,7 +280,7 @@ impl Group {
         self.snapshots.latest()
     }
 
-    /// This member's number.
+    /// This member's replica id.
     #[must_use]
     pub fn replica(&self) -> ReplicaId {
         self.me.replica
@@ -295,44 +292,46 @@ impl Group {
         &self.members
     }
 
-    /// The other members, in the order of their numbers.
+    /// The other members, in replica id order.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> {
         let others = self.members.iter().filter(|(member, _)| *member != self.me);
-        others.filter_map(|(member, part)| {
+        others.filter_map(|(member, role)| {
             let progress = self.engine.raft.prs().get(member.replica.0)?;
             let (matched, commit) = (RaftIndex(progress.matched), RaftIndex(progress.committed_index));
-            Some(PeerView { member, part, matched, commit, is_active: progress.recent_active })
+            Some(PeerView { member, role, matched, commit, is_active: progress.recent_active })
         })
     }
 
-    /// Whether a replica that left may forget the group. Only a leader says so, and not before a quorum of those
-    /// that stay knows durably that it left: until then they may need its vote to agree on anything at all.
+    /// Whether a removed replica may delete its state. True only on the leader, once a quorum of the
+    /// remaining voters has persisted the removal as committed. Until then they may need the replica's vote
+    /// to make progress.
     #[must_use]
     pub fn may_forget(&self, replica: ReplicaId) -> bool {
-        let has_left = self.members.was_given(replica) && self.members.of_replica(replica).is_none();
-        let knows = |peer: &PeerView| peer.part == Part::Voter && peer.commit >= self.members_since;
-        let itself = self.members.voters().any(|voter| voter == self.me)
-            && self.flights.durable().commit >= self.members_since;
-        let knowing = self.peers().filter(knows).count() + usize::from(itself);
-        has_left && self.is_ready() && knowing >= quorum::ack_count(self.members.voters().count())
+        let has_left = self.members.was_allocated(replica) && self.members.of_replica(replica).is_none();
+        let has_committed =
+            |peer: &PeerView| peer.role == MemberRole::Voter && peer.commit >= self.members_since;
+        let self_committed = self.members.voters().any(|voter| voter == self.me)
+            && self.persists.durable().commit >= self.members_since;
+        let committed_count = self.peers().filter(has_committed).count() + usize::from(self_committed);
+        has_left && self.is_ready() && committed_count >= quorum::ack_count(self.members.voters().count())
     }
 
-    #[cfg(feature = "planted")]
+    #[cfg(feature = "mutants")]
     pub(crate) fn config(&self) -> &Config {
         &self.config
     }
 
     fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         let known = self.members.of_replica(replica).map(|(node, _)| node);
-        known.or_else(|| self.strangers.get(&replica).copied())
+        known.or_else(|| self.unknown_peers.get(&replica).copied())
     }
 
     fn is_running(&self) -> bool {
         self.phase == Phase::Running
     }
 
-    /// Whether this member alone has a vote, so that its own vote and copy decide.
-    fn is_alone(&self) -> bool {
+    /// Whether this member is the only voter, and so a quorum by itself.
+    fn is_sole_voter(&self) -> bool {
         self.members.voters().all(|voter| voter.replica == self.me.replica) && self.engine.raft.promotable()
     }
 
@@ -341,26 +340,26 @@ impl Group {
             return;
         }
         self.phase = Phase::Running;
-        // What an earlier life knew to be committed is so still; it may also say who the members are.
+        // Apply the entries committed before the restart first, because they may change the membership.
         self.drive(out);
-        if self.is_alone() {
-            // What the group begins with goes to storage together with the vote.
+        if self.is_sole_voter() {
+            // The bootstrap entry is persisted together with the vote.
             self.campaign(out);
-        } else if let Some(founding) = self.founding.take() {
+        } else if let Some(bootstrap_entry) = self.bootstrap_entry.take() {
             let hard_state = self.hard_state();
-            self.flights.depart(hard_state, None, vec![founding], 0, out);
+            self.persists.submit(hard_state, None, vec![bootstrap_entry], 0, out);
         }
         self.drive(out);
     }
 
-    /// Why this member takes no proposals and reads; `None` when it does.
-    /// Whether it leads and has told another member to: it takes no proposals then, until that one leads or an election
-    /// timeout is over.
+    /// Whether this leader is transferring leadership. It refuses proposals until the transfer completes or
+    /// an election timeout passes.
     #[must_use]
-    pub fn hands_over(&self) -> bool {
+    pub fn is_transferring_leadership(&self) -> bool {
         self.role() == Role::Leader && self.engine.raft.lead_transferee.is_some()
     }
 
+    /// Why this member currently refuses proposals and reads, or `None` if it accepts them.
     fn refusal(&self) -> Option<Refusal> {
         match (self.phase, self.role()) {
             (_, Role::Stopped) => Some(Refusal::Stopped),
@@ -371,32 +370,32 @@ impl Group {
         }
     }
 
-    /// Takes no further part.
+    /// Stops the member until it is restarted.
     fn stop(&mut self, out: &mut Vec<Action>) {
         if self.phase == Phase::Stopped {
             return;
         }
         self.phase = Phase::Stopped;
-        self.flights.ground();
-        self.tell_role(out);
+        self.persists.clear();
+        self.report_role(out);
     }
 
-    /// Tells of a change of the member's part; a leader that is none any more lets go of what waits for it.
-    fn tell_role(&mut self, out: &mut Vec<Action>) {
-        let now = (self.role(), self.term());
-        if now == self.told {
+    /// Reports a change of role or term. A deposed leader also fails its pending proposals and reads.
+    fn report_role(&mut self, out: &mut Vec<Action>) {
+        let current = (self.role(), self.term());
+        if current == self.reported_role {
             return;
         }
-        let led = self.told.0 == Role::Leader;
-        if self.told.1 != now.1 {
-            self.election.redraw();
+        let was_leader = self.reported_role.0 == Role::Leader;
+        if self.reported_role.1 != current.1 {
+            self.election.randomize_timeout();
             self.election.forget_leader();
         }
-        self.told = now;
-        out.push(Action::RoleChanged { role: now.0, term: now.1 });
-        if led && now.0 != Role::Leader {
+        self.reported_role = current;
+        out.push(Action::RoleChanged { role: current.0, term: current.1 });
+        if was_leader && current.0 != Role::Leader {
             let proposals = std::mem::take(&mut self.proposals);
-            out.extend(proposals.into_values().map(|id| Action::Unknown { id }));
+            out.extend(proposals.into_values().map(|id| Action::OutcomeUnknown { id }));
             self.snapshots.stop_sending();
         }
         if let Some(reason) = self.refusal() {

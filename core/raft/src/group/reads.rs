@@ -1,8 +1,8 @@
-//! Linearizable reads.
+//! Linearizable reads with Raft's ReadIndex protocol.
 //!
-//! A read is answered once a quorum has confirmed, after it was asked for, that the leader still leads, and once
-//! everything committed by then is applied. One round of heartbeats confirms all reads that waited for it; what
-//! comes meanwhile goes with the next. No clock is relied on.
+//! A read is served once a quorum has confirmed the leadership after the read arrived, and everything
+//! committed at that point is applied. One heartbeat round confirms all waiting reads, and later reads join
+//! the next round. Correctness does not depend on clocks.
 
 use std::collections::VecDeque;
 
@@ -12,41 +12,41 @@ use super::Group;
 use crate::engine::StateRole;
 use crate::event::{Action, ReadId, Refusal};
 
-/// See the module.
+/// Pending reads, by stage.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Numbers rounds over the life of the member.
+    /// Number of the latest round since this member started.
     rounds: u64,
-    /// For the next round.
+    /// Reads waiting for the next round.
     waiting: Vec<ReadId>,
-    /// In the round that is under way.
-    asking: Vec<ReadId>,
-    /// Confirmed, until everything up to the index is applied. Indexes do not decrease.
+    /// Reads in the current round.
+    in_flight: Vec<ReadId>,
+    /// Confirmed reads, waiting for their index to be applied. Indexes do not decrease.
     confirmed: VecDeque<(RaftIndex, Vec<ReadId>)>,
     count: usize,
 }
 
 impl Reads {
     /// A quorum has confirmed a round.
-    pub(super) fn confirmed(&mut self, context: &[u8], index: RaftIndex) {
-        if context == self.rounds.to_be_bytes() && !self.asking.is_empty() {
-            self.confirmed.push_back((index, std::mem::take(&mut self.asking)));
+    pub(super) fn on_confirmed(&mut self, context: &[u8], index: RaftIndex) {
+        if context == self.rounds.to_be_bytes() && !self.in_flight.is_empty() {
+            self.confirmed.push_back((index, std::mem::take(&mut self.in_flight)));
         }
     }
 
-    /// Everything up to `applied` is.
-    pub(super) fn answer(&mut self, applied: RaftIndex, out: &mut Vec<Action>) {
+    /// Releases the confirmed reads whose index is at most `applied`.
+    pub(super) fn release(&mut self, applied: RaftIndex, out: &mut Vec<Action>) {
         while self.confirmed.front().is_some_and(|(index, _)| *index <= applied) {
-            let (_, ids) = self.confirmed.pop_front().expect("it was looked at");
+            let (_, ids) = self.confirmed.pop_front().expect("checked above");
             self.count -= ids.len();
             out.extend(ids.into_iter().map(|id| Action::ReadReady { id }));
         }
     }
 
-    /// Nobody here can answer them any more.
+    /// Refuses all pending reads.
     pub(super) fn refuse(&mut self, reason: Refusal, out: &mut Vec<Action>) {
         let confirmed = std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, ids)| ids);
-        let ids = confirmed.chain(self.asking.drain(..)).chain(self.waiting.drain(..));
+        let ids = confirmed.chain(self.in_flight.drain(..)).chain(self.waiting.drain(..));
         out.extend(ids.map(|id| Action::ReadRefused { id, reason }));
         self.count = 0;
     }
@@ -66,22 +66,24 @@ impl Group {
         self.drive(out);
     }
 
-    /// Begins a round when reads wait and none is under way; whether it did.
+    /// Starts a round if reads are waiting and none is in flight. Returns whether it did.
     ///
-    /// A leader that has committed nothing in its term does not know what is committed: its reads wait.
-    pub(super) fn ask_for_reads(&mut self) -> bool {
-        let leads = self.engine.raft.state == StateRole::Leader && self.engine.raft.commit_to_current_term();
+    /// Reads wait until the leader has committed an entry in its term, because only then does it know the
+    /// commit index.
+    pub(super) fn start_read_round(&mut self) -> bool {
+        let can_serve =
+            self.engine.raft.state == StateRole::Leader && self.engine.raft.commit_to_current_term();
         let reads = &mut self.reads;
-        if !leads || reads.waiting.is_empty() || !reads.asking.is_empty() {
+        if !can_serve || reads.waiting.is_empty() || !reads.in_flight.is_empty() {
             return false;
         }
         reads.rounds += 1;
-        std::mem::swap(&mut reads.waiting, &mut reads.asking);
+        std::mem::swap(&mut reads.waiting, &mut reads.in_flight);
         let context = reads.rounds.to_be_bytes();
-        #[cfg(feature = "planted")]
-        if self.config.has_bug(crate::planted::Bug::ReadAlone) {
+        #[cfg(feature = "mutants")]
+        if self.config.has_mutant(crate::mutants::Mutant::ReadWithoutQuorum) {
             let index = self.commit();
-            self.reads.confirmed(&context, index);
+            self.reads.on_confirmed(&context, index);
             self.engine.raft.ping();
             return true;
         }

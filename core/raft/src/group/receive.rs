@@ -1,28 +1,27 @@
-//! Messages from other members, checked before the engine sees them.
+//! Validates incoming messages before they reach raft-rs.
 //!
-//! The engine trusts what it is given: a commit index past its log, or an impossible index in a reply, makes it
-//! panic or believe nonsense. What cannot be true of a peer's own doing is dropped; what cannot be true unless this
-//! member lost something that was durable stops it.
+//! The engine trusts its input: a commit index past its log, or an impossible index in a reply, causes a
+//! panic or corrupts its state. A message that no correct peer could send is dropped. One that implies that
+//! this member lost durable state stops the member.
 
 use types::{RaftIndex, Term};
 
 use super::Group;
-use crate::engine::{NOBODY, StateRole, message_to_engine};
-use crate::event::{Action, Contradiction, Entry, EntryId};
+use crate::engine::{NO_REPLICA, StateRole, message_to_engine};
+use crate::event::{Action, Entry, EntryId, SafetyViolation};
 use crate::members::Member;
 use crate::message::{Body, Message};
 
-/// A term further ahead than this is nobody's: terms are counted up one by one.
+/// Terms increase by one at a time, so a larger jump than this is invalid.
 const TERM_JUMP_MAX: u64 = 1 << 32;
-/// Replicas remembered that are no members yet as far as this one knows.
-const STRANGERS_MAX: usize = 32;
+/// Maximum number of tracked senders that are not in the local membership.
+const UNKNOWN_PEERS_MAX: usize = 32;
 
-/// What a message's check led to.
-enum Verdict {
-    Good,
-    /// Not for this member, from nobody it may hear, or impossible.
+enum Validation {
+    Accept,
+    /// The message is misaddressed, has an invalid sender, or is impossible.
     Drop,
-    Contradiction(Contradiction),
+    SafetyViolation(SafetyViolation),
 }
 
 impl Group {
@@ -31,21 +30,23 @@ impl Group {
             return;
         }
         match self.check(&message) {
-            Verdict::Drop => return,
-            Verdict::Contradiction(what) => {
-                out.push(Action::Contradiction(what));
+            Validation::Drop => return,
+            Validation::SafetyViolation(violation) => {
+                out.push(Action::SafetyViolation(violation));
                 return self.stop(out);
             }
-            Verdict::Good => {}
+            Validation::Accept => {}
         }
-        self.remember(message.from);
+        self.record_unknown_peer(message.from);
         let Message { from, term, .. } = message;
         match message.body {
-            Body::Part { mark, total, offset, bytes } => {
-                let part = super::transfer::Part { mark, total, offset, bytes };
-                self.receive_part(from, term, part, out);
+            Body::SnapshotChunk { mark, total, offset, bytes } => {
+                let chunk = super::snapshot_transfer::Chunk { mark, total, offset, bytes };
+                self.on_chunk(from, term, chunk, out);
             }
-            Body::PartReply { mark, received } => self.part_received(from.replica, mark, received, out),
+            Body::SnapshotChunkReply { mark, received } => {
+                self.on_chunk_reply(from.replica, mark, received, out)
+            }
             Body::Vote { .. }
             | Body::VoteReply { .. }
             | Body::Append { .. }
@@ -53,10 +54,10 @@ impl Group {
             | Body::Rejected { .. }
             | Body::Heartbeat { .. }
             | Body::HeartbeatReply { .. }
-            | Body::TakeOver => {
-                self.take_over_term(&message);
+            | Body::TimeoutNow => {
+                self.adopt_pre_vote_term(&message);
                 if let Some(message) = message_to_engine(&message, self.me.replica, self.term()) {
-                    // Refused for a reply from nobody the engine knows.
+                    // The engine rejects replies from unknown peers.
                     let _ = self.engine.step(message);
                 }
             }
@@ -64,65 +65,71 @@ impl Group {
         self.drive(out);
     }
 
-    /// Takes over the term of a candidate that knows of more that is committed, when nobody leads.
+    /// While there is no leader, adopts the term of a pre-candidate that has a higher commit index.
     ///
-    /// A pre-vote that is refused because the log here is longer changes nothing else. But what is committed may be
-    /// the very change that gives this member its vote: without hearing of it, it would never stand for election
-    /// itself, and with the longer log in such hands nobody could win.
-    fn take_over_term(&mut self, message: &Message) {
+    /// A pre-vote rejected for a shorter log normally has no effect. But the committed entry may be this
+    /// member's own promotion to voter. Without learning of it, this member would never campaign, and its
+    /// longer log would stop anyone else from winning.
+    fn adopt_pre_vote_term(&mut self, message: &Message) {
         let Body::Vote { pre: true, commit, .. } = &message.body else { return };
         let raft = &mut self.engine.raft;
-        let led = raft.leader_id != NOBODY && raft.election_elapsed < raft.election_timeout();
+        let has_leader = raft.leader_id != NO_REPLICA && raft.election_elapsed < raft.election_timeout();
         let term = message.term.0.saturating_sub(1);
         if raft.state != StateRole::Leader
-            && !led
+            && !has_leader
             && commit.index.0 > raft.raft_log.committed
             && term > raft.term
         {
-            raft.become_follower(term, NOBODY);
+            raft.become_follower(term, NO_REPLICA);
         }
     }
 
-    fn check(&self, message: &Message) -> Verdict {
+    fn check(&self, message: &Message) -> Validation {
         let Message { from, to, term, body } = message;
-        #[cfg(feature = "planted")]
-        let to = if self.config.has_bug(crate::planted::Bug::AnyLife) { &self.me.replica } else { to };
-        // An earlier life of this node may be meant.
+        #[cfg(feature = "mutants")]
+        let to = if self.config.has_mutant(crate::mutants::Mutant::IgnoreIncarnation) {
+            &self.me.replica
+        } else {
+            to
+        };
+        // The message may be for a previous replica on this node.
         if *to != self.me.replica || from.replica == self.me.replica {
-            return Verdict::Drop;
+            return Validation::Drop;
         }
         match self.members.of_replica(from.replica) {
             Some((node, _)) if node == from.node => {}
-            Some(_) => return Verdict::Drop,
-            // It left: whatever it says, the group has gone on without it.
-            None if self.members.was_given(from.replica) => return Verdict::Drop,
+            Some(_) => return Validation::Drop,
+            // The sender has been removed from the group.
+            None if self.members.was_allocated(from.replica) => return Validation::Drop,
             None => {}
         }
         if term.0 > self.term().0 + TERM_JUMP_MAX {
-            return Verdict::Drop;
+            return Validation::Drop;
         }
         self.check_body(*from, *term, body)
     }
 
-    fn check_body(&self, from: Member, term: Term, body: &Body) -> Verdict {
+    fn check_body(&self, from: Member, term: Term, body: &Body) -> Validation {
         let last = RaftIndex(self.engine.raft.raft_log.last_index());
         let from_leader = term >= self.term();
         match body {
-            Body::Append { .. } | Body::Heartbeat { .. } | Body::Part { .. }
+            Body::Append { .. } | Body::Heartbeat { .. } | Body::SnapshotChunk { .. }
                 if term == self.term() && self.engine.raft.state == StateRole::Leader =>
             {
-                Verdict::Contradiction(Contradiction::TwoLeaders)
+                Validation::SafetyViolation(SafetyViolation::TwoLeaders)
             }
             Body::Append { previous, entries, .. } if from_leader => self.check_entries(*previous, entries),
             Body::Heartbeat { commit, .. } if from_leader && *commit > last => {
-                Verdict::Contradiction(Contradiction::Lacking)
+                Validation::SafetyViolation(SafetyViolation::MissingEntries)
             }
-            Body::Appended { index, .. } if term == self.term() && *index > last => Verdict::Drop,
-            // A vote is asked for once everything before it is durable, so nobody can have given one yet. The engine
-            // would begin to lead with entries that are not.
-            Body::VoteReply { pre: false, granted: true, .. } if !self.flights.is_empty() => Verdict::Drop,
-            Body::TakeOver if !self.can_stand() => Verdict::Drop,
-            Body::TakeOver if from.replica.0 != self.engine.raft.leader_id => Verdict::Drop,
+            Body::Appended { index, .. } if term == self.term() && *index > last => Validation::Drop,
+            // Vote requests are sent only after all earlier writes are durable, so this vote cannot be valid
+            // yet. Accepting it would make the engine lead with non-durable entries.
+            Body::VoteReply { pre: false, granted: true, .. } if !self.persists.is_empty() => {
+                Validation::Drop
+            }
+            Body::TimeoutNow if !self.can_campaign() => Validation::Drop,
+            Body::TimeoutNow if from.replica.0 != self.engine.raft.leader_id => Validation::Drop,
             Body::Vote { .. }
             | Body::VoteReply { .. }
             | Body::Append { .. }
@@ -130,34 +137,35 @@ impl Group {
             | Body::Rejected { .. }
             | Body::Heartbeat { .. }
             | Body::HeartbeatReply { .. }
-            | Body::Part { .. }
-            | Body::PartReply { .. }
-            | Body::TakeOver => Verdict::Good,
+            | Body::SnapshotChunk { .. }
+            | Body::SnapshotChunkReply { .. }
+            | Body::TimeoutNow => Validation::Accept,
         }
     }
 
-    /// A leader's entries agree with what is committed here, or one of the two is wrong for good.
-    fn check_entries(&self, previous: EntryId, entries: &[Entry]) -> Verdict {
+    /// A leader's entries must match the locally committed ones. Otherwise one of the logs is permanently
+    /// wrong.
+    fn check_entries(&self, previous: EntryId, entries: &[Entry]) -> Validation {
         let ids = entries.iter().map(|entry| EntryId { index: entry.index, term: entry.term });
         for id in [previous].into_iter().chain(ids) {
             if id.index > self.commit() {
                 break;
             }
             if self.term_at(id.index).is_some_and(|term| term != id.term) {
-                return Verdict::Contradiction(Contradiction::Differs);
+                return Validation::SafetyViolation(SafetyViolation::CommittedConflict);
             }
         }
-        Verdict::Good
+        Validation::Accept
     }
 
-    /// Where to answer a replica that is no member as far as this one knows: it may have been told later.
-    fn remember(&mut self, from: Member) {
+    /// Records where to reply to a sender that is not in the local membership, which may be out of date.
+    fn record_unknown_peer(&mut self, from: Member) {
         if self.members.of_replica(from.replica).is_some() {
             return;
         }
-        if self.strangers.len() >= STRANGERS_MAX && !self.strangers.contains_key(&from.replica) {
-            self.strangers.clear();
+        if self.unknown_peers.len() >= UNKNOWN_PEERS_MAX && !self.unknown_peers.contains_key(&from.replica) {
+            self.unknown_peers.clear();
         }
-        self.strangers.insert(from.replica, from.node);
+        self.unknown_peers.insert(from.replica, from.node);
     }
 }

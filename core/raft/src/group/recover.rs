@@ -1,21 +1,21 @@
-//! A member as storage has it, or as it begins.
+//! Creates a member from recovered state, or bootstraps a new group.
 
 use std::collections::BTreeMap;
 
 use types::{RaftIndex, Term, limits};
 
 use super::election::Election;
-use super::flights::Flights;
+use super::persist_queue::PersistQueue;
 use super::reads::Reads;
 use super::snapshots::Snapshots;
 use super::{Config, Error, Group, Phase, Recovered};
-use crate::engine::{self, Log, NOBODY, Translation, eraftpb};
+use crate::engine::{self, Log, NO_REPLICA, ToEngine, eraftpb};
 use crate::entry::Payload;
 use crate::event::{Entry, EntryId, HardState, Role, SnapshotMark};
 use crate::members::{Member, Members, ReplicaId};
 
 impl Group {
-    /// The member as storage has it: a follower, until [`crate::Event::Start`].
+    /// Creates a member from recovered state. It stays an inactive follower until [`crate::Event::Start`].
     pub fn new(config: Config, recovered: Recovered) -> Result<Self, Error> {
         if config.voters.len() > limits::RAFT_MEMBERS_MAX {
             return Err(Error::TooManyMembers(config.voters.len()));
@@ -26,10 +26,10 @@ impl Group {
         let mut recovered = recovered;
         check(&recovered)?;
         let durable = recovered.hard_state;
-        let founding = found(&config, &mut recovered)?;
+        let bootstrap_entry = bootstrap_if_new(&config, &mut recovered)?;
         let Recovered { hard_state, snapshot, members: snapshot_members, entries } = recovered;
-        let (members, applied) = beginning(snapshot, &snapshot_members, &entries);
-        let replica = replica(&config, &members, &entries)?;
+        let (members, applied) = initial_membership(snapshot, &snapshot_members, &entries);
+        let replica = find_replica_id(&config, &members, &entries)?;
         let hard = eraftpb::HardState {
             term: hard_state.term.0,
             vote: vote(hard_state)?,
@@ -45,34 +45,34 @@ impl Group {
             heartbeat_ticks: config.heartbeat_ticks as usize,
         };
         let log = Log::new(snapshot, snapshot_members.to_engine(), entries, initial);
-        let engine =
-            engine::engine(&settings, log).map_err(|_| Error::Inconsistent("the engine refuses it"))?;
+        let engine = engine::new_engine(&settings, log)
+            .map_err(|_| Error::Inconsistent("the raft engine rejected it"))?;
         let mut group = Self {
             me: Member { replica, node: config.node },
             phase: Phase::New,
             engine,
             members,
             members_since: applied.index,
-            strangers: BTreeMap::new(),
+            unknown_peers: BTreeMap::new(),
             applied,
-            founding,
-            flights: Flights::new(durable),
+            bootstrap_entry,
+            persists: PersistQueue::new(durable),
             proposals: BTreeMap::new(),
             reads: Reads::default(),
             election: Election::new(config.seed, config.election_ticks),
             snapshots: Snapshots::new(snapshot),
-            opened: EntryId::default(),
-            told: (Role::Follower, Term::ZERO),
+            term_start: EntryId::default(),
+            reported_role: (Role::Follower, Term::ZERO),
             config,
         };
-        group.told = (group.role(), group.term());
+        group.reported_role = (group.role(), group.term());
         Ok(group)
     }
 }
 
-/// What a new group begins with, if this is one: every founder writes the same first entry, which is committed by
-/// being the same everywhere.
-fn found(config: &Config, recovered: &mut Recovered) -> Result<Option<Entry>, Error> {
+/// Creates the bootstrap entry if the group is new. All initial members write the same entry, so it counts as
+/// committed.
+fn bootstrap_if_new(config: &Config, recovered: &mut Recovered) -> Result<Option<Entry>, Error> {
     let is_new = recovered.hard_state == HardState::default()
         && recovered.snapshot.index == RaftIndex::ZERO
         && recovered.entries.is_empty();
@@ -82,7 +82,7 @@ fn found(config: &Config, recovered: &mut Recovered) -> Result<Option<Entry>, Er
     if !config.voters.contains(&config.node) {
         return Err(Error::NotAMember(config.node));
     }
-    let data = Payload::Founding(Members::founding(&config.voters)).encode().freeze();
+    let data = Payload::Bootstrap(Members::bootstrap(&config.voters)).encode().freeze();
     let (index, term) = (RaftIndex(1), Term(1));
     let entry = Entry { index, term, data };
     recovered.hard_state = HardState { term, voted_for: None, commit: index };
@@ -90,45 +90,46 @@ fn found(config: &Config, recovered: &mut Recovered) -> Result<Option<Entry>, Er
     Ok(Some(entry))
 }
 
-/// The members to begin with, and the entry that made them.
-fn beginning(snapshot: SnapshotMark, members: &Members, entries: &[Entry]) -> (Members, EntryId) {
+/// The membership to start from, and the entry that established it.
+fn initial_membership(snapshot: SnapshotMark, members: &Members, entries: &[Entry]) -> (Members, EntryId) {
     let at_snapshot = EntryId { index: snapshot.index, term: snapshot.term };
     match entries.first().map(|entry| (entry, Payload::decode(entry.data.clone()))) {
-        Some((entry, Ok(Payload::Founding(founders)))) => {
-            (founders, EntryId { index: entry.index, term: entry.term })
+        Some((entry, Ok(Payload::Bootstrap(initial)))) => {
+            (initial, EntryId { index: entry.index, term: entry.term })
         }
         Some(_) | None => (members.clone(), at_snapshot),
     }
 }
 
-/// Which replica this is. A node may hold the entry that made it a member without knowing that it is committed.
-fn replica(config: &Config, members: &Members, entries: &[Entry]) -> Result<ReplicaId, Error> {
+/// Determines this node's replica id. The node may hold the entry that added it without knowing that it is
+/// committed.
+fn find_replica_id(config: &Config, members: &Members, entries: &[Entry]) -> Result<ReplicaId, Error> {
     if let Some(replica) = config.replica {
         return Ok(replica);
     }
-    let mut later = members.clone();
+    let mut latest = members.clone();
     for entry in entries {
-        if let Ok(Payload::Amendment(amendment)) = Payload::decode(entry.data.clone()) {
-            later.amend(amendment);
+        if let Ok(Payload::ConfChange(conf_change)) = Payload::decode(entry.data.clone()) {
+            latest.apply(conf_change);
         }
     }
-    let found = later.of_node(config.node).or_else(|| members.of_node(config.node));
+    let found = latest.of_node(config.node).or_else(|| members.of_node(config.node));
     found.map(|(replica, _)| replica).ok_or(Error::NotAMember(config.node))
 }
 
 fn vote(hard_state: HardState) -> Result<u64, Error> {
     match hard_state.voted_for.map(|replica| u64::try_from(replica.0)) {
-        None => Ok(NOBODY),
-        Some(Ok(replica)) if replica != NOBODY => Ok(replica),
-        Some(_) => Err(Error::Inconsistent("a vote for nobody's number")),
+        None => Ok(NO_REPLICA),
+        Some(Ok(replica)) if replica != NO_REPLICA => Ok(replica),
+        Some(_) => Err(Error::Inconsistent("a vote for an invalid replica id")),
     }
 }
 
-/// Whether what was recovered makes sense.
+/// Validates the recovered state.
 fn check(recovered: &Recovered) -> Result<(), Error> {
     let Recovered { hard_state, snapshot, members, entries } = recovered;
     if (snapshot.index == RaftIndex::ZERO) != members.is_empty() {
-        return Err(Error::Inconsistent("a snapshot and its members go together"));
+        return Err(Error::Inconsistent("a snapshot without members, or members without a snapshot"));
     }
     let mut last = *snapshot;
     for entry in entries {
@@ -139,14 +140,14 @@ fn check(recovered: &Recovered) -> Result<(), Error> {
             return Err(Error::Inconsistent("terms go backwards"));
         }
         let payload = Payload::decode(entry.data.clone());
-        let payload = payload.map_err(|_| Error::Inconsistent("an entry that says nothing known"))?;
-        if matches!(payload, Payload::Founding(_)) != (entry.index == RaftIndex(1)) {
-            return Err(Error::Inconsistent("the first entry, and only it, says who founded the group"));
+        let payload = payload.map_err(|_| Error::Inconsistent("an entry has an invalid payload"))?;
+        if matches!(payload, Payload::Bootstrap(_)) != (entry.index == RaftIndex(1)) {
+            return Err(Error::Inconsistent("the bootstrap entry must be at index 1 and nowhere else"));
         }
         last = SnapshotMark { index: entry.index, term: entry.term };
     }
     if last.term > hard_state.term {
-        return Err(Error::Inconsistent("an entry of a term not seen yet"));
+        return Err(Error::Inconsistent("an entry's term exceeds the current term"));
     }
     if hard_state.commit > last.index {
         return Err(Error::Inconsistent("the commit index is past the log"));

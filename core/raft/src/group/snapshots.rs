@@ -1,42 +1,41 @@
-//! Snapshots of the member's own machine, and those it installs.
+//! Takes local snapshots and installs snapshots from the leader.
 //!
-//! One at a time: a snapshot from a leader waits until the one being taken is saved or given up, so that storage
-//! is never asked to save two.
+//! Storage saves one snapshot at a time, so a received snapshot waits until a local one has been saved or has
+//! failed.
 
 use bytes::Bytes;
 use types::{RaftIndex, Term};
 
 use super::Group;
-use super::transfer::Transfers;
-use crate::engine::{StateRole, Translation, snapshot_message};
-use crate::event::{Action, EntryId, Snapshot, SnapshotMark, SnapshotOrder};
+use super::snapshot_transfer::Transfers;
+use crate::engine::{StateRole, ToEngine, snapshot_message};
+use crate::event::{Action, EntryId, Snapshot, SnapshotMark, SnapshotRequest};
 use crate::image::Image;
 use crate::members::ReplicaId;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    /// The last durable one.
+    /// The latest durable snapshot.
     latest: SnapshotMark,
-    since: Applied,
-    /// Asked for and not reported yet.
-    taking: Option<SnapshotOrder>,
-    /// Arrived whole, until the engine may have it.
-    arrived: Option<Arrived>,
-    /// The engine has it and it is on its way to storage.
-    installing: Option<Arrived>,
+    since_last: AppliedStats,
+    /// A local snapshot whose save is in flight.
+    saving: Option<SnapshotRequest>,
+    /// Fully received, but not yet passed to the engine.
+    received: Option<ReceivedSnapshot>,
+    /// Accepted by the engine and being persisted.
+    installing: Option<ReceivedSnapshot>,
     pub(super) transfers: Transfers,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Applied {
+struct AppliedStats {
     bytes: u64,
     entries: u64,
 }
 
-/// A snapshot a leader sent.
+/// A complete snapshot from a leader.
 #[derive(Clone, Debug)]
-pub(super) struct Arrived {
+pub(super) struct ReceivedSnapshot {
     pub(super) from: ReplicaId,
     pub(super) term: Term,
     pub(super) mark: SnapshotMark,
@@ -48,9 +47,9 @@ impl Snapshots {
     pub(super) fn new(latest: SnapshotMark) -> Self {
         Self {
             latest,
-            since: Applied::default(),
-            taking: None,
-            arrived: None,
+            since_last: AppliedStats::default(),
+            saving: None,
+            received: None,
             installing: None,
             transfers: Transfers::default(),
         }
@@ -60,59 +59,58 @@ impl Snapshots {
         self.latest
     }
 
-    /// An entry was applied.
-    pub(super) fn applied(&mut self, bytes: u64) {
-        self.since.bytes += bytes;
-        self.since.entries += 1;
+    pub(super) fn on_applied(&mut self, bytes: u64) {
+        self.since_last.bytes += bytes;
+        self.since_last.entries += 1;
     }
 
-    /// Whether this snapshot has arrived already.
+    /// Whether this snapshot is already received or being installed.
     pub(super) fn has(&self, mark: SnapshotMark) -> bool {
-        [&self.arrived, &self.installing].into_iter().flatten().any(|arrived| arrived.mark == mark)
+        [&self.received, &self.installing].into_iter().flatten().any(|received| received.mark == mark)
     }
 
     pub(super) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
-    /// This member leads no more.
+    /// Aborts outgoing transfers after a loss of leadership.
     pub(super) fn stop_sending(&mut self) {
         self.transfers.stop_sending();
     }
 }
 
 impl Group {
-    pub(super) fn ask_for_snapshot(&mut self, out: &mut Vec<Action>) {
-        let Applied { bytes, entries } = self.snapshots.since;
+    pub(super) fn maybe_request_snapshot(&mut self, out: &mut Vec<Action>) {
+        let AppliedStats { bytes, entries } = self.snapshots.since_last;
         let due = bytes >= self.config.snapshot_bytes || entries >= self.config.snapshot_entries;
-        let busy = self.snapshots.taking.is_some()
-            || self.snapshots.arrived.is_some()
+        let busy = self.snapshots.saving.is_some()
+            || self.snapshots.received.is_some()
             || self.snapshots.installing.is_some();
         if due && !busy && self.applied.index > self.snapshots.latest.index {
             let mark = SnapshotMark { index: self.applied.index, term: self.applied.term };
-            let order = SnapshotOrder { mark, members: self.members.clone() };
-            self.snapshots.taking = Some(order.clone());
-            self.snapshots.since = Applied::default();
-            out.push(Action::TakeSnapshot(order));
+            let request = SnapshotRequest { mark, members: self.members.clone() };
+            self.snapshots.saving = Some(request.clone());
+            self.snapshots.since_last = AppliedStats::default();
+            out.push(Action::TakeSnapshot(request));
         }
     }
 
-    pub(super) fn snapshot_saved(&mut self, index: RaftIndex, out: &mut Vec<Action>) {
-        if let Some(order) = self.snapshots.taking.take_if(|order| order.mark.index == index) {
-            self.snapshots.latest = order.mark;
-            self.engine.mut_store().snapshot_saved(order.mark, order.members.to_engine());
+    pub(super) fn on_snapshot_saved(&mut self, index: RaftIndex, out: &mut Vec<Action>) {
+        if let Some(request) = self.snapshots.saving.take_if(|request| request.mark.index == index) {
+            self.snapshots.latest = request.mark;
+            self.engine.mut_store().on_snapshot_saved(request.mark, request.members.to_engine());
             self.compact();
         }
-        self.hand_over_arrived(out);
+        self.try_install_received(out);
     }
 
-    pub(super) fn snapshot_failed(&mut self, index: RaftIndex, out: &mut Vec<Action>) {
-        self.snapshots.taking.take_if(|order| order.mark.index == index);
-        self.hand_over_arrived(out);
+    pub(super) fn on_snapshot_failed(&mut self, index: RaftIndex, out: &mut Vec<Action>) {
+        self.snapshots.saving.take_if(|request| request.mark.index == index);
+        self.try_install_received(out);
     }
 
-    /// Lets go of entries that the snapshot covers, but not of those a member needs that is heard of: it would be
-    /// sent a snapshot for want of a few entries.
+    /// Drops entries covered by the snapshot, except those that an active peer still needs. That peer would
+    /// otherwise be sent a snapshot for lack of a few entries.
     fn compact(&mut self) {
         let mut needed_from = self.snapshots.latest.index.next();
         if self.engine.raft.state == StateRole::Leader {
@@ -127,52 +125,53 @@ impl Group {
         self.engine.mut_store().compact(needed_from.0, bytes_max);
     }
 
-    /// A snapshot has arrived whole.
-    pub(super) fn snapshot_arrived(&mut self, arrived: Arrived, out: &mut Vec<Action>) {
-        self.snapshots.arrived = Some(arrived);
-        self.hand_over_arrived(out);
+    /// Handles a fully received snapshot.
+    pub(super) fn on_snapshot_received(&mut self, received: ReceivedSnapshot, out: &mut Vec<Action>) {
+        self.snapshots.received = Some(received);
+        self.try_install_received(out);
     }
 
-    fn hand_over_arrived(&mut self, out: &mut Vec<Action>) {
-        let busy = self.snapshots.taking.is_some() || self.snapshots.installing.is_some();
+    fn try_install_received(&mut self, out: &mut Vec<Action>) {
+        let busy = self.snapshots.saving.is_some() || self.snapshots.installing.is_some();
         if busy || !self.is_running() {
             return;
         }
-        let Some(arrived) = self.snapshots.arrived.take() else { return };
+        let Some(received) = self.snapshots.received.take() else { return };
         let message = snapshot_message(
-            arrived.from,
+            received.from,
             self.me.replica,
-            arrived.term,
-            arrived.mark,
-            &arrived.decoded.members,
+            received.term,
+            received.mark,
+            &received.decoded.members,
         );
-        // Ignored when it is late, or when the log holds the snapshot's last entry: then nothing is installed.
+        // The engine installs nothing if the snapshot is stale or the log already has its last entry.
         let _ = self.engine.step(message);
         if self.engine.snap().is_some() {
-            self.snapshots.installing = Some(arrived);
+            self.snapshots.installing = Some(received);
         }
         self.drive(out);
     }
 
-    /// The engine has begun anew after the snapshot it was given; gives what must be stored.
+    /// Resets the log and membership to the snapshot that the engine accepted, and returns it for persisting.
     pub(super) fn install(&mut self) -> Snapshot {
-        let arrived = self.snapshots.installing.as_ref().expect("the engine has what it was given");
-        let members = &arrived.decoded.members;
-        self.engine.mut_store().restore(arrived.mark, members.to_engine());
+        let received =
+            self.snapshots.installing.as_ref().expect("the engine only emits a snapshot that it was given");
+        let members = &received.decoded.members;
+        self.engine.mut_store().restore(received.mark, members.to_engine());
         self.members = members.clone();
-        self.members_since = arrived.mark.index;
-        Snapshot { mark: arrived.mark, image: arrived.image.clone() }
+        self.members_since = received.mark.index;
+        Snapshot { mark: received.mark, image: received.image.clone() }
     }
 
-    /// The snapshot is durable: the machine follows.
-    pub(super) fn installed(&mut self, out: &mut Vec<Action>) {
-        let Arrived { mark, decoded, .. } =
-            self.snapshots.installing.take().expect("a snapshot on its way is being installed");
+    /// Restores the state machine once the snapshot is durable.
+    pub(super) fn on_snapshot_installed(&mut self, out: &mut Vec<Action>) {
+        let ReceivedSnapshot { mark, decoded, .. } =
+            self.snapshots.installing.take().expect("a persisted snapshot is being installed");
         self.snapshots.latest = mark;
-        self.snapshots.since = Applied::default();
+        self.snapshots.since_last = AppliedStats::default();
         self.applied = EntryId { index: mark.index, term: mark.term };
         self.engine.advance_apply_to(mark.index.0);
         out.push(Action::Restore { mark, state: decoded.state, members: decoded.members });
-        self.hand_over_arrived(out);
+        self.try_install_received(out);
     }
 }

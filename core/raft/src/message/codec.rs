@@ -1,11 +1,11 @@
-//! A message's bytes.
+//! The wire encoding of Raft messages.
 //!
 //! ```text
 //!   version:u8  from: replica:u64 node:u128  to: replica:u64  term:u64  kind:u8  fields
 //! ```
 //!
-//! All integers big-endian. The group a message belongs to is the carrier's to say. A later version may only add
-//! kinds: an unknown one is refused, and the carrier answers that politely.
+//! All integers are big-endian. The transport identifies the group. Later versions may only add kinds: an
+//! unknown kind fails to decode, and the transport handles that gracefully.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
@@ -17,7 +17,7 @@ use crate::event::{Entry, EntryId, SnapshotMark};
 use crate::members::{Member, ReplicaId};
 
 const VERSION: u8 = 1;
-/// Terms, indexes and numbers are below this, so that counting them up cannot overflow.
+/// Exclusive upper bound on terms, indexes and replica ids, so that incrementing cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 /// Term and length of an entry.
 const ENTRY_BYTES_MIN: usize = 8 + 4;
@@ -29,12 +29,11 @@ const APPENDED: u8 = 4;
 const REJECTED: u8 = 5;
 const HEARTBEAT: u8 = 6;
 const HEARTBEAT_REPLY: u8 = 7;
-const PART: u8 = 8;
-const PART_REPLY: u8 = 9;
-const TAKE_OVER: u8 = 10;
+const SNAPSHOT_CHUNK: u8 = 8;
+const SNAPSHOT_CHUNK_REPLY: u8 = 9;
+const TIMEOUT_NOW: u8 = 10;
 
 impl Message {
-    /// The message's bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(128);
@@ -42,7 +41,7 @@ impl Message {
         bytes.freeze()
     }
 
-    /// Adds the message's bytes to others.
+    /// Appends the encoded message to `bytes`.
     pub fn encode_to(&self, bytes: &mut BytesMut) {
         bytes.put_u8(VERSION);
         bytes.put_u64(self.from.replica.0);
@@ -52,8 +51,8 @@ impl Message {
         self.body.encode(bytes);
     }
 
-    /// Reads a message, which takes all of `bytes`. What it gives is consistent in itself: entries are contiguous,
-    /// of terms that do not go backwards and are not later than the message's, and say something that is known.
+    /// Decodes a message that spans all of `bytes`. Its entries are guaranteed to be contiguous, to have
+    /// non-decreasing terms no higher than the message's, and to have valid payloads.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         if bytes.len() > limits::RAFT_MESSAGE_BYTES_MAX {
             return Err(Error::Invalid("a message's size"));
@@ -118,19 +117,19 @@ impl Body {
                 bytes.put_u64(commit.0);
                 put_round(bytes, *round);
             }
-            Self::Part { mark, total, offset, bytes: part } => {
-                bytes.put_u8(PART);
+            Self::SnapshotChunk { mark, total, offset, bytes: chunk } => {
+                bytes.put_u8(SNAPSHOT_CHUNK);
                 put_mark(bytes, *mark);
                 bytes.put_u64(*total);
                 bytes.put_u64(*offset);
-                bytes.put_blob(part);
+                bytes.put_blob(chunk);
             }
-            Self::PartReply { mark, received } => {
-                bytes.put_u8(PART_REPLY);
+            Self::SnapshotChunkReply { mark, received } => {
+                bytes.put_u8(SNAPSHOT_CHUNK_REPLY);
                 put_mark(bytes, *mark);
                 bytes.put_u64(*received);
             }
-            Self::TakeOver => bytes.put_u8(TAKE_OVER),
+            Self::TimeoutNow => bytes.put_u8(TIMEOUT_NOW),
         }
     }
 
@@ -153,15 +152,17 @@ impl Body {
             APPENDED => Self::Appended { index: index(reader)?, commit: index(reader)? },
             REJECTED => {
                 let at = index(reader)?;
-                // A hint is only where to look next: any place will do.
+                // A hint only suggests where to probe next, so any value is acceptable.
                 let hint = EntryId { index: index(reader)?, term: Term(counter(reader)?) };
                 Self::Rejected { index: at, hint, commit: index(reader)? }
             }
             HEARTBEAT => Self::Heartbeat { commit: index(reader)?, round: round(reader)? },
             HEARTBEAT_REPLY => Self::HeartbeatReply { commit: index(reader)?, round: round(reader)? },
-            PART => part(reader, term)?,
-            PART_REPLY => Self::PartReply { mark: mark(reader)?, received: counter(reader)? },
-            TAKE_OVER => Self::TakeOver,
+            SNAPSHOT_CHUNK => snapshot_chunk(reader, term)?,
+            SNAPSHOT_CHUNK_REPLY => {
+                Self::SnapshotChunkReply { mark: mark(reader)?, received: counter(reader)? }
+            }
+            TIMEOUT_NOW => Self::TimeoutNow,
             _ => return Err(Error::Invalid("a message's kind")),
         })
     }
@@ -170,38 +171,38 @@ impl Body {
 fn entries(reader: &mut Reader, previous: EntryId, latest: Term) -> Result<Vec<Entry>, Error> {
     let count = reader.count(ENTRY_BYTES_MIN)?;
     let mut entries = Vec::with_capacity(count);
-    let mut before = previous;
+    let mut last = previous;
     for _ in 0..count {
-        let id = EntryId { index: before.index.next(), term: Term(positive(reader)?) };
+        let id = EntryId { index: last.index.next(), term: Term(positive(reader)?) };
         let data = reader.blob()?;
-        if id.term < before.term || id.term > latest {
+        if id.term < last.term || id.term > latest {
             return Err(Error::Invalid("an entry's term"));
         }
         if data.len() > limits::RAFT_COMMAND_BYTES_MAX + 1 {
             return Err(Error::Invalid("an entry's size"));
         }
-        // Only the group's first entry says who founded it.
-        let is_founding = matches!(Payload::decode(data.clone())?, Payload::Founding(_));
-        if is_founding != (id.index == RaftIndex(1)) {
-            return Err(Error::Invalid("a founding entry"));
+        // The bootstrap entry is at index 1 and nowhere else.
+        let is_bootstrap = matches!(Payload::decode(data.clone())?, Payload::Bootstrap(_));
+        if is_bootstrap != (id.index == RaftIndex(1)) {
+            return Err(Error::Invalid("a bootstrap entry"));
         }
         entries.push(Entry { index: id.index, term: id.term, data });
-        before = id;
+        last = id;
     }
     Ok(entries)
 }
 
-fn part(reader: &mut Reader, term: Term) -> Result<Body, Error> {
+fn snapshot_chunk(reader: &mut Reader, term: Term) -> Result<Body, Error> {
     let mark = mark(reader)?;
     let (total, offset, bytes) = (reader.u64()?, reader.u64()?, reader.blob()?);
     let fits = offset.checked_add(bytes.len() as u64).is_some_and(|end| end <= total);
     if total > limits::RAFT_SNAPSHOT_BYTES_MAX as u64 || !fits || bytes.is_empty() {
-        return Err(Error::Invalid("a part of a snapshot"));
+        return Err(Error::Invalid("a snapshot chunk"));
     }
     if mark.index == RaftIndex::ZERO || mark.term == Term::ZERO || mark.term > term {
-        return Err(Error::Invalid("a snapshot's place"));
+        return Err(Error::Invalid("a snapshot's index or term"));
     }
-    Ok(Body::Part { mark, total, offset, bytes })
+    Ok(Body::SnapshotChunk { mark, total, offset, bytes })
 }
 
 fn counter(reader: &mut Reader) -> Result<u64, Error> {
@@ -218,11 +219,11 @@ fn index(reader: &mut Reader) -> Result<RaftIndex, Error> {
     counter(reader).map(RaftIndex)
 }
 
-/// The place before the first entry has no term, every other has one.
+/// Reads an entry id. Its term must be 0 exactly when its index is 0.
 fn entry_id(reader: &mut Reader) -> Result<EntryId, Error> {
     let id = EntryId { index: index(reader)?, term: Term(counter(reader)?) };
-    let both = (id.index == RaftIndex::ZERO) == (id.term == Term::ZERO);
-    if both { Ok(id) } else { Err(Error::Invalid("an entry's place")) }
+    let consistent = (id.index == RaftIndex::ZERO) == (id.term == Term::ZERO);
+    if consistent { Ok(id) } else { Err(Error::Invalid("an entry's index or term")) }
 }
 
 fn mark(reader: &mut Reader) -> Result<SnapshotMark, Error> {

@@ -1,10 +1,10 @@
-//! What members of a group say to each other.
+//! Raft messages.
 //!
-//! Owns the words and their bytes, and what can be checked of a message without knowing the receiver's log. What
-//! must be checked against the log is `group::receive`'s.
+//! This module defines the messages, their encoding, and the validation that does not depend on the
+//! receiver's log. `group::receive` does the rest.
 //!
-//! A message names the replica it is meant for: one that was meant for an earlier life of a node is not for the
-//! later one. It may be lost, repeated or overtaken; nothing here relies on anything else.
+//! A message is addressed to a replica id, so one for a node's previous replica is ignored. Messages may be
+//! lost, duplicated or reordered.
 
 mod codec;
 #[cfg(test)]
@@ -16,43 +16,38 @@ use types::{RaftIndex, Term};
 use crate::event::{Entry, EntryId, SnapshotMark};
 use crate::members::{Member, ReplicaId};
 
-/// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Who sent it.
     pub from: Member,
-    /// Whom it is for.
     pub to: ReplicaId,
-    /// The sender's term; of a pre-vote and of one that was granted: the term that would be.
+    /// The sender's term. For a pre-vote request or a granted pre-vote, the prospective term.
     pub term: Term,
-    /// What it says.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and fields of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// Asks for a vote.
+    /// Raft's `RequestVote`.
     Vote {
-        /// Only asks whether a vote would be given; nothing binds anybody.
+        /// A pre-vote, which only asks whether the vote would be granted.
         pre: bool,
-        /// The leader wants the sender to lead: a leader that was heard of lately is no reason to refuse.
+        /// The election is a leadership transfer, so recent leader contact is no reason to reject it.
         transfer: bool,
-        /// Where the sender's log ends.
+        /// The sender's last entry.
         last: EntryId,
-        /// How much of it the sender knows to be committed.
+        /// The sender's last committed entry.
         commit: EntryId,
     },
-    /// Answers that.
+    /// The reply to a vote request.
     VoteReply {
-        /// Which question it answers.
+        /// Whether this replies to a pre-vote.
         pre: bool,
-        /// Whether the vote is given.
         granted: bool,
-        /// How much of its log the sender knows to be committed; all zero when the vote is given.
+        /// The sender's last committed entry; all zero if the vote is granted.
         commit: EntryId,
     },
-    /// A leader's entries; none to ask where the receiver's log stands.
+    /// Raft's `AppendEntries`. With no entries, it probes the receiver's log.
     Append {
         /// The entry before the first.
         previous: EntryId,
@@ -61,54 +56,51 @@ pub enum Body {
         /// Contiguous after `previous`.
         entries: Vec<Entry>,
     },
-    /// The receiver holds the leader's log up to an index, durably.
+    /// The sender durably holds the leader's log up to `index`.
     Appended {
-        /// Inclusive. 0 when the receiver only wants its term to be known.
+        /// Inclusive. 0 if the reply only conveys the sender's term.
         index: RaftIndex,
-        /// How much of it the sender knows to be committed.
+        /// The sender's commit index.
         commit: RaftIndex,
     },
-    /// The receiver does not hold the entry before the first.
+    /// The sender does not have the append's `previous` entry.
     Rejected {
         /// That entry's index.
         index: RaftIndex,
         /// Where the logs may still agree.
         hint: EntryId,
-        /// How much of its log the sender knows to be committed.
+        /// The sender's commit index.
         commit: RaftIndex,
     },
-    /// The leader leads.
+    /// Asserts leadership and advances the commit index.
     Heartbeat {
-        /// Its commit index as far as the receiver holds the entries.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: RaftIndex,
-        /// A round of reads that waits for a quorum to confirm it.
+        /// The ReadIndex round that is waiting for confirmation, if any.
         round: Option<u64>,
     },
-    /// So it does.
+    /// Acknowledges a heartbeat.
     HeartbeatReply {
-        /// How much of its log the sender knows to be committed.
+        /// The sender's commit index.
         commit: RaftIndex,
-        /// As asked.
+        /// Echoed from the heartbeat.
         round: Option<u64>,
     },
-    /// A part of a snapshot's image.
-    Part {
-        /// Which snapshot.
+    /// One chunk of a snapshot image.
+    SnapshotChunk {
         mark: SnapshotMark,
         /// Bytes of the whole image.
         total: u64,
-        /// Where the part begins in it.
+        /// Byte offset of the chunk in the image.
         offset: u64,
-        /// The part.
         bytes: Bytes,
     },
-    /// How much of the image has arrived, without gaps.
-    PartReply {
-        /// Which snapshot.
+    /// Acknowledges snapshot chunks.
+    SnapshotChunkReply {
         mark: SnapshotMark,
-        /// Bytes from the beginning.
+        /// Contiguous bytes received from the start of the image.
         received: u64,
     },
-    /// The leader wants the receiver to lead in its place.
-    TakeOver,
+    /// Leadership transfer: the receiver should start an election immediately.
+    TimeoutNow,
 }

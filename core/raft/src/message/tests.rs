@@ -1,4 +1,4 @@
-//! Every message's bytes: golden, round trip, and whatever else may arrive.
+//! Message codec tests: golden bytes, round trips and malformed input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use super::{Body, Message};
 use crate::entry::Payload;
 use crate::event::{Entry, EntryId, SnapshotMark};
 use crate::image::Image;
-use crate::members::{Amendment, Member, Members, ReplicaId};
+use crate::members::{ConfChange, Member, Members, ReplicaId};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -55,7 +55,7 @@ fn golden() {
             Body::Append {
                 previous: id(6, 5),
                 commit: RaftIndex(4),
-                entries: vec![entry(7, 8, &Payload::Opening), entry(8, 8, &command)],
+                entries: vec![entry(7, 8, &Payload::Noop), entry(8, 8, &command)],
             },
             "030000000000000006000000000000000500000000000000040000000200000000000000080000000000000000000000080000\
              0003016869",
@@ -71,12 +71,15 @@ fn golden() {
             "070000000000000004010000000000000005",
         ),
         (
-            Body::Part { mark, total: 10, offset: 8, bytes: Bytes::from_static(b"xy") },
+            Body::SnapshotChunk { mark, total: 10, offset: 8, bytes: Bytes::from_static(b"xy") },
             "08000000000000000700000000000000080000000000000\
              00a0000000000000008000000027879",
         ),
-        (Body::PartReply { mark, received: 10 }, "0900000000000000070000000000000008000000000000000a"),
-        (Body::TakeOver, "0a"),
+        (
+            Body::SnapshotChunkReply { mark, received: 10 },
+            "0900000000000000070000000000000008000000000000000a",
+        ),
+        (Body::TimeoutNow, "0a"),
     ] {
         let message = message(body);
         let bytes = message.encode();
@@ -87,19 +90,19 @@ fn golden() {
 
 #[test]
 fn golden_entries_and_images() {
-    let members = Members::founding(&[NodeId(2), NodeId(1)]);
+    let members = Members::bootstrap(&[NodeId(2), NodeId(1)]);
     let list = "000000000000000200000002\
                 00000000000000010000000000000000000000000000000101\
                 00000000000000020000000000000000000000000000000201";
-    let added = Amendment::Add(Member { replica: ReplicaId(3), node: NodeId(5) });
+    let added = ConfChange::Add(Member { replica: ReplicaId(3), node: NodeId(5) });
     for (payload, bytes) in [
-        (Payload::Opening, String::new()),
+        (Payload::Noop, String::new()),
         (Payload::Command(Bytes::from_static(b"x")), "0178".to_owned()),
         (Payload::Command(Bytes::new()), "01".to_owned()),
-        (Payload::Founding(members.clone()), format!("02{list}")),
-        (Payload::Amendment(added), "0301000000000000000300000000000000000000000000000005".to_owned()),
-        (Payload::Amendment(Amendment::Promote(ReplicaId(3))), "03020000000000000003".to_owned()),
-        (Payload::Amendment(Amendment::Remove(ReplicaId(3))), "03030000000000000003".to_owned()),
+        (Payload::Bootstrap(members.clone()), format!("02{list}")),
+        (Payload::ConfChange(added), "0301000000000000000300000000000000000000000000000005".to_owned()),
+        (Payload::ConfChange(ConfChange::Promote(ReplicaId(3))), "03020000000000000003".to_owned()),
+        (Payload::ConfChange(ConfChange::Remove(ReplicaId(3))), "03030000000000000003".to_owned()),
     ] {
         let encoded = payload.encode().freeze();
         assert_eq!(hex(&encoded), bytes);
@@ -113,19 +116,19 @@ fn golden_entries_and_images() {
 }
 
 #[test]
-fn what_no_member_would_say_is_refused() {
+fn invalid_messages_are_rejected() {
     let good = message(Body::Append {
         previous: id(6, 5),
         commit: RaftIndex(4),
-        entries: vec![entry(7, 8, &Payload::Opening)],
+        entries: vec![entry(7, 8, &Payload::Noop)],
     });
     assert!(Message::decode(good.encode()).is_ok());
     let with = |previous, entries| message(Body::Append { previous, commit: RaftIndex(0), entries });
-    let founding = Payload::Founding(Members::founding(&[NodeId(1)]));
-    let unknown = Entry { data: Bytes::from_static(&[77]), ..entry(7, 8, &Payload::Opening) };
+    let bootstrap = Payload::Bootstrap(Members::bootstrap(&[NodeId(1)]));
+    let unknown = Entry { data: Bytes::from_static(&[77]), ..entry(7, 8, &Payload::Noop) };
     let mark = |index, term| SnapshotMark { index: RaftIndex(index), term: Term(term) };
-    let part = |mark, total, offset, bytes: &'static [u8]| {
-        message(Body::Part { mark, total, offset, bytes: Bytes::from_static(bytes) })
+    let chunk = |mark, total, offset, bytes: &'static [u8]| {
+        message(Body::SnapshotChunk { mark, total, offset, bytes: Bytes::from_static(bytes) })
     };
     for bad in [
         Message { term: Term(0), ..good.clone() },
@@ -134,17 +137,17 @@ fn what_no_member_would_say_is_refused() {
         Message { from: Member { replica: ReplicaId(0), node: NodeId(1) }, ..good.clone() },
         with(id(6, 0), vec![]),
         with(id(0, 5), vec![]),
-        with(id(6, 5), vec![entry(7, 4, &Payload::Opening)]),
-        with(id(6, 5), vec![entry(7, 10, &Payload::Opening)]),
+        with(id(6, 5), vec![entry(7, 4, &Payload::Noop)]),
+        with(id(6, 5), vec![entry(7, 10, &Payload::Noop)]),
         with(id(6, 5), vec![unknown]),
-        with(id(6, 5), vec![entry(7, 8, &founding)]),
-        with(id(0, 0), vec![entry(1, 8, &Payload::Opening)]),
-        part(mark(0, 0), 5, 0, b"x"),
-        part(mark(5, 10), 5, 0, b"x"),
-        part(mark(5, 5), 5, 5, b"x"),
-        part(mark(5, 5), 5, u64::MAX, b"x"),
-        part(mark(5, 5), u64::MAX, 0, b"x"),
-        part(mark(5, 5), 5, 0, b""),
+        with(id(6, 5), vec![entry(7, 8, &bootstrap)]),
+        with(id(0, 0), vec![entry(1, 8, &Payload::Noop)]),
+        chunk(mark(0, 0), 5, 0, b"x"),
+        chunk(mark(5, 10), 5, 0, b"x"),
+        chunk(mark(5, 5), 5, 5, b"x"),
+        chunk(mark(5, 5), 5, u64::MAX, b"x"),
+        chunk(mark(5, 5), u64::MAX, 0, b"x"),
+        chunk(mark(5, 5), 5, 0, b""),
         message(Body::Heartbeat { commit: RaftIndex(1 << 63), round: None }),
     ] {
         assert!(Message::decode(bad.encode()).is_err(), "{bad:?}");
@@ -158,16 +161,17 @@ fn what_no_member_would_say_is_refused() {
 }
 
 #[test]
-fn lists_of_members_that_make_no_sense_are_refused() {
-    let members = Members::founding(&[NodeId(1), NodeId(2)]);
-    let good = Payload::Founding(members).encode().to_vec();
+fn invalid_member_lists_are_rejected() {
+    let members = Members::bootstrap(&[NodeId(1), NodeId(2)]);
+    let good = Payload::Bootstrap(members).encode().to_vec();
     let change = |at: usize, byte: u8| {
         let mut bytes = good.clone();
         bytes[at] = byte;
         Payload::decode(bytes.into())
     };
     assert!(change(0, 2).is_ok());
-    // The highest number given, the count, a number twice, out of order, a node twice, nobody with a vote.
+    // Corrupts the highest id or the count, or produces duplicate ids, unordered ids, a duplicate node or no
+    // voters.
     for (at, byte) in [(8, 1), (1, 0x40), (12, 3), (12, 0), (20, 2), (20, 0), (36, 2)] {
         assert!(change(at, byte).is_err(), "byte {at}");
     }
@@ -186,12 +190,12 @@ fn payload() -> impl Strategy<Value = Payload> {
     let replica = (1_u64..100).prop_map(ReplicaId);
     let node = any::<u128>().prop_map(NodeId);
     prop_oneof![
-        Just(Payload::Opening),
+        Just(Payload::Noop),
         prop::collection::vec(any::<u8>(), 0..40).prop_map(|bytes| Payload::Command(bytes.into())),
         (replica.clone(), node)
-            .prop_map(|(replica, node)| Payload::Amendment(Amendment::Add(Member { replica, node }))),
-        replica.clone().prop_map(|replica| Payload::Amendment(Amendment::Promote(replica))),
-        replica.prop_map(|replica| Payload::Amendment(Amendment::Remove(replica))),
+            .prop_map(|(replica, node)| Payload::ConfChange(ConfChange::Add(Member { replica, node }))),
+        replica.clone().prop_map(|replica| Payload::ConfChange(ConfChange::Promote(replica))),
+        replica.prop_map(|replica| Payload::ConfChange(ConfChange::Remove(replica))),
     ]
 }
 
@@ -203,8 +207,8 @@ fn append() -> impl Strategy<Value = Body> {
         let mut entries = Vec::new();
         for (steps, payload) in list {
             let next = id(before.index.0 + 1, (before.term.0 + steps).clamp(1, 50));
-            let founding = Payload::Founding(Members::founding(&[NodeId(4), NodeId(3)]));
-            let payload = if next.index == RaftIndex(1) { &founding } else { &payload };
+            let bootstrap = Payload::Bootstrap(Members::bootstrap(&[NodeId(4), NodeId(3)]));
+            let payload = if next.index == RaftIndex(1) { &bootstrap } else { &payload };
             entries.push(entry(next.index.0, next.term.0, payload));
             before = next;
         }
@@ -212,12 +216,12 @@ fn append() -> impl Strategy<Value = Body> {
     })
 }
 
-/// Whatever a message may say that decodes.
+/// Generates any valid message body.
 pub(crate) fn body() -> impl Strategy<Value = Body> {
     let index = || (0_u64..1000).prop_map(RaftIndex);
     let mark = (1_u64..1000, 1_u64..50)
         .prop_map(|(index, term)| SnapshotMark { index: RaftIndex(index), term: Term(term) });
-    let part = (mark.clone(), 0_u64..1000, prop::collection::vec(any::<u8>(), 1..50), 0_u64..100);
+    let chunk = (mark.clone(), 0_u64..1000, prop::collection::vec(any::<u8>(), 1..50), 0_u64..100);
     prop_oneof![
         (any::<bool>(), any::<bool>(), entry_id(), entry_id())
             .prop_map(|(pre, transfer, last, commit)| Body::Vote { pre, transfer, last, commit }),
@@ -235,20 +239,20 @@ pub(crate) fn body() -> impl Strategy<Value = Body> {
         }),
         (index(), any::<Option<u64>>()).prop_map(|(commit, round)| Body::Heartbeat { commit, round }),
         (index(), any::<Option<u64>>()).prop_map(|(commit, round)| Body::HeartbeatReply { commit, round }),
-        part.prop_map(|(mark, offset, bytes, more)| Body::Part {
+        chunk.prop_map(|(mark, offset, bytes, more)| Body::SnapshotChunk {
             mark,
             total: offset + bytes.len() as u64 + more,
             offset,
             bytes: bytes.into(),
         }),
-        (mark, 0_u64..1000).prop_map(|(mark, received)| Body::PartReply { mark, received }),
-        Just(Body::TakeOver),
+        (mark, 0_u64..1000).prop_map(|(mark, received)| Body::SnapshotChunkReply { mark, received }),
+        Just(Body::TimeoutNow),
     ]
 }
 
 proptest! {
     #[test]
-    fn what_is_said_is_understood(
+    fn messages_round_trip(
         body in body(), from in 1_u64..9, node in any::<u128>(), to in 1_u64..9, term in 50_u64..60,
     ) {
         let from = Member { replica: ReplicaId(from), node: NodeId(node) };
@@ -257,7 +261,7 @@ proptest! {
     }
 
     #[test]
-    fn other_bytes_are_refused_or_mean_one_thing(
+    fn modified_bytes_are_rejected_or_canonical(
         body in body(), cut in any::<prop::sample::Index>(), changes in prop::collection::vec(
             (any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
@@ -286,10 +290,10 @@ proptest! {
     }
 
     #[test]
-    fn an_image_with_another_byte_is_none(state in prop::collection::vec(any::<u8>(), 0..50),
+    fn corrupt_image_is_rejected(state in prop::collection::vec(any::<u8>(), 0..50),
         at in any::<prop::sample::Index>(), bit in 0_u8..8,
     ) {
-        let members = Members::founding(&[NodeId(1), NodeId(9)]);
+        let members = Members::bootstrap(&[NodeId(1), NodeId(9)]);
         let image = Image::encode(&members, &state);
         prop_assert_eq!(Image::decode(image.clone()).unwrap().state, state);
         let mut bytes = image.to_vec();
@@ -298,24 +302,24 @@ proptest! {
         prop_assert!(Image::decode(bytes.into()).is_err());
     }
 
-    /// Whatever is asked for, in whatever order: lists stay sensible and are read back as they were written.
+    /// After any sequence of changes, the membership is valid and round-trips.
     #[test]
-    fn members_stay_sensible(changes in prop::collection::vec((0_u8..3, 1_u64..9, 1_u128..6), 0..40)) {
-        let mut members = Members::founding(&[NodeId(1), NodeId(2), NodeId(3)]);
+    fn membership_stays_valid(changes in prop::collection::vec((0_u8..3, 1_u64..9, 1_u128..6), 0..40)) {
+        let mut members = Members::bootstrap(&[NodeId(1), NodeId(2), NodeId(3)]);
         for (kind, replica, node) in changes {
             let before = members.clone();
-            let amendment = match kind {
-                0 => Amendment::Add(Member { replica: ReplicaId(replica), node: NodeId(node) }),
-                1 => Amendment::Promote(ReplicaId(replica)),
-                _ => Amendment::Remove(ReplicaId(replica)),
+            let conf_change = match kind {
+                0 => ConfChange::Add(Member { replica: ReplicaId(replica), node: NodeId(node) }),
+                1 => ConfChange::Promote(ReplicaId(replica)),
+                _ => ConfChange::Remove(ReplicaId(replica)),
             };
-            let changed = members.amend(amendment);
+            let changed = members.apply(conf_change);
             prop_assert_eq!(changed, members != before);
             let moved = before.voters().filter(|voter| !members.voters().any(|other| other == *voter)).count()
                 + members.voters().filter(|voter| !before.voters().any(|other| other == *voter)).count();
-            prop_assert!(moved <= 1, "quorums of neighbouring lists meet");
+            prop_assert!(moved <= 1, "quorums of consecutive configurations intersect");
             prop_assert!(members.voters().next().is_some());
-            let payload = Payload::Founding(members.clone());
+            let payload = Payload::Bootstrap(members.clone());
             prop_assert_eq!(Payload::decode(payload.encode().freeze()), Ok(payload));
         }
     }

@@ -1,4 +1,4 @@
-//! A member with its storage, and a group of such members with a network between them.
+//! Test harness: a member with simulated storage, and a cluster of such members with a simulated network.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,14 +14,14 @@ pub(super) struct Node {
     pub(super) stored: Recovered,
     /// The stored snapshot's image.
     pub(super) image: Bytes,
-    /// Asked for and not durable yet.
-    pub(super) writing: VecDeque<Persist>,
+    /// Submitted writes that are not durable yet.
+    pub(super) pending_writes: VecDeque<Persist>,
     /// Messages it sent.
     pub(super) sent: VecDeque<(NodeId, Message)>,
-    /// Everything else it asked for.
+    /// All actions other than writes and sends.
     pub(super) actions: Vec<Action>,
-    /// The snapshot that was asked for last.
-    pub(super) ordered: Option<Snapshot>,
+    /// The most recently requested snapshot.
+    pub(super) requested_snapshot: Option<Snapshot>,
     /// Commands applied, from the snapshot on.
     pub(super) machine: Vec<Bytes>,
 }
@@ -38,10 +38,10 @@ impl Node {
             config,
             stored,
             image,
-            writing: VecDeque::new(),
+            pending_writes: VecDeque::new(),
             sent: VecDeque::new(),
             actions: Vec::new(),
-            ordered: None,
+            requested_snapshot: None,
             machine,
         }
     }
@@ -51,44 +51,35 @@ impl Node {
         self.group.step(event, &mut out);
         for action in out {
             match action {
-                Action::Persist(persist) => self.writing.push_back(persist),
+                Action::Persist(persist) => self.pending_writes.push_back(persist),
                 Action::Send { to, message } => {
-                    // As it would be after its way through the network.
+                    // Every message must survive a round trip through the codec.
                     assert_eq!(Message::decode(message.encode()), Ok(message.clone()));
                     self.sent.push_back((to, message));
                 }
                 other => {
-                    self.act(&other);
+                    self.apply_action(&other);
                     self.actions.push(other);
                 }
             }
         }
     }
 
-    fn act(&mut self, action: &Action) {
+    fn apply_action(&mut self, action: &Action) {
         match action {
             Action::Apply { entry, .. } => self.machine.push(entry.data.clone()),
             Action::Restore { state, .. } => self.machine = decode_state(state),
-            Action::TakeSnapshot(order) => {
-                let image = order.image(&encode_state(&self.machine));
-                self.ordered = Some(Snapshot { mark: order.mark, image });
+            Action::TakeSnapshot(request) => {
+                let image = request.image(&encode_state(&self.machine));
+                self.requested_snapshot = Some(Snapshot { mark: request.mark, image });
             }
-            Action::Persist(_)
-            | Action::Send { .. }
-            | Action::MembersChanged { .. }
-            | Action::Refused { .. }
-            | Action::Unknown { .. }
-            | Action::ReadReady { .. }
-            | Action::ReadRefused { .. }
-            | Action::LoadSnapshot { .. }
-            | Action::RoleChanged { .. }
-            | Action::Contradiction(_) => {}
+            _ => {}
         }
     }
 
     /// The oldest write becomes durable.
     pub(super) fn write_one(&mut self) {
-        let persist = self.writing.pop_front().unwrap();
+        let persist = self.pending_writes.pop_front().unwrap();
         self.store(&persist);
         self.step(Event::Persisted(persist.id));
     }
@@ -114,12 +105,12 @@ impl Node {
     }
 
     pub(super) fn write_all(&mut self) {
-        while !self.writing.is_empty() {
+        while !self.pending_writes.is_empty() {
             self.write_one();
         }
     }
 
-    /// The power went: only what is stored is left.
+    /// Simulates a power loss, which only durable state survives.
     pub(super) fn restarted(self) -> Self {
         Self::with_image(self.config, self.stored, self.image)
     }
@@ -128,14 +119,14 @@ impl Node {
         self.step(Event::Propose { id: ProposalId(id), data: Bytes::from_static(text.as_bytes()) });
     }
 
-    /// Takes the snapshot that was asked for last.
+    /// Saves the most recently requested snapshot.
     pub(super) fn save_snapshot(&mut self) {
-        let Snapshot { mark, image } = self.ordered.take().unwrap();
+        let Snapshot { mark, image } = self.requested_snapshot.take().unwrap();
         self.save(mark, image);
         self.step(Event::SnapshotSaved { index: mark.index });
     }
 
-    /// Gives the stored snapshot when it was asked for.
+    /// Completes a pending `LoadSnapshot`, if there is one.
     pub(super) fn load_snapshot(&mut self) {
         let is_load = |action: &Action| matches!(action, Action::LoadSnapshot { .. });
         if self.actions.iter().any(is_load) {
@@ -148,7 +139,7 @@ impl Node {
         self.machine.iter().map(|data| std::str::from_utf8(data).unwrap()).collect()
     }
 
-    /// Commands it applied and whose proposals they were.
+    /// Applied commands with their local proposal ids.
     pub(super) fn applied(&self) -> Vec<(&str, Option<u64>)> {
         let applied = |action: &Action| match action {
             Action::Apply { entry, proposal } => {
@@ -161,7 +152,7 @@ impl Node {
     }
 }
 
-/// A machine is the list of its commands.
+/// The test state machine is the list of applied commands.
 pub(super) fn encode_state(machine: &[Bytes]) -> Vec<u8> {
     machine.join(&b'\n')
 }
@@ -177,11 +168,11 @@ fn decode_machine(image: &Bytes) -> Vec<Bytes> {
     decode_state(&Image::decode(image.clone()).unwrap().state)
 }
 
-/// Members that hear from each other.
+/// The members of one group, connected by an in-memory network.
 pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    /// Nodes nobody hears from, and that hear from nobody.
-    pub(super) cut_off: Vec<NodeId>,
+    /// Nodes whose incoming and outgoing messages are dropped.
+    pub(super) isolated: Vec<NodeId>,
 }
 
 pub(super) fn node(number: u128) -> NodeId {
@@ -193,28 +184,28 @@ pub(super) fn settings(number: u128) -> Config {
         seed: 7 * number as u64,
         snapshot_bytes: 1000,
         snapshot_entries: 1000,
-        part_bytes: 100,
+        snapshot_chunk_bytes: 100,
         ..Config::joining(node(number))
     }
 }
 
 impl Cluster {
-    /// A new group of so many.
-    pub(super) fn founded(count: u128) -> Self {
+    /// A new group of `count` voters.
+    pub(super) fn bootstrapped(count: u128) -> Self {
         let voters: Vec<NodeId> = (1..=count).map(node).collect();
         let config = |number| Config { voters: voters.clone(), ..settings(number) };
         let member = |number| (node(number), Node::new(config(number), Recovered::default()));
-        let mut cluster = Self { nodes: (1..=count).map(member).collect(), cut_off: Vec::new() };
+        let mut cluster = Self { nodes: (1..=count).map(member).collect(), isolated: Vec::new() };
         for member in cluster.nodes.values_mut() {
             member.step(Event::Start);
         }
-        cluster.settle();
+        cluster.run_until_idle();
         cluster
     }
 
-    /// One of so many leads.
-    pub(super) fn led(count: u128) -> (Self, NodeId) {
-        let mut cluster = Self::founded(count);
+    /// A new group of `count` voters, and its elected leader.
+    pub(super) fn with_leader(count: u128) -> (Self, NodeId) {
+        let mut cluster = Self::bootstrapped(count);
         let leader = cluster.elect();
         (cluster, leader)
     }
@@ -223,8 +214,8 @@ impl Cluster {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    /// Everything is written and delivered until nobody has anything to do.
-    pub(super) fn settle(&mut self) {
+    /// Completes writes and delivers messages until none remain.
+    pub(super) fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             let mut idle = true;
             for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -235,15 +226,15 @@ impl Cluster {
                     self.deliver(id, to, message);
                 }
             }
-            if idle && self.nodes.values().all(|node| node.writing.is_empty()) {
+            if idle && self.nodes.values().all(|node| node.pending_writes.is_empty()) {
                 return;
             }
         }
-        panic!("the group never comes to rest");
+        panic!("the group never became idle");
     }
 
     pub(super) fn deliver(&mut self, from: NodeId, to: NodeId, message: Message) {
-        let lost = self.cut_off.contains(&from) || self.cut_off.contains(&to);
+        let lost = self.isolated.contains(&from) || self.isolated.contains(&to);
         if let Some(node) = self.nodes.get_mut(&to)
             && !lost
         {
@@ -255,14 +246,14 @@ impl Cluster {
         for node in self.nodes.values_mut() {
             node.step(Event::Tick);
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn ticks(&mut self, count: u32) {
         (0..count).for_each(|_| self.tick());
     }
 
-    /// Time goes on until somebody who is heard of leads and is ready.
+    /// Ticks until a reachable member is a ready leader.
     pub(super) fn elect(&mut self) -> NodeId {
         for _ in 0..500 {
             self.tick();
@@ -270,10 +261,10 @@ impl Cluster {
                 return leader;
             }
         }
-        panic!("nobody is elected");
+        panic!("no leader was elected");
     }
 
-    /// Time goes on until somebody who is heard of leads, ready or not.
+    /// Ticks until a reachable member is the leader, ready or not.
     pub(super) fn elect_any(&mut self) -> NodeId {
         for _ in 0..500 {
             for node in self.nodes.values_mut() {
@@ -286,26 +277,26 @@ impl Cluster {
                     for (to, message) in std::mem::take(&mut self.at(id).sent) {
                         self.deliver(id, to, message);
                     }
-                    if self.at(id).group.role() == Role::Leader && !self.cut_off.contains(&id) {
+                    if self.at(id).group.role() == Role::Leader && !self.isolated.contains(&id) {
                         return id;
                     }
                 }
             }
         }
-        panic!("nobody is elected");
+        panic!("no leader was elected");
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        let leads = |id: &NodeId, node: &Node| node.group.is_ready() && !self.cut_off.contains(id);
-        let leaders = self.nodes.iter().filter(|(id, node)| leads(id, node));
+        let is_leader = |id: &NodeId, node: &Node| node.group.is_ready() && !self.isolated.contains(id);
+        let leaders = self.nodes.iter().filter(|(id, node)| is_leader(id, node));
         leaders.max_by_key(|(_, node)| node.group.term()).map(|(id, _)| *id)
     }
 
-    pub(super) fn others(&self, than: NodeId) -> Vec<NodeId> {
-        self.nodes.keys().copied().filter(|id| *id != than).collect()
+    pub(super) fn others(&self, excluded: NodeId) -> Vec<NodeId> {
+        self.nodes.keys().copied().filter(|id| *id != excluded).collect()
     }
 
-    /// The power of one node goes and comes back.
+    /// Restarts one node from its durable state.
     pub(super) fn restart(&mut self, id: NodeId) {
         let node = self.nodes.remove(&id).unwrap();
         self.nodes.insert(id, node.restarted());
@@ -314,15 +305,15 @@ impl Cluster {
 
     pub(super) fn propose(&mut self, at: NodeId, id: u64, text: &'static str) {
         self.at(at).propose(id, text);
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn reconfigure(&mut self, at: NodeId, id: u64, change: Change) {
         self.at(at).step(Event::Reconfigure { id: ProposalId(id), change });
-        self.settle();
+        self.run_until_idle();
     }
 
-    /// A node that was added joins as the replica that it was added as.
+    /// Starts a newly added node under the replica id that the leader assigned.
     pub(super) fn join(&mut self, number: u128, leader: NodeId) {
         let (replica, _) = self.at(leader).group.members().of_node(node(number)).unwrap();
         let config = Config { replica: Some(replica), ..settings(number) };
@@ -332,26 +323,26 @@ impl Cluster {
         self.ticks(10);
     }
 
-    /// Every member that is heard of has applied the same.
+    /// Asserts that every reachable member applies exactly `texts`.
     #[track_caller]
-    pub(super) fn agree_on(&mut self, texts: &[&str]) {
+    pub(super) fn assert_applied(&mut self, texts: &[&str]) {
         self.ticks(5);
-        for (id, node) in self.nodes.iter().filter(|(id, _)| !self.cut_off.contains(id)) {
+        for (id, node) in self.nodes.iter().filter(|(id, _)| !self.isolated.contains(id)) {
             assert_eq!(node.texts(), texts, "node {id}");
         }
     }
 }
 
-/// Whether an action answers the proposal, and how.
+/// The action that completes the proposal `id`, if any.
 pub(super) fn outcome(actions: &[Action], id: u64) -> Option<Action> {
-    let of = |action: &&Action| match action {
+    let is_outcome = |action: &&Action| match action {
         Action::Apply { proposal, .. } | Action::MembersChanged { proposal, .. } => {
             *proposal == Some(ProposalId(id))
         }
-        Action::Refused { id: of, .. } | Action::Unknown { id: of } => of.0 == id,
+        Action::Refused { id: proposal, .. } | Action::OutcomeUnknown { id: proposal } => proposal.0 == id,
         _ => false,
     };
-    let found: Vec<_> = actions.iter().filter(of).collect();
+    let found: Vec<_> = actions.iter().filter(is_outcome).collect();
     assert!(found.len() <= 1, "one outcome: {found:?}");
     found.first().map(|action| (*action).clone())
 }

@@ -1,13 +1,12 @@
-//! Groups driven event by event; the tests play the storage, the network and the clock.
+//! Deterministic Raft tests. The harness supplies storage, network and clock, one event at a time.
 
 #![allow(clippy::unwrap_used)]
-#![allow(clippy::wildcard_enum_match_arm, reason = "a test names what it looks for")]
 
-mod alone;
-mod away;
 mod durability;
+mod fast_election;
 mod harness;
 mod hostile;
 mod reconfigure;
 mod replication;
+mod single_node;
 mod snapshots;

@@ -1,59 +1,62 @@
-//! The small Disk trait: all that storage asks of the world, and all that it may rely on.
+//! The `Disk` trait: all the I/O that storage performs, and all the guarantees it may rely on.
 //!
-//! A [`Job`] is a list of steps run in order; the first failure stops it, and the job is answered by one
-//! [`Completion`]. There is one `Disk` for each data directory. The rules below are the contract that the
-//! real disk, the simulated one and every caller share; the suite in `conformance` checks them.
+//! A [`Job`] is a list of steps that run in order until one fails. Each job produces one [`Completion`].
+//! There is one `Disk` per data directory. The real disk, the simulated disk and all callers share the
+//! contract below, which the `conformance` suite checks.
 //!
-//! **Order.** Jobs take effect, and are completed, in the order they were submitted, but for what is said below. A job made
-//! of reading steps only ([`Step::is_reading`]) is outside that order: it runs at any moment between its submission and
-//! its completion, beside other jobs, and sees each earlier *completed* job whole. A file is read only after
-//! the job that opened it has completed.
+//! **Ordering.** Jobs take effect and complete in submission order, with the exceptions below. A read-only
+//! job ([`Step::is_read_only`]) is unordered: it runs concurrently with other jobs at any time between
+//! submission and completion, and sees the full effect of every previously *completed* job. A file may be
+//! read only after the job that opened it has completed.
 //!
-//! **Durability.** A completed [`Step::Sync`] makes durable every write, zeroing, truncation and length of
-//! that file that took effect before the sync *started*. A completed [`Step::SyncDir`] does the same for the
-//! names in one directory: files and directories created, renamed or removed in it. Nothing else is durable:
-//! on power loss each write that is not synced is kept, torn at any byte or sector, or lost, independently
-//! of all others and out of order, and so is each unsynced name, rename and truncation.
+//! **Durability.** A completed [`Step::Sync`] makes durable every write, zeroing, truncation and length
+//! change of that file that took effect before the fsync *started*. A completed [`Step::SyncDir`] does the
+//! same for entries created, renamed or removed in one directory.
 //!
-//! **Sharing.** A disk may run the writes, zeroings and truncations of several waiting jobs first and then sync each
-//! file once. It completes a job only after a sync that started after the last of them in the job.
+//! Nothing else is durable. On power loss, each unsynced write is kept, lost or torn at any byte or sector,
+//! independently and out of order. The same holds for each unsynced directory entry, rename and truncation.
 //!
-//! **Side by side.** Of waiting jobs that follow each other and none of which must run alone ([`Job::reach`]), a disk
-//! may run those that reach nothing in common in any order, step by step, and sync once what several of them want
-//! synced. Each sync starts after the steps before it in its job; the jobs are completed in the order of submission.
+//! **Group commit.** A disk may run the writes, zeroings and truncations of several queued jobs and then
+//! fsync each file once. A job completes only after an fsync that started after its last modification.
 //!
-//! **Overtaking.** A job that leaves names alone ([`Job::overtakes`]) may take effect and be completed before earlier
-//! chores ([`Job::chore`]) that reach nothing it works on: an append need not wait while another copy is made. Whoever
-//! depends on a chore waits for its completion anyway, because it may fail.
+//! **Concurrency.** A disk may interleave the steps of consecutive queued jobs whose conflict sets
+//! ([`Job::conflict_set`]) exist and are disjoint, and may merge their fsyncs. Each fsync starts after the
+//! preceding steps of its job. The jobs still complete in submission order.
 //!
-//! **One writer.** While a file is written under one [`FileId`] it is changed under no other: a disk may remember what it
-//! wrote last.
+//! **Bypass.** A data job ([`Job::bypass_set`]) may take effect and complete before earlier file-system
+//! metadata jobs ([`Job::metadata_set`]) that it does not conflict with, so an append need not wait while
+//! another replica is created. A caller that depends on a metadata job already waits for its completion,
+//! because it may fail.
 //!
-//! **Failure.** When a write, zeroing, truncation or sync of a file fails, the file is *poisoned*: the state
-//! of everything since its last completed sync is unknown, and every later step on that [`FileId`] other than
-//! [`Step::Close`] and [`Step::Read`] fails with [`ErrorKind::Poisoned`], a sync too: a failed sync is never
-//! retried into success. Opening the file again under a new id gives what the disk really holds.
+//! **Single writer.** While a file is written through one [`FileId`], it must not be modified through
+//! another. A disk may cache what it last wrote.
 //!
-//! **Paths** are relative to the data directory, at most one directory deep, and built only from [`Name`]s,
-//! so that nothing a client or a peer sends can name a file outside.
+//! **Failure.** A failed write, zeroing, truncation or fsync *poisons* the file: everything since its last
+//! completed fsync is in an unknown state. Every later step on that [`FileId`] except [`Step::Close`] and
+//! [`Step::Read`] fails with [`ErrorKind::Poisoned`], so retrying a failed fsync never succeeds. Reopening
+//! the file under a new id shows what the disk really holds.
+//!
+//! **Paths** are relative to the data directory, at most one directory deep, and built only from [`Name`]s.
+//! Client and peer input therefore cannot refer to a file outside it.
 
+mod conflict_set;
 #[cfg(feature = "conformance")]
 pub mod conformance;
-mod reach;
 
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use reach::Place;
+pub use conflict_set::Resource;
 
 /// Runs jobs against one data directory.
 pub trait Disk {
-    /// Takes a job. Never blocks on the work itself.
+    /// Submits a job without blocking on its I/O.
     fn submit(&mut self, job: Job);
 
-    /// The next completion, waiting for it (or making it happen); `None` when no job is outstanding.
+    /// Waits for the next completion, performing the I/O if necessary. Returns `None` if no job is
+    /// outstanding.
     fn wait(&mut self) -> Option<Completion>;
 }
 
@@ -61,7 +64,7 @@ pub trait Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId(pub u64);
 
-/// An open file, numbered by whoever opens it; never reused within one process lifetime.
+/// A caller-assigned handle for an open file. Never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u64);
 
@@ -70,15 +73,14 @@ pub struct FileId(pub u64);
 pub struct Name(Arc<str>);
 
 impl Name {
-    /// The name, if it is one a layout may use. Anything else found on a disk is foreign.
+    /// Validates a path component. Files with any other name were not created by the broker.
     #[must_use]
     pub fn new(name: &str) -> Option<Self> {
         let allowed = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-');
-        let fits = (1..=255).contains(&name.len()) && !name.starts_with('.');
-        (fits && name.as_bytes().iter().all(allowed)).then(|| Self(name.into()))
+        let well_formed = (1..=255).contains(&name.len()) && !name.starts_with('.');
+        (well_formed && name.as_bytes().iter().all(allowed)).then(|| Self(name.into()))
     }
 
-    /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -94,12 +96,10 @@ impl fmt::Debug for Name {
 /// A directory: the data directory itself (`None`) or one directly below it.
 pub type Dir = Option<Name>;
 
-/// A file.
+/// A file path relative to the data directory.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path {
-    /// Where the file lies.
     pub dir: Dir,
-    /// Its name there.
     pub name: Name,
 }
 
@@ -123,47 +123,43 @@ impl fmt::Debug for Path {
 pub struct Job {
     /// Echoed in the completion.
     pub id: JobId,
-    /// At least one.
+    /// Must not be empty.
     pub steps: Vec<Step>,
 }
 
-/// One thing a disk can do.
+/// A single disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Makes a directory. Fails with [`ErrorKind::Exists`].
+    /// Creates a directory. Fails with [`ErrorKind::Exists`].
     CreateDir(Name),
     /// Removes an empty directory. Fails with [`ErrorKind::NotEmpty`] or [`ErrorKind::NotFound`].
     RemoveDir(Name),
-    /// Makes the names in a directory durable.
+    /// Fsyncs a directory, making its entries durable.
     SyncDir(Dir),
-    /// Opens an existing file for reading and writing; gives [`Output::Length`].
+    /// Opens an existing file for reading and writing. Returns [`Output::Length`].
     Open {
-        /// The number later steps use.
+        /// The handle for later steps.
         file: FileId,
-        /// Which file.
         path: Path,
     },
-    /// Makes a new, empty file and opens it. Fails with [`ErrorKind::Exists`].
+    /// Creates and opens an empty file. Fails with [`ErrorKind::Exists`].
     Create {
-        /// The number later steps use.
+        /// The handle for later steps.
         file: FileId,
-        /// Which file.
         path: Path,
     },
     /// Closes a file. Never fails; closing an unknown id does nothing.
     Close(FileId),
-    /// Writes the slices back to back from `at`. Extends the file when it reaches past its end.
+    /// Writes the slices contiguously starting at `at`, extending the file if necessary.
     Write {
-        /// Which open file.
         file: FileId,
         /// First byte written.
         at: u64,
-        /// Written in this order without being joined.
+        /// Written in order, as a vectored write.
         data: Vec<Bytes>,
     },
     /// Writes zero bytes over `[at, at + len)`: real blocks, not a hole.
     Zero {
-        /// Which open file.
         file: FileId,
         /// First byte.
         at: u64,
@@ -172,39 +168,28 @@ pub enum Step {
     },
     /// Makes the file's contents and length durable.
     Sync(FileId),
-    /// Sets the file's length; growing gives zero bytes.
-    Truncate {
-        /// Which open file.
-        file: FileId,
-        /// The new length.
-        len: u64,
-    },
+    /// Sets the file's length, zero-extending if it grows.
+    Truncate { file: FileId, len: u64 },
     /// Renames a file, replacing a file of the target name; open ids stay valid.
-    Rename {
-        /// Present name.
-        from: Path,
-        /// New name.
-        to: Path,
-    },
-    /// Removes a file's name. Fails with [`ErrorKind::NotFound`].
+    Rename { from: Path, to: Path },
+    /// Unlinks a file. Fails with [`ErrorKind::NotFound`].
     Remove(Path),
-    /// Reads `[at, at + len)`, less at the end of the file; gives [`Output::Data`].
+    /// Reads `[at, at + len)`, or less at the end of the file. Returns [`Output::Data`].
     Read {
-        /// Which open file.
         file: FileId,
         /// First byte.
         at: u64,
-        /// Most bytes to read.
+        /// Maximum bytes to read.
         len: usize,
     },
-    /// Lists a directory, in no order; gives [`Output::Entries`].
+    /// Lists a directory in unspecified order. Returns [`Output::Entries`].
     List(Dir),
 }
 
 impl Step {
-    /// Whether the step changes nothing, so that a job of only such steps is outside the order of jobs.
+    /// Whether the step modifies nothing. A job made only of such steps is exempt from ordering.
     #[must_use]
-    pub fn is_reading(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         match self {
             Self::Read { .. } | Self::List(_) => true,
             Self::CreateDir(_)
@@ -223,50 +208,45 @@ impl Step {
     }
 }
 
-/// What a job gave.
+/// The result of a job.
 #[derive(Clone, Debug)]
 pub struct Completion {
-    /// Which job.
     pub job: JobId,
     /// The output of its last step, or the failure that stopped it.
     pub result: Result<Output, Error>,
 }
 
-/// What a step gives.
+/// The output of a successful step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Nothing but success.
     Done,
-    /// Bytes in the file just opened.
+    /// Length of the opened file, in bytes.
     Length(u64),
     /// Bytes read; shorter than asked for only at the end of the file.
     Data(Bytes),
-    /// What a directory holds.
+    /// A directory listing.
     Entries(Vec<Entry>),
 }
 
-/// One name in a directory, as the disk spells it: not necessarily a [`Name`].
+/// A directory entry. Its name is not necessarily a valid [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// As found; bytes that are not UTF-8 are shown lossily (no name of ours has any).
+    /// Converted lossily if it is not UTF-8, which the broker's own names always are.
     pub name: String,
-    /// Whether it is a directory.
     pub is_dir: bool,
 }
 
-/// Why a job stopped.
+/// The failure that stopped a job.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} in step {step}: {detail}")]
 pub struct Error {
-    /// What happened.
     pub kind: ErrorKind,
-    /// Which step of the job, from 0. Earlier steps took effect, later ones did not.
+    /// Zero-based index of the failed step. Earlier steps took effect and later ones did not.
     pub step: usize,
-    /// The path or file, the place in it and the operating system's own words, for people.
+    /// Human-readable context: the path or file, the position, and the OS error message.
     pub detail: String,
 }
 
-/// What can happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ErrorKind {
     /// No space or quota left (`ENOSPC`, `EDQUOT`).
@@ -281,7 +261,7 @@ pub enum ErrorKind {
     Exists,
     /// The directory is not empty.
     NotEmpty,
-    /// The file failed before and takes no more writes under this id.
+    /// An earlier operation on this handle failed, so it accepts no more writes.
     Poisoned,
     /// The file is not open.
     NotOpen,
@@ -310,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_out_of_the_directory() {
+    fn names_cannot_escape_the_directory() {
         for bad in ["", ".", "..", ".hidden", "a/b", "a\\b", "A", "a b", "a\0", &"x".repeat(256)] {
             assert_eq!(Name::new(bad), None, "{bad:?}");
         }

@@ -12,32 +12,33 @@
 //! 48  first sequence          u32  /
 //! 52  payload CRC             u32      over segment id, payload
 //! 56  header CRC              u32      over segment id, bytes 0..56
-//! 60  durable before          u64  \   local to this copy: masked in comparisons, never sent
-//! 68  local CRC               u32  /   over segment id, copy nonce, header CRC, durable before
-//! 72  payload                          records in wire encoding, back to back, packed as the flags say
+//! 60  durable before          u64  \   local to this replica: masked in comparisons, never sent
+//! 68  local CRC               u32  /   over segment id, replica nonce, header CRC, durable before
+//! 72  payload                          concatenated records in wire encoding, compressed per the flags
 //! ```
 //!
-//! Every CRC is CRC-32 (IEEE) and starts from the segment's id, so a frame of another segment never decodes
-//! here: neither a leftover in a recycled file nor a misdirected write. The local CRC also covers the copy's
-//! nonce, drawn when the copy was created, so a frame of an earlier life of the *same* segment does not decode
-//! either, and a recycled file needs no rewriting before it is used again.
+//! Every CRC is CRC-32 (IEEE) seeded with the segment id, so another segment's frame never decodes, whether
+//! it is left in a recycled file or comes from a misdirected write. The local CRC also covers the replica's
+//! random nonce, so a frame from an earlier replica of the *same* segment does not decode either. A recycled
+//! file therefore needs no erasing before reuse.
 //!
-//! `durable before` is what tells rot from a torn write; see `recovery`.
+//! `durable before` is the file position known to be fsynced when the frame was written. It distinguishes
+//! corruption from a torn write; see `recovery`.
 
 use bytes::{BufMut, Bytes};
 use types::{Compression, Epoch, Offset, SegmentId, WallTime, limits};
 
-use super::shift::shift;
+use super::crc_shift::shift;
 
-/// Bytes of a frame before its payload, the local ones included.
+/// Size of the frame header, including the replica-local fields.
 pub const HEADER_BYTES: usize = 72;
-/// Bytes of a header that are equal on every copy.
+/// Size of the header prefix that is identical on every replica.
 pub const SHARED_BYTES: usize = 60;
 /// The first bytes of every frame of this version; the flags follow.
 pub const MAGIC: [u8; 3] = [0xD7, 0x4D, VERSION];
 /// The only version this build reads and writes.
 const VERSION: u8 = 1;
-/// Flags this build understands: any other bit is a frame it must not guess about.
+/// Flags that this build understands. A frame with any other bit set is rejected.
 const KNOWN_FLAGS: u8 = 0b0011_1111;
 
 const PAYLOAD_CRC_AT: usize = 52;
@@ -45,21 +46,20 @@ const HEADER_CRC_AT: usize = 56;
 const DURABLE_AT: usize = 60;
 const LOCAL_CRC_AT: usize = 68;
 
-/// Whose bytes a checksum vouches for: the CRC of the segment's id.
+/// The CRC of a segment id, which binds checksums to that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seed(u32);
 
 impl Seed {
-    /// Bytes that went into every seed.
+    /// Length of the hashed segment id.
     const LEN: u64 = 32;
 
-    /// The seed of one segment.
     #[must_use]
     pub fn of(segment: SegmentId) -> Self {
         Self(crc32fast::hash(&segment.to_bytes()))
     }
 
-    /// A hasher that has already taken the segment's id.
+    /// A hasher that has already consumed the segment id.
     #[must_use]
     pub fn hasher(self) -> crc32fast::Hasher {
         crc32fast::Hasher::new_with_initial_len(self.0, Self::LEN)
@@ -73,42 +73,43 @@ impl Seed {
         hasher.finalize()
     }
 
-    /// CRC over segment id and some bytes, of which only the plain CRC-32 and the length are known: whoever
-    /// received a body has hashed it before anybody knew which segment it would go to.
+    /// Computes the CRC over the segment id and a payload from the payload's unseeded CRC-32 and length. The
+    /// connection hashes a request body before its segment is known.
     #[must_use]
-    pub fn combine(self, plain: u32, len: u64) -> u32 {
-        shift(self.0, len) ^ plain
+    pub fn combine(self, unseeded: u32, len: u64) -> u32 {
+        shift(self.0, len) ^ unseeded
     }
 
-    /// The plain CRC-32 that [`combine`](Self::combine) was given. That adds what depends on seed and length alone, so
-    /// it undoes itself.
+    /// Recovers the unseeded CRC-32 that was passed to [`combine`](Self::combine). That function XORs in a
+    /// value that depends only on the seed and length, so it is its own inverse.
     #[must_use]
-    pub fn plain(self, combined: u32, len: u64) -> u32 {
+    pub fn unseeded(self, combined: u32, len: u64) -> u32 {
         self.combine(combined, len)
     }
 }
 
-/// Drawn at random when a copy is created; tells its frames from those of an earlier copy of the segment.
+/// A random value chosen when a replica is created. It distinguishes the replica's frames from those of an
+/// earlier replica of the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Nonce(pub u64);
 
-/// Whose frames a file holds: what a checksum must start from to match.
+/// The checksum inputs that bind frames to one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The segment.
+    /// Identifies the segment.
     pub seed: Seed,
-    /// The copy.
+    /// Identifies the replica.
     pub nonce: Nonce,
 }
 
-/// How a batch's payload is to be read: the low three bits name the compression codec (0 is none).
+/// Batch flags. The low three bits are the compression codec (0 is none).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u8);
 
 impl Flags {
     /// Every record of the batch has a null key.
     pub const KEYLESS: Self = Self(0b0000_1000);
-    /// The batch is the broker's own, not a client's.
+    /// The broker generated the batch, not a client.
     pub const CONTROL: Self = Self(0b0001_0000);
 
     /// The stored byte.
@@ -117,26 +118,25 @@ impl Flags {
         self.0
     }
 
-    /// Flags from a stored byte; `None` when a bit is set, or a way of packing named, that this build does not know.
+    /// Parses a stored byte. Returns `None` for an unknown bit or compression codec.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
         let is_known = bits & !KNOWN_FLAGS == 0 && Compression::from_id(bits & Compression::MASK).is_some();
         is_known.then_some(Self(bits))
     }
 
-    /// The flags of a batch whose records are packed so.
+    /// Flags that select the given codec.
     #[must_use]
-    pub fn packed(compression: Compression) -> Self {
+    pub fn compressed(compression: Compression) -> Self {
         Self(compression.id())
     }
 
-    /// How the records are packed.
     #[must_use]
     pub fn compression(self) -> Compression {
-        Compression::from_id(self.0 & Compression::MASK).expect("flags name a way this build knows")
+        Compression::from_id(self.0 & Compression::MASK).expect("the codec was validated on construction")
     }
 
-    /// Both sets together.
+    /// The union of both flag sets.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -152,15 +152,14 @@ impl Flags {
 /// Identity of an idempotent producer's batch; all zero when the producer is not idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Producer {
-    /// The producer.
     pub id: u64,
-    /// Its life.
+    /// The producer epoch.
     pub epoch: u32,
     /// Sequence number of the batch's first record.
     pub first_sequence: u32,
 }
 
-/// What a frame says about its payload; equal on every copy of the segment.
+/// The frame header fields that are identical on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// How to read the payload.
@@ -175,26 +174,20 @@ pub struct Header {
     pub append_time: WallTime,
     /// Segment epoch it was appended under.
     pub epoch: Epoch,
-    /// Who produced it.
     pub producer: Producer,
     /// CRC over segment id and payload.
     pub payload_crc: u32,
 }
 
-/// Why 72 bytes are not the header of a frame of this copy.
+/// Why a header does not decode as a frame of this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecodable {
-    /// Not a frame, or damaged.
+    /// Not a frame, or corrupt.
     #[error("not a frame header")]
     NotAHeader,
-    /// An intact header of this segment, written by a build this one must not second-guess.
+    /// An intact header of this segment with a version or flags that this build does not support.
     #[error("a frame of format version {version} with flags {flags:#04x}")]
-    Unsupported {
-        /// Its version.
-        version: u8,
-        /// Its flags.
-        flags: u8,
-    },
+    Unsupported { version: u8, flags: u8 },
 }
 
 impl Header {
@@ -210,25 +203,25 @@ impl Header {
         HEADER_BYTES as u64 + u64::from(self.payload_len)
     }
 
-    /// The 72 bytes that precede the payload on the copy `identity`, whose file is known to be synced below
+    /// Encodes the 72-byte header for the replica `identity`, whose file is known to be fsynced below
     /// `durable_before`.
     #[must_use]
     pub fn encode(&self, identity: Identity, durable_before: u64) -> [u8; HEADER_BYTES] {
-        let (mut out, header_crc) = self.shared(identity.seed);
+        let (mut out, header_crc) = self.encode_prefix(identity.seed);
         let mut local = &mut out[DURABLE_AT..];
         local.put_u64(durable_before);
         local.put_u32(local_crc(identity, header_crc, durable_before));
         out
     }
 
-    /// The 60 bytes that are equal on every copy: what travels between nodes.
+    /// Encodes the 60-byte prefix that is identical on every replica and is sent between nodes.
     #[must_use]
     pub fn encode_shared(&self, seed: Seed) -> Bytes {
-        Bytes::copy_from_slice(&self.shared(seed).0[..SHARED_BYTES])
+        Bytes::copy_from_slice(&self.encode_prefix(seed).0[..SHARED_BYTES])
     }
 
-    /// Those bytes, with room for the local ones, and the checksum at their end.
-    fn shared(&self, seed: Seed) -> ([u8; HEADER_BYTES], u32) {
+    /// Returns a full-size header with only the shared prefix filled in, and the header CRC.
+    fn encode_prefix(&self, seed: Seed) -> ([u8; HEADER_BYTES], u32) {
         let mut header = [0; HEADER_BYTES];
         let mut out = &mut header[..];
         out.put_slice(&MAGIC);
@@ -251,24 +244,24 @@ impl Header {
     ///
     /// Every byte is covered by one of the two checksums, so a single flipped bit never decodes.
     pub fn decode(bytes: &[u8; HEADER_BYTES], identity: Identity) -> Result<(Self, u64), Undecodable> {
-        let shared = bytes.first_chunk().expect("a header is longer than what of it is shared");
-        let header_crc = checked(shared, identity.seed)?;
+        let shared = bytes.first_chunk().expect("the header is longer than its shared prefix");
+        let header_crc = verify_crc(shared, identity.seed)?;
         let durable_before = u64::from_be_bytes(field(bytes, DURABLE_AT));
         if local_crc(identity, header_crc, durable_before) != u32::from_be_bytes(field(bytes, LOCAL_CRC_AT)) {
             return Err(Undecodable::NotAHeader);
         }
-        Ok((Self::parsed(shared)?, durable_before))
+        Ok((Self::parse(shared)?, durable_before))
     }
 
-    /// Reads what another node sent of a header of a segment.
+    /// Decodes a shared header prefix received from another node.
     pub fn decode_shared(bytes: &[u8], seed: Seed) -> Result<Self, Undecodable> {
         let bytes = <&[u8; SHARED_BYTES]>::try_from(bytes).map_err(|_| Undecodable::NotAHeader)?;
-        checked(bytes, seed)?;
-        Self::parsed(bytes)
+        verify_crc(bytes, seed)?;
+        Self::parse(bytes)
     }
 
-    /// What bytes say whose checksum is right.
-    fn parsed(bytes: &[u8; SHARED_BYTES]) -> Result<Self, Undecodable> {
+    /// Parses a shared prefix whose checksum has been verified.
+    fn parse(bytes: &[u8; SHARED_BYTES]) -> Result<Self, Undecodable> {
         let u32_at = |at: usize| u32::from_be_bytes(field(bytes, at));
         let u64_at = |at: usize| u64::from_be_bytes(field(bytes, at));
         let unsupported = Undecodable::Unsupported { version: bytes[2], flags: bytes[3] };
@@ -286,7 +279,7 @@ impl Header {
         if header.is_plausible() { Ok(header) } else { Err(Undecodable::NotAHeader) }
     }
 
-    /// Whether the numbers are ones a batch can have; holds for everything this build writes.
+    /// Whether the lengths and offsets are in range. True for everything this build writes.
     fn is_plausible(&self) -> bool {
         let payload_fits = (1..=limits::BATCH_BYTES_MAX).contains(&(self.payload_len as usize));
         let offsets_fit = self.base_offset.checked_add(u64::from(self.record_count)).is_some();
@@ -294,8 +287,8 @@ impl Header {
     }
 }
 
-/// The checksum of the shared bytes of a header, when it is right.
-fn checked(bytes: &[u8; SHARED_BYTES], seed: Seed) -> Result<u32, Undecodable> {
+/// Verifies the magic and CRC of a shared prefix, and returns the CRC.
+fn verify_crc(bytes: &[u8; SHARED_BYTES], seed: Seed) -> Result<u32, Undecodable> {
     let crc = u32::from_be_bytes(field(bytes, HEADER_CRC_AT));
     let is_header = bytes[..2] == MAGIC[..2] && seed.crc(&bytes[..HEADER_CRC_AT]) == crc;
     if is_header { Ok(crc) } else { Err(Undecodable::NotAHeader) }
@@ -310,20 +303,19 @@ fn local_crc(identity: Identity, header_crc: u32, durable_before: u64) -> u32 {
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    *bytes[at..].first_chunk().expect("every field lies inside the header")
+    *bytes[at..].first_chunk().expect("every field is inside the header")
 }
 
-/// One batch: what a primary ships and a reader gets. Cheap to clone.
+/// One record batch, as replicated by the primary and returned to readers. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// What it says about itself.
     pub header: Header,
     /// The records, in wire encoding, back to back.
     pub payload: Bytes,
 }
 
 impl Batch {
-    /// Whether the payload is the one the header vouches for.
+    /// Whether the payload matches the header's length and CRC.
     #[must_use]
     pub fn is_intact(&self, seed: Seed) -> bool {
         self.payload.len() == self.header.payload_len as usize
@@ -360,7 +352,7 @@ mod tests {
         header.encode(identity, durable)
     }
 
-    /// Raises a field and mends both checksums: bytes only another build could have written.
+    /// Overwrites one byte and recomputes both checksums, to imitate a frame written by another build.
     fn forged(header: &Header, identity: Identity, at: usize, value: u8) -> [u8; HEADER_BYTES] {
         let mut bytes = encoded(header, identity, 0);
         bytes[at] = value;
@@ -371,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_golden_frame_keeps_its_bytes() {
+    fn frame_matches_golden_bytes() {
         let identity = identity(0xfeed, 5);
         let bytes = header(b"payload", identity.seed).encode(identity, 1234);
         let golden = include_bytes!("golden/batch.bin");
@@ -385,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn every_single_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let identity = identity(1, 2);
         let bytes = encoded(&header(b"abc", identity.seed), identity, 99);
         for bit in 0..HEADER_BYTES * 8 {
@@ -398,16 +390,16 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_another_segment_or_an_earlier_copy_do_not_decode() {
-        let ours = identity(1, 2);
-        let bytes = encoded(&header(b"abc", ours.seed), ours, 0);
-        assert!(Header::decode(&bytes, ours).is_ok());
+    fn frames_of_another_segment_or_an_earlier_replica_do_not_decode() {
+        let original = identity(1, 2);
+        let bytes = encoded(&header(b"abc", original.seed), original, 0);
+        assert!(Header::decode(&bytes, original).is_ok());
         assert!(Header::decode(&bytes, identity(2, 2)).is_err());
         assert!(Header::decode(&bytes, identity(1, 3)).is_err());
     }
 
     #[test]
-    fn later_versions_and_unknown_flags_are_refused_and_not_guessed() {
+    fn newer_versions_and_unknown_flags_are_rejected() {
         let identity = identity(1, 2);
         let header = header(b"abc", identity.seed);
         let later = forged(&header, identity, 2, VERSION + 1);
@@ -423,9 +415,9 @@ mod tests {
     }
 
     #[test]
-    fn flags_say_how_records_are_packed() {
+    fn flags_encode_the_compression_codec() {
         for compression in Compression::ALL {
-            let flags = Flags::packed(compression).with(Flags::KEYLESS);
+            let flags = Flags::compressed(compression).with(Flags::KEYLESS);
             assert_eq!((flags.compression(), flags.has(Flags::KEYLESS)), (compression, true));
             assert_eq!(Flags::from_bits(flags.bits()), Some(flags));
         }
@@ -462,8 +454,8 @@ mod tests {
             let shared = header.encode_shared(identity.seed);
             prop_assert_eq!(&shared[..], &bytes[..SHARED_BYTES]);
             prop_assert_eq!(Header::decode_shared(&shared, identity.seed), Ok(header));
-            for cut in [&bytes[..], &shared[..SHARED_BYTES - 1], &[]] {
-                prop_assert!(Header::decode_shared(cut, identity.seed).is_err());
+            for wrong_len in [&bytes[..], &shared[..SHARED_BYTES - 1], &[]] {
+                prop_assert!(Header::decode_shared(wrong_len, identity.seed).is_err());
             }
         }
 
@@ -476,7 +468,7 @@ mod tests {
         }
 
         #[test]
-        fn a_plain_checksum_combines_with_the_segment(body in prop::collection::vec(any::<u8>(), 0..3000)) {
+        fn unseeded_crc_combines_with_the_segment_seed(body in prop::collection::vec(any::<u8>(), 0..3000)) {
             let seed = identity(77, 0).seed;
             prop_assert_eq!(seed.combine(crc32fast::hash(&body), body.len() as u64), seed.crc(&body));
         }

@@ -1,4 +1,4 @@
-//! `<base>.idx`: the sparse index of a sealed copy, written once, trusted never.
+//! `<base>.idx`: the sparse index of a sealed replica. It is written once and used only as a hint.
 //!
 //! ```text
 //!  0  magic "MLIX", version u16, reserved u16
@@ -8,8 +8,8 @@
 //!  n  CRC                     u32      over everything before it
 //! ```
 //!
-//! A file that does not decode is as good as none. One that decodes is still only a hint: a reader checks that
-//! the frame it is sent to is the one the entry names, and scans from the start of the log when it is not.
+//! A file that does not decode is treated as missing. Even if it decodes, a reader verifies that the frame at
+//! an entry's position matches the entry, and otherwise scans from the start of the log.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
@@ -22,24 +22,23 @@ const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 16;
 const ENTRY_BYTES: usize = 24;
 
-/// Where one frame begins.
+/// The location of one frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Offset of the frame's first record.
     pub offset: Offset,
-    /// When it was appended.
+    /// The frame's append time.
     pub time: WallTime,
-    /// Its first byte in the log.
+    /// The frame's byte position in the log.
     pub position: u64,
 }
 
-/// Bytes of a file with `count` entries.
+/// Size of an index file with `count` entries, in bytes.
 #[must_use]
 pub fn encoded_len(count: usize) -> usize {
     HEADER_BYTES + count * ENTRY_BYTES + 4
 }
 
-/// The file's bytes.
 #[must_use]
 pub fn encode(seed: Seed, entries: &[Entry]) -> Bytes {
     let mut out = BytesMut::with_capacity(encoded_len(entries.len()));
@@ -58,15 +57,15 @@ pub fn encode(seed: Seed, entries: &[Entry]) -> Bytes {
     out.freeze()
 }
 
-/// Reads the file's bytes. An error means "scan the log instead", whatever it is.
+/// Decodes an index file. On any error the caller should scan the log instead.
 pub fn decode(seed: Seed, bytes: Bytes) -> Result<Vec<Entry>, Error> {
-    let body_len = bytes.len().checked_sub(4).ok_or(Error::Short)?;
+    let body_len = bytes.len().checked_sub(4).ok_or(Error::Truncated)?;
     if crc32fast::hash(&bytes[..body_len]).to_be_bytes() != bytes[body_len..] {
         return Err(Error::Invalid("the checksum"));
     }
     let mut reader = Reader::new(bytes.slice(..body_len));
-    let ours = reader.take(4)?[..] == MAGIC && reader.u16()? == VERSION && reader.u16()? == 0;
-    if !ours || reader.u32()? != seed.crc(&MAGIC) {
+    let header_ok = reader.take(4)?[..] == MAGIC && reader.u16()? == VERSION && reader.u16()? == 0;
+    if !header_ok || reader.u32()? != seed.crc(&MAGIC) {
         return Err(Error::Invalid("the identity"));
     }
     let count = reader.count(ENTRY_BYTES)?;
@@ -99,16 +98,16 @@ mod tests {
     }
 
     #[test]
-    fn the_golden_file_keeps_its_bytes() {
+    fn index_matches_golden_bytes() {
         assert_eq!(&encode(seed(0xfeed), &entries(3))[..], include_bytes!("golden/index.idx"));
     }
 
     #[test]
-    fn zeros_every_cut_every_flipped_bit_and_another_segments_index_are_refused() {
+    fn zeroed_truncated_corrupt_and_foreign_indexes_are_rejected() {
         assert!(decode(seed(1), Bytes::from_static(&[0; 64])).is_err());
         let good = encode(seed(1), &entries(3));
         for len in 0..good.len() {
-            assert!(decode(seed(1), good.slice(..len)).is_err(), "cut at {len}");
+            assert!(decode(seed(1), good.slice(..len)).is_err(), "truncated at {len}");
         }
         for bit in 0..good.len() * 8 {
             let mut bytes = good.to_vec();

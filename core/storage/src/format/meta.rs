@@ -1,22 +1,23 @@
-//! `copy.meta`: what a copy is, and what has been decided about it. Replaced whole, never changed in place.
+//! `copy.meta`: a replica's identity and persistent state. The file is replaced atomically, never modified in
+//! place.
 //!
 //! ```text
 //!  0  magic "MLCM"            4
 //!  4  version                 u16      1
-//!  6  flags                   u16      sealed 1, latched 2, rebuilding 4, repair intent 8, deleting 16
+//!  6  flags                   u16      sealed 1, quarantined 2, rebuilding 4, repair intent 8, deleting 16
 //!  8  topic, range, segment   16+8+8
 //! 40  base offset             u64
 //! 48  nonce                   u64      see `batch`
-//! 56  epoch                   u64      highest accepted; appends below it are refused
-//! 64  durable position        u64      bytes of log known to be synced
+//! 56  epoch                   u64      highest accepted; appends below it are rejected
+//! 64  durable position        u64      log bytes known to be fsynced
 //! 72  durable end             u64      offset at that position
 //! 80  sealed at               u64      ms; 0 unless sealed
-//! 88  born                    u64      lowest journal sequence that can hold frames of it
-//! 96  latch reason            u32      0 unless latched
+//! 88  first journal sequence  u64      lowest journal generation that can hold the replica's frames
+//! 96  quarantine reason       u32      0 unless quarantined
 //! 100 CRC                     u32      over bytes 0..100
 //! ```
 //!
-//! A sealed copy's durable position and end are its sealed bytes and end, and never change again.
+//! Once a replica is sealed, its durable position and end are final.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader};
@@ -25,14 +26,14 @@ use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, Wa
 use super::batch::{Identity, Nonce, Seed};
 use crate::store::FailReason;
 
-/// Bytes of the file.
+/// Size of the file.
 pub const META_BYTES: usize = 104;
 const MAGIC: [u8; 4] = *b"MLCM";
 const VERSION: u16 = 1;
 const CRC_AT: usize = META_BYTES - 4;
 
 const SEALED: u16 = 1;
-const LATCHED: u16 = 2;
+const QUARANTINED: u16 = 2;
 const REBUILDING: u16 = 4;
 const REPAIR_INTENT: u16 = 8;
 const DELETING: u16 = 16;
@@ -40,41 +41,41 @@ const DELETING: u16 = 16;
 /// The contents of `copy.meta`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// The segment this is a copy of.
     pub segment: SegmentId,
-    /// Offset of its first record.
+    /// Offset of the segment's first record.
     pub base: Offset,
-    /// Drawn when the copy was created.
+    /// Chosen at random when the replica was created.
     pub nonce: Nonce,
     /// Highest epoch accepted; appends below it are refused.
     pub epoch: Epoch,
-    /// Bytes of log known to be synced when this was written.
+    /// Log bytes known to be fsynced when this file was written.
     pub durable_position: u64,
-    /// Offset at that position.
+    /// The offset at `durable_position`.
     pub durable_end: Offset,
-    /// When the copy was sealed; `None` while it takes appends.
+    /// When the replica was sealed, or `None` while it accepts appends.
     pub sealed_at: Option<WallTime>,
-    /// Uses of the journal before this one hold nothing of the copy: what they lose, it does not miss.
-    pub born: u64,
-    /// Why the copy is out of service, if it is.
-    pub latched: Option<FailReason>,
-    /// Created late and not yet appended to in line: neither a source nor an answer.
+    /// Earlier journal generations hold no frames of this replica, so corruption in them does not affect it.
+    pub first_journal_sequence: u64,
+    /// Why the replica is quarantined, if it is.
+    pub quarantined: Option<FailReason>,
+    /// The replica was created late and has not yet received a live append. It cannot serve as a source, and
+    /// its replies do not count.
     pub rebuilding: bool,
-    /// A repair has begun to replace this copy's bytes.
+    /// A repair has started to replace this replica's data.
     pub repair_intent: bool,
-    /// The copy is being removed; a start finishes it.
+    /// The replica is being deleted. Startup completes an interrupted deletion.
     pub deleting: bool,
 }
 
-/// Why bytes are not a `copy.meta`.
+/// Why a `copy.meta` file does not decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecodable {
-    /// Damaged, or not ours.
+    /// Corrupt, or not a `copy.meta` file.
     #[error("copy.meta is damaged")]
     Damaged,
-    /// Intact, but of a later format.
-    #[error("copy.meta has format version {0}, this build knows {VERSION}")]
-    LaterVersion(u16),
+    /// Intact, but of a newer format.
+    #[error("copy.meta has format version {0}, but this build supports {VERSION}")]
+    NewerVersion(u16),
 }
 
 impl From<codec::Error> for Undecodable {
@@ -84,7 +85,7 @@ impl From<codec::Error> for Undecodable {
 }
 
 impl Meta {
-    /// A new, empty copy.
+    /// Metadata for a new, empty replica.
     #[must_use]
     pub fn new(segment: SegmentId, base: Offset, nonce: Nonce, epoch: Epoch) -> Self {
         Self {
@@ -95,21 +96,20 @@ impl Meta {
             durable_position: 0,
             durable_end: base,
             sealed_at: None,
-            born: 0,
-            latched: None,
+            first_journal_sequence: 0,
+            quarantined: None,
             rebuilding: false,
             repair_intent: false,
             deleting: false,
         }
     }
 
-    /// What checksums of this copy's frames start from.
+    /// The checksum inputs for this replica's frames.
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity { seed: Seed::of(self.segment), nonce: self.nonce }
     }
 
-    /// The file's bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let flag = |on: bool, bit: u16| if on { bit } else { 0 };
@@ -118,7 +118,7 @@ impl Meta {
         out.put_u16(VERSION);
         out.put_u16(
             flag(self.sealed_at.is_some(), SEALED)
-                | flag(self.latched.is_some(), LATCHED)
+                | flag(self.quarantined.is_some(), QUARANTINED)
                 | flag(self.rebuilding, REBUILDING)
                 | flag(self.repair_intent, REPAIR_INTENT)
                 | flag(self.deleting, DELETING),
@@ -130,14 +130,14 @@ impl Meta {
         out.put_u64(self.durable_position);
         out.put_u64(self.durable_end.0);
         out.put_u64(self.sealed_at.map_or(0, |at| at.0));
-        out.put_u64(self.born);
-        out.put_u32(self.latched.map_or(0, reason_code));
+        out.put_u64(self.first_journal_sequence);
+        out.put_u32(self.quarantined.map_or(0, reason_code));
         let crc = crc32fast::hash(&out);
         out.put_u32(crc);
         out.freeze()
     }
 
-    /// Reads the file's bytes: exactly [`META_BYTES`] of them.
+    /// Decodes a file of exactly [`META_BYTES`] bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(bytes.clone());
         if reader.take(4)?[..] != MAGIC {
@@ -148,15 +148,16 @@ impl Meta {
         if crc32fast::hash(&bytes[..bytes.len() - 4]).to_be_bytes() != *stored_crc {
             return Err(Undecodable::Damaged);
         }
-        // Every later version keeps magic, version and a closing checksum, so that it can be told from damage.
+        // Future versions must keep the magic, version and trailing checksum, so that they can be
+        // distinguished from corruption.
         if version > VERSION {
-            return Err(Undecodable::LaterVersion(version));
+            return Err(Undecodable::NewerVersion(version));
         }
         if bytes.len() != META_BYTES || version != VERSION {
             return Err(Undecodable::Damaged);
         }
         let flags = reader.u16()?;
-        if flags & !(SEALED | LATCHED | REBUILDING | REPAIR_INTENT | DELETING) != 0 {
+        if flags & !(SEALED | QUARANTINED | REBUILDING | REPAIR_INTENT | DELETING) != 0 {
             return Err(Undecodable::Damaged);
         }
         let range = RangeId { topic: TopicId(reader.u128()?), seq: RangeSeq(reader.u64()?) };
@@ -168,14 +169,14 @@ impl Meta {
             durable_position: reader.u64()?,
             durable_end: Offset(reader.u64()?),
             sealed_at: Some(WallTime(reader.u64()?)).filter(|_| flags & SEALED != 0),
-            born: reader.u64()?,
-            latched: reason_from(reader.u32()?).filter(|_| flags & LATCHED != 0),
+            first_journal_sequence: reader.u64()?,
+            quarantined: reason_from_code(reader.u32()?).filter(|_| flags & QUARANTINED != 0),
             rebuilding: flags & REBUILDING != 0,
             repair_intent: flags & REPAIR_INTENT != 0,
             deleting: flags & DELETING != 0,
         };
         debug_assert_eq!(reader.remaining(), META_BYTES - CRC_AT);
-        // Anything this build did not write itself is refused, so one state has one encoding.
+        // Accept only the canonical encoding.
         if meta.encode() == *bytes && meta.durable_end >= meta.base {
             Ok(meta)
         } else {
@@ -193,7 +194,7 @@ fn reason_code(reason: FailReason) -> u32 {
     }
 }
 
-fn reason_from(code: u32) -> Option<FailReason> {
+fn reason_from_code(code: u32) -> Option<FailReason> {
     [FailReason::Enospc, FailReason::Eio, FailReason::Erofs, FailReason::Other]
         .into_iter()
         .find(|reason| reason_code(*reason) == code)
@@ -211,23 +212,23 @@ mod tests {
             durable_position: 4096,
             durable_end: Offset(57),
             sealed_at: Some(WallTime(1_700_000_000_000)),
-            born: 12,
-            latched: Some(FailReason::Eio),
+            first_journal_sequence: 12,
+            quarantined: Some(FailReason::Eio),
             ..Meta::new(SegmentId { range, seq: SegmentSeq(9) }, Offset(40), Nonce(0xabcd), Epoch(2))
         }
     }
 
     #[test]
-    fn the_golden_file_keeps_its_bytes() {
+    fn meta_matches_golden_bytes() {
         assert_eq!(&meta().encode()[..], include_bytes!("golden/copy.meta"));
     }
 
     #[test]
-    fn zeros_every_cut_and_every_flipped_bit_are_damage() {
+    fn zeroed_truncated_and_corrupt_files_are_rejected() {
         assert_eq!(Meta::decode(&Bytes::from_static(&[0; META_BYTES])), Err(Undecodable::Damaged));
         let good = meta().encode();
         for len in 0..META_BYTES {
-            assert_eq!(Meta::decode(&good.slice(..len)), Err(Undecodable::Damaged), "cut at {len}");
+            assert_eq!(Meta::decode(&good.slice(..len)), Err(Undecodable::Damaged), "truncated at {len}");
         }
         for bit in 0..META_BYTES * 8 {
             let mut bytes = good.to_vec();
@@ -240,24 +241,24 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_named_and_not_guessed() {
+    fn newer_version_is_reported() {
         let mut bytes = meta().encode().to_vec();
         bytes.truncate(CRC_AT);
         bytes[4..6].copy_from_slice(&7u16.to_be_bytes());
         bytes.extend_from_slice(b"fields nobody knows yet");
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
-        assert_eq!(Meta::decode(&bytes.into()), Err(Undecodable::LaterVersion(7)));
+        assert_eq!(Meta::decode(&bytes.into()), Err(Undecodable::NewerVersion(7)));
     }
 
     proptest! {
         #[test]
         fn metas_round_trip(
-            position: u64, end in 40u64.., epoch: u64, sealed: Option<u64>, born: u64, flags: [bool; 3], reason in 0u32..5,
+            position: u64, end in 40u64.., epoch: u64, sealed: Option<u64>, first_journal_sequence: u64, flags: [bool; 3], reason in 0u32..5,
         ) {
             let meta = Meta {
                 durable_position: position, durable_end: Offset(end), epoch: Epoch(epoch),
-                sealed_at: sealed.map(WallTime), born, latched: reason_from(reason), rebuilding: flags[0],
+                sealed_at: sealed.map(WallTime), first_journal_sequence, quarantined: reason_from_code(reason), rebuilding: flags[0],
                 repair_intent: flags[1], deleting: flags[2], ..meta()
             };
             prop_assert_eq!(Meta::decode(&meta.encode()), Ok(meta));

@@ -1,9 +1,9 @@
-//! Bytes that outlive us: headers, checksums, versions. One file for each kind.
+//! On-disk formats: headers, checksums and versions. There is one module per format.
 
 pub mod batch;
+mod crc_shift;
 pub mod index;
 pub mod journal;
 pub mod meta;
 pub mod raft_log;
 pub mod raft_snapshot;
-mod shift;

@@ -1,32 +1,35 @@
-//! The record of the Raft log: what one group changed, or a mark that testifies to what is durable.
+//! The Raft log record format. A record is either a change to one Raft group or a mark that records the
+//! fsynced position.
 //!
 //! ```text
 //!  0  magic "RL", version 1, kind 1     zeros never decode
 //!  4  payload length         u32
-//!  8  serial                 u64        of the record in the log, consecutive across files
-//! 16  group                  u64        of a mark: all ones
-//! 24  group serial           u64        of the record among its group's, consecutive, from 1
-//! 32  durable before         u64 u64    file sequence and position known to be synced when this was written
+//!  8  serial                 u64        record number in the log, consecutive across files
+//! 16  group                  u64        all ones for a mark
+//! 24  group serial           u64        record number within the group, consecutive from 1
+//! 32  durable before         u64 u64    file sequence and position known to be fsynced when this was written
 //! 48  payload CRC            u32        over seed, payload
 //! 52  header CRC             u32        over seed, bytes 0..52
 //! 56  payload
 //! ```
 //!
-//! The payload of an *update* is the group's whole binding state after it, and entries:
+//! The payload of an *update* is the group's complete persistent state after the update, followed by entries:
 //!
 //! ```text
 //! term:u64  vote(00 | 01 node:u128)  commit:u64  snapshot index:u64  snapshot term:u64  last index:u64
 //! first index:u64  entries(count:u32 (term:u64 data:blob)*)
 //! ```
 //!
-//! It drops the entries at and after `first index` (when it carries any), adds its own, and drops those past
-//! `last index` and those up to the snapshot. So the group's latest record and its live entries are all that
-//! recovery needs. *Forget* and *mark* have no payload.
+//! An update that carries entries replaces those at and after `first index`. Every update drops entries after
+//! `last index` and entries covered by the snapshot. Recovery therefore needs only a group's latest record
+//! and its live entries. *Forget* and *mark* records have no payload.
 //!
-//! The seed of both CRCs is the file's sequence and salt and the record's position. A record of another file
-//! or place never decodes here, and bytes that a client put into an entry cannot imitate one, because the
-//! salt is drawn when the file is made. Magic, version and the header CRC stay where they are in every
-//! version, so that a later one is recognised and refused, never guessed at.
+//! Both CRCs are seeded with the file's sequence and salt plus the record's position, so a record from
+//! another file or position never decodes. The salt is random per file, so client data inside an entry cannot
+//! imitate a record.
+//!
+//! The magic, version and header CRC keep their positions in every version, so a newer format is recognised
+//! and rejected.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader, Writer};
@@ -34,7 +37,7 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 
 /// Bytes of a record before its payload.
 pub const HEADER_BYTES: usize = 56;
-/// The group number that marks carry; no vnode has it.
+/// The group id used by marks. No vnode has this id.
 pub const MARK_GROUP: VnodeId = VnodeId(u64::MAX);
 /// First two bytes of every record.
 pub const MAGIC: [u8; 2] = *b"RL";
@@ -45,48 +48,46 @@ const ENTRY_BYTES_MIN: usize = 8 + 4;
 
 /// Identity of one log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stamp {
-    /// Its number; files follow one another in this order.
+pub struct FileIdentity {
+    /// File number, which orders the files.
     pub sequence: u64,
-    /// Drawn when the file is made.
+    /// Chosen at random when the file is created.
     pub salt: u32,
 }
 
 /// A byte position in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Spot {
+pub struct LogPosition {
     /// Sequence of the file.
     pub file: u64,
-    /// Byte position in it.
+    /// Byte position in that file.
     pub at: u64,
 }
 
-/// What a record is.
+/// The record type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A group's new state, and entries.
     Update,
-    /// The group left this node.
+    /// The group was removed from this node.
     Forget,
-    /// Nothing but testimony: everything before it is durable.
+    /// Carries only `durable_before`: everything before the mark is durable.
     Mark,
 }
 
-/// What a record says about itself.
+/// A decoded record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What it is.
     pub kind: Kind,
     /// Bytes that follow the header.
     pub payload_len: u32,
-    /// Its number in the log.
+    /// Record number in the log.
     pub serial: u64,
-    /// Whose it is.
     pub group: VnodeId,
-    /// Its number among the group's records.
+    /// Record number within the group.
     pub group_serial: u64,
-    /// Everything below was synced when the record was written.
-    pub durable_before: Spot,
+    /// The log was fsynced up to this position when the record was written.
+    pub durable_before: LogPosition,
     payload_crc: u32,
 }
 
@@ -100,25 +101,25 @@ impl Header {
 
 /// Why no header was decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoHeader {
+pub enum HeaderError {
     /// No record of this file begins here.
-    None,
-    /// A record of a later build begins here.
-    LaterVersion(u8),
+    NotAHeader,
+    /// The record has this newer format version.
+    NewerVersion(u8),
 }
 
-/// A group's binding state and some entries.
+/// A Raft group's persistent state, with zero or more entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
     /// Latest term seen.
     pub term: Term,
-    /// Vote in it.
+    /// The vote cast in `term`.
     pub voted_for: Option<NodeId>,
-    /// Commit index known.
+    /// Highest known commit index.
     pub commit: RaftIndex,
     /// Last entry the durable snapshot covers; 0 when there is none.
     pub snapshot_index: RaftIndex,
-    /// Its term.
+    /// Term of the entry at `snapshot_index`.
     pub snapshot_term: Term,
     /// Last entry of the log after this record.
     pub last: RaftIndex,
@@ -128,42 +129,41 @@ pub struct Update {
     pub entries: Vec<(Term, Bytes)>,
 }
 
-/// What an encoder is told about a record.
+/// The location and header fields needed to encode a record.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
-    /// The file it goes to.
-    pub stamp: Stamp,
-    /// Where in the file.
+pub struct RecordContext {
+    /// The destination file.
+    pub identity: FileIdentity,
+    /// Byte position in the file.
     pub at: u64,
-    /// Its number in the log.
+    /// Record number in the log.
     pub serial: u64,
-    /// Whose it is.
     pub group: VnodeId,
-    /// Its number among the group's records.
+    /// Record number within the group.
     pub group_serial: u64,
-    /// What is known to be durable.
-    pub durable_before: Spot,
+    /// The log is known to be fsynced up to this position.
+    pub durable_before: LogPosition,
 }
 
-fn seed(stamp: Stamp, at: u64) -> crc32fast::Hasher {
+fn seed(identity: FileIdentity, at: u64) -> crc32fast::Hasher {
     let mut hasher = crc32fast::Hasher::new();
     let mut bytes = [0; 20];
-    bytes[..8].copy_from_slice(&stamp.sequence.to_be_bytes());
-    bytes[8..12].copy_from_slice(&stamp.salt.to_be_bytes());
+    bytes[..8].copy_from_slice(&identity.sequence.to_be_bytes());
+    bytes[8..12].copy_from_slice(&identity.salt.to_be_bytes());
     bytes[12..].copy_from_slice(&at.to_be_bytes());
     hasher.update(&bytes);
     hasher
 }
 
-fn crc(stamp: Stamp, at: u64, bytes: &[u8]) -> u32 {
-    let mut hasher = seed(stamp, at);
+fn crc(identity: FileIdentity, at: u64, bytes: &[u8]) -> u32 {
+    let mut hasher = seed(identity, at);
     hasher.update(bytes);
     hasher.finalize()
 }
 
 /// Adds an update to `out`.
-pub fn encode_update(place: Place, update: &Update, out: &mut BytesMut) {
-    encode(place, 1, out, |out| {
+pub fn encode_update(context: RecordContext, update: &Update, out: &mut BytesMut) {
+    encode(context, 1, out, |out| {
         out.put_u64(update.term.0);
         out.put_bool(update.voted_for.is_some());
         if let Some(node) = update.voted_for {
@@ -183,51 +183,51 @@ pub fn encode_update(place: Place, update: &Update, out: &mut BytesMut) {
 }
 
 /// Adds a forget record to `out`.
-pub fn encode_forget(place: Place, out: &mut BytesMut) {
-    encode(place, 2, out, |_| {});
+pub fn encode_forget(context: RecordContext, out: &mut BytesMut) {
+    encode(context, 2, out, |_| {});
 }
 
 /// Adds a mark to `out`; its group is [`MARK_GROUP`].
-pub fn encode_mark(place: Place, out: &mut BytesMut) {
-    encode(place, 3, out, |_| {});
+pub fn encode_mark(context: RecordContext, out: &mut BytesMut) {
+    encode(context, 3, out, |_| {});
 }
 
-fn encode(place: Place, kind: u8, out: &mut BytesMut, payload: impl FnOnce(&mut BytesMut)) {
+fn encode(context: RecordContext, kind: u8, out: &mut BytesMut, payload: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_slice(&MAGIC);
     out.put_u8(VERSION);
     out.put_u8(kind);
     out.put_u32(0);
-    out.put_u64(place.serial);
-    out.put_u64(place.group.0);
-    out.put_u64(place.group_serial);
-    out.put_u64(place.durable_before.file);
-    out.put_u64(place.durable_before.at);
+    out.put_u64(context.serial);
+    out.put_u64(context.group.0);
+    out.put_u64(context.group_serial);
+    out.put_u64(context.durable_before.file);
+    out.put_u64(context.durable_before.at);
     out.put_u64(0);
     payload(out);
     let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);
     let len = u32::try_from(payload.len()).expect("an append is limited far below 4 GiB");
     header[4..8].copy_from_slice(&len.to_be_bytes());
-    header[48..CRC_AT].copy_from_slice(&crc(place.stamp, place.at, payload).to_be_bytes());
-    let header_crc = crc(place.stamp, place.at, &header[..CRC_AT]);
+    header[48..CRC_AT].copy_from_slice(&crc(context.identity, context.at, payload).to_be_bytes());
+    let header_crc = crc(context.identity, context.at, &header[..CRC_AT]);
     header[CRC_AT..].copy_from_slice(&header_crc.to_be_bytes());
 }
 
-/// The header of a record that begins at position `at` of a file; `bytes` are the file's from there on.
-pub fn decode_header(stamp: Stamp, at: u64, bytes: &[u8]) -> Result<Header, NoHeader> {
+/// Decodes the record header at file position `at`. `bytes` is the file's content from that position.
+pub fn decode_header(identity: FileIdentity, at: u64, bytes: &[u8]) -> Result<Header, HeaderError> {
     let Some(bytes) = bytes.get(..HEADER_BYTES).filter(|bytes| bytes[..2] == MAGIC) else {
-        return Err(NoHeader::None);
+        return Err(HeaderError::NotAHeader);
     };
-    if bytes[CRC_AT..] != crc(stamp, at, &bytes[..CRC_AT]).to_be_bytes() {
-        return Err(NoHeader::None);
+    if bytes[CRC_AT..] != crc(identity, at, &bytes[..CRC_AT]).to_be_bytes() {
+        return Err(HeaderError::NotAHeader);
     }
     if bytes[2] > VERSION {
-        return Err(NoHeader::LaterVersion(bytes[2]));
+        return Err(HeaderError::NewerVersion(bytes[2]));
     }
-    fields(&bytes[3..CRC_AT]).map_err(|_| NoHeader::None)
+    parse_fields(&bytes[3..CRC_AT]).map_err(|_| HeaderError::NotAHeader)
 }
 
-fn fields(bytes: &[u8]) -> Result<Header, codec::Error> {
+fn parse_fields(bytes: &[u8]) -> Result<Header, codec::Error> {
     let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
     let kind = match reader.u8()? {
         1 => Kind::Update,
@@ -241,7 +241,7 @@ fn fields(bytes: &[u8]) -> Result<Header, codec::Error> {
         serial: reader.u64()?,
         group: VnodeId(reader.u64()?),
         group_serial: reader.u64()?,
-        durable_before: Spot { file: reader.u64()?, at: reader.u64()? },
+        durable_before: LogPosition { file: reader.u64()?, at: reader.u64()? },
         payload_crc: reader.u32()?,
     };
     if (kind == Kind::Mark) != (header.group == MARK_GROUP) {
@@ -250,13 +250,13 @@ fn fields(bytes: &[u8]) -> Result<Header, codec::Error> {
     Ok(header)
 }
 
-/// Whether `payload` is what the header at `at` vouches for.
+/// Whether `payload` matches the length and CRC of the header at `at`.
 #[must_use]
-pub fn payload_is_intact(stamp: Stamp, at: u64, header: &Header, payload: &[u8]) -> bool {
-    payload.len() == header.payload_len as usize && crc(stamp, at, payload) == header.payload_crc
+pub fn payload_is_intact(identity: FileIdentity, at: u64, header: &Header, payload: &[u8]) -> bool {
+    payload.len() == header.payload_len as usize && crc(identity, at, payload) == header.payload_crc
 }
 
-/// The update in an intact payload.
+/// Decodes and validates an update from a payload whose CRC has been verified.
 pub fn decode_update(payload: Bytes) -> Result<Update, codec::Error> {
     let mut reader = Reader::new(payload);
     let term = Term(reader.u64()?);
@@ -277,7 +277,7 @@ pub fn decode_update(payload: Bytes) -> Result<Update, codec::Error> {
 }
 
 fn is_consistent(update: &Update) -> bool {
-    let counted = match update.entries.len() as u64 {
+    let count_matches = match update.entries.len() as u64 {
         0 => update.first == RaftIndex::ZERO,
         count => {
             let end = update.first.0.checked_add(count);
@@ -285,11 +285,11 @@ fn is_consistent(update: &Update) -> bool {
         }
     };
     let ordered = update.entries.windows(2).all(|pair| pair[0].0 <= pair[1].0);
-    let seen = update.entries.iter().all(|(term, _)| *term <= update.term);
-    // Indexes are counted from 1 by steps of one; the largest number would have no successor.
-    let countable = update.last.0 < u64::MAX;
-    let nested = update.snapshot_index <= update.commit && update.commit <= update.last;
-    counted && ordered && seen && countable && nested
+    let terms_valid = update.entries.iter().all(|(term, _)| *term <= update.term);
+    // The next index, `last + 1`, must be representable.
+    let no_overflow = update.last.0 < u64::MAX;
+    let commit_in_range = update.snapshot_index <= update.commit && update.commit <= update.last;
+    count_matches && ordered && terms_valid && no_overflow && commit_in_range
 }
 
 #[cfg(test)]
@@ -297,11 +297,18 @@ fn is_consistent(update: &Update) -> bool {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { sequence: 7, salt: 0xfeed_beef };
+    const IDENTITY: FileIdentity = FileIdentity { sequence: 7, salt: 0xfeed_beef };
 
-    fn place(at: u64) -> Place {
-        let durable_before = Spot { file: 6, at: 4096 };
-        Place { stamp: STAMP, at, serial: 99, group: VnodeId(3), group_serial: 5, durable_before }
+    fn context(at: u64) -> RecordContext {
+        let durable_before = LogPosition { file: 6, at: 4096 };
+        RecordContext {
+            identity: IDENTITY,
+            at,
+            serial: 99,
+            group: VnodeId(3),
+            group_serial: 5,
+            durable_before,
+        }
     }
 
     fn update() -> Update {
@@ -319,23 +326,23 @@ mod tests {
 
     fn encoded(at: u64) -> Bytes {
         let mut out = BytesMut::new();
-        encode_update(place(at), &update(), &mut out);
+        encode_update(context(at), &update(), &mut out);
         out.freeze()
     }
 
     #[test]
-    fn an_update_comes_back() {
+    fn update_round_trips() {
         let bytes = encoded(512);
-        let header = decode_header(STAMP, 512, &bytes).unwrap();
+        let header = decode_header(IDENTITY, 512, &bytes).unwrap();
         assert_eq!((header.serial, header.group, header.group_serial), (99, VnodeId(3), 5));
-        assert_eq!(header.durable_before, Spot { file: 6, at: 4096 });
+        assert_eq!(header.durable_before, LogPosition { file: 6, at: 4096 });
         assert_eq!(header.record_len(), bytes.len());
-        assert!(payload_is_intact(STAMP, 512, &header, &bytes[HEADER_BYTES..]));
+        assert!(payload_is_intact(IDENTITY, 512, &header, &bytes[HEADER_BYTES..]));
         assert_eq!(decode_update(bytes.slice(HEADER_BYTES..)), Ok(update()));
     }
 
     #[test]
-    fn the_bytes_are_the_documented_ones() {
+    fn encoding_matches_golden_bytes() {
         let hex: String = encoded(512).iter().map(|b| format!("{b:02x}")).collect();
         let expected = concat!(
             "524c010100000060000000000000006300000000000000030000000000000005",
@@ -348,43 +355,43 @@ mod tests {
     }
 
     #[test]
-    fn a_record_decodes_only_where_and_in_the_file_it_was_written_for() {
+    fn record_decodes_only_at_its_own_file_and_position() {
         let bytes = encoded(512);
-        assert_eq!(decode_header(STAMP, 513, &bytes), Err(NoHeader::None));
-        for other in [Stamp { sequence: 8, ..STAMP }, Stamp { salt: 1, ..STAMP }] {
-            assert_eq!(decode_header(other, 512, &bytes), Err(NoHeader::None));
+        assert_eq!(decode_header(IDENTITY, 513, &bytes), Err(HeaderError::NotAHeader));
+        for other in [FileIdentity { sequence: 8, ..IDENTITY }, FileIdentity { salt: 1, ..IDENTITY }] {
+            assert_eq!(decode_header(other, 512, &bytes), Err(HeaderError::NotAHeader));
         }
-        assert_eq!(decode_header(STAMP, 512, &[0; 128]), Err(NoHeader::None));
+        assert_eq!(decode_header(IDENTITY, 512, &[0; 128]), Err(HeaderError::NotAHeader));
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let good = encoded(0);
         for bit in 0..good.len() * 8 {
             let mut bytes = good.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let intact = decode_header(STAMP, 0, &bytes)
-                .is_ok_and(|h| payload_is_intact(STAMP, 0, &h, &bytes[HEADER_BYTES..]));
+            let intact = decode_header(IDENTITY, 0, &bytes)
+                .is_ok_and(|h| payload_is_intact(IDENTITY, 0, &h, &bytes[HEADER_BYTES..]));
             assert!(!intact, "bit {bit}");
         }
     }
 
     #[test]
-    fn a_later_version_is_recognised() {
+    fn newer_version_is_reported() {
         let mut bytes = encoded(0).to_vec();
         bytes[2] = 2;
-        let fixed = crc(STAMP, 0, &bytes[..CRC_AT]);
+        let fixed = crc(IDENTITY, 0, &bytes[..CRC_AT]);
         bytes[CRC_AT..HEADER_BYTES].copy_from_slice(&fixed.to_be_bytes());
-        assert_eq!(decode_header(STAMP, 0, &bytes), Err(NoHeader::LaterVersion(2)));
+        assert_eq!(decode_header(IDENTITY, 0, &bytes), Err(HeaderError::NewerVersion(2)));
     }
 
     #[test]
-    fn payloads_that_contradict_themselves_are_refused() {
+    fn inconsistent_payloads_are_rejected() {
         let payload = |change: fn(&mut Update)| {
             let mut bad = update();
             change(&mut bad);
             let mut out = BytesMut::new();
-            encode_update(place(0), &bad, &mut out);
+            encode_update(context(0), &bad, &mut out);
             decode_update(out.freeze().slice(HEADER_BYTES..))
         };
         assert!(payload(|_| {}).is_ok());

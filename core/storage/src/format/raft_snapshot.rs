@@ -1,4 +1,4 @@
-//! The file of one Raft snapshot.
+//! The Raft snapshot file format.
 //!
 //! ```text
 //!  0  magic "RSN", version 1
@@ -21,32 +21,31 @@ const MAGIC: [u8; 3] = *b"RSN";
 const VERSION: u8 = 1;
 const CRC_AT: usize = 40;
 
-/// Which snapshot a file holds.
+/// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
-    /// Whose.
     pub group: VnodeId,
-    /// The last entry it covers.
+    /// The last included index.
     pub index: RaftIndex,
-    /// That entry's term.
+    /// The last included term.
     pub term: Term,
 }
 
-/// Why a file is not the snapshot it should be.
+/// Why a file does not decode as the expected snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A later build wrote it.
-    #[error("snapshot file version {0} is later than this build's {VERSION}")]
-    LaterVersion(u8),
-    /// The bytes are not what was written.
+    /// The file has this newer format version.
+    #[error("snapshot file version {0} is newer than the supported version {VERSION}")]
+    NewerVersion(u8),
+    /// The magic, length or a checksum does not match.
     #[error("damaged")]
     Damaged,
-    /// An intact snapshot, but another one.
-    #[error("another snapshot")]
-    Other,
+    /// The file is intact but holds a different snapshot.
+    #[error("a different snapshot")]
+    IdMismatch,
 }
 
-/// The header that goes before `payload`.
+/// Encodes the header that precedes `payload`.
 #[must_use]
 pub fn encode_header(id: Id, payload: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES);
@@ -61,24 +60,24 @@ pub fn encode_header(id: Id, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The payload of the file `bytes`, which must hold exactly the snapshot `id`.
+/// Verifies that the file `bytes` holds exactly the snapshot `id`, and returns its payload.
 pub fn decode(id: Id, bytes: &Bytes) -> Result<Bytes, Error> {
     let Some(header) = bytes.get(..HEADER_BYTES) else { return Err(Error::Damaged) };
     if header[..3] != MAGIC || header[CRC_AT..] != crc32fast::hash(&header[..CRC_AT]).to_be_bytes() {
         return Err(Error::Damaged);
     }
     if header[3] > VERSION {
-        return Err(Error::LaterVersion(header[3]));
+        return Err(Error::NewerVersion(header[3]));
     }
-    let (found, len, crc) = fields(&header[4..CRC_AT]).map_err(|_| Error::Damaged)?;
+    let (found, len, crc) = parse_fields(&header[4..CRC_AT]).map_err(|_| Error::Damaged)?;
     let payload = bytes.slice(HEADER_BYTES..);
     if len != payload.len() as u64 || crc != crc32fast::hash(&payload) {
         return Err(Error::Damaged);
     }
-    if found == id { Ok(payload) } else { Err(Error::Other) }
+    if found == id { Ok(payload) } else { Err(Error::IdMismatch) }
 }
 
-fn fields(bytes: &[u8]) -> Result<(Id, u64, u32), codec::Error> {
+fn parse_fields(bytes: &[u8]) -> Result<(Id, u64, u32), codec::Error> {
     let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
     let len = reader.u64()?;
     let group = VnodeId(reader.u64()?);
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_the_documented_ones() {
+    fn encoding_matches_golden_bytes() {
         let hex: String = file().iter().map(|b| format!("{b:02x}")).collect();
         let expected = concat!(
             "52534e0100000000000000050000000000000003000000000000001400000000000000",
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_bytes_are_refused() {
+    fn corrupt_or_mismatched_files_are_rejected() {
         for len in 0..file().len() {
             assert_eq!(decode(ID, &file()[..len].to_vec().into()), Err(Error::Damaged), "{len}");
         }
@@ -124,6 +123,6 @@ mod tests {
         let mut longer = file();
         longer.push(0);
         assert_eq!(decode(ID, &longer.into()), Err(Error::Damaged));
-        assert_eq!(decode(Id { index: RaftIndex(21), ..ID }, &file().into()), Err(Error::Other));
+        assert_eq!(decode(Id { index: RaftIndex(21), ..ID }, &file().into()), Err(Error::IdMismatch));
     }
 }

@@ -1,144 +1,143 @@
-//! The log's files: which one takes records, which comes next, and which are still needed.
+//! Tracks the log's files: the active one, the preallocated next one, and the older ones that groups still
+//! need.
 //!
 //! Invariants:
-//! - files are contiguous in sequence: made one after the other, removed from the front one at a time, each
-//!   name made durable before the next changes;
-//! - the file that takes records is made of written zeros ahead of need, its name durable before its first
-//!   record;
-//! - what a group needs is counted by what is durable, not by what is on its way.
+//! - File sequences are contiguous. Files are created in order and removed oldest first, one at a time, with
+//!   a directory fsync after each change.
+//! - A file is zero-filled, and its directory entry is durable, before it receives its first record.
+//! - The files that a group pins are determined by its durable state, not by writes in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::VnodeId;
 
 use crate::disk::{FileId, Step};
-use crate::format::raft_log::{Spot, Stamp};
+use crate::format::raft_log::{FileIdentity, LogPosition};
 
-/// The file that takes records.
+/// The file being appended to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Current {
-    pub(super) stamp: Stamp,
+pub(super) struct ActiveFile {
+    pub(super) identity: FileIdentity,
     pub(super) file: FileId,
-    /// Where the next record goes.
+    /// Byte position of the next record.
     pub(super) at: u64,
 }
 
-impl Current {
-    pub(super) fn spot(&self) -> Spot {
-        Spot { file: self.stamp.sequence, at: self.at }
+impl ActiveFile {
+    pub(super) fn position(&self) -> LogPosition {
+        LogPosition { file: self.identity.sequence, at: self.at }
     }
 }
 
-/// The file after it.
+/// State of the preallocated file that follows the active one.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Spare {
+pub(super) enum NextFile {
     None,
     /// Zeroed up to `at`.
-    Making {
-        stamp: Stamp,
+    Preallocating {
+        identity: FileIdentity,
         file: FileId,
         at: u64,
     },
     Ready {
-        stamp: Stamp,
+        identity: FileIdentity,
         file: FileId,
     },
-    /// It could not be made, and is tried again once the present file reaches `until`.
+    /// Preallocation failed and is retried once the active file reaches `retry_at` bytes.
     Failed {
-        until: u64,
+        retry_at: u64,
     },
 }
 
 #[derive(Debug)]
 pub(super) struct Files {
-    /// Every log file, the spare one included.
-    pub(super) all: BTreeMap<u64, Stamp>,
-    pub(super) current: Current,
-    pub(super) spare: Spare,
-    /// Attempts to make it that failed, since the last that did not.
-    pub(super) spare_failures: u64,
-    /// A file is being removed from the front.
+    /// Every log file, including the preallocated one.
+    pub(super) all: BTreeMap<u64, FileIdentity>,
+    pub(super) current: ActiveFile,
+    pub(super) next: NextFile,
+    /// Consecutive preallocation failures.
+    pub(super) prealloc_failures: u64,
+    /// Removal of the oldest file is in progress.
     pub(super) removing: bool,
-    /// That has failed: what is left to do about which file. The next one must not go before it, which would leave a gap.
-    pub(super) unremoved: Option<(u64, Vec<Step>)>,
-    needs: Needs,
+    /// The file sequence and remaining steps of a failed removal. No later file may be removed first, because
+    /// that would leave a gap.
+    pub(super) failed_removal: Option<(u64, Vec<Step>)>,
+    pins: FilePins,
 }
 
 /// The oldest file each group needs.
 #[derive(Debug, Default)]
-struct Needs {
+struct FilePins {
     by_group: BTreeMap<VnodeId, u64>,
     by_file: BTreeMap<u64, BTreeSet<VnodeId>>,
 }
 
 impl Files {
-    pub(super) fn new(all: BTreeMap<u64, Stamp>, current: Current) -> Self {
+    pub(super) fn new(all: BTreeMap<u64, FileIdentity>, current: ActiveFile) -> Self {
         Self {
             all,
             current,
-            spare: Spare::None,
-            spare_failures: 0,
+            next: NextFile::None,
+            prealloc_failures: 0,
             removing: false,
-            unremoved: None,
-            needs: Needs::default(),
+            failed_removal: None,
+            pins: FilePins::default(),
         }
     }
 
-    /// From now on `group` needs files from `oldest` on; none at all for `None`.
-    pub(super) fn need(&mut self, group: VnodeId, oldest: Option<u64>) {
-        let needs = &mut self.needs;
-        if let Some(old) = needs.by_group.remove(&group) {
-            let groups = needs.by_file.get_mut(&old).expect("both maps hold the same pairs");
+    /// Pins the files from `oldest` onwards for `group`, replacing its previous pin. `None` releases the pin.
+    pub(super) fn set_pin(&mut self, group: VnodeId, oldest: Option<u64>) {
+        let pins = &mut self.pins;
+        if let Some(old) = pins.by_group.remove(&group) {
+            let groups = pins.by_file.get_mut(&old).expect("both maps hold the same pairs");
             groups.remove(&group);
             if groups.is_empty() {
-                needs.by_file.remove(&old);
+                pins.by_file.remove(&old);
             }
         }
         if let Some(file) = oldest {
-            needs.by_group.insert(group, file);
-            needs.by_file.entry(file).or_default().insert(group);
+            pins.by_group.insert(group, file);
+            pins.by_file.entry(file).or_default().insert(group);
         }
     }
 
-    /// From now on `group` needs files from `oldest` on, beside those it needs already.
-    pub(super) fn need_also(&mut self, group: VnodeId, oldest: Option<u64>) {
-        let present = self.needs.by_group.get(&group).copied();
-        if let Some(oldest) = oldest.filter(|oldest| present.is_none_or(|present| *oldest < present)) {
-            self.need(group, Some(oldest));
+    /// Pins the files from `oldest` onwards for `group`, in addition to those it already pins.
+    pub(super) fn extend_pin(&mut self, group: VnodeId, oldest: Option<u64>) {
+        let pinned = self.pins.by_group.get(&group).copied();
+        if let Some(oldest) = oldest.filter(|oldest| pinned.is_none_or(|pinned| *oldest < pinned)) {
+            self.set_pin(group, Some(oldest));
         }
     }
 
-    /// The oldest file.
-    pub(super) fn front(&self) -> u64 {
-        self.all.keys().next().copied().unwrap_or(self.current.stamp.sequence)
+    /// Sequence of the oldest file.
+    pub(super) fn oldest(&self) -> u64 {
+        self.all.keys().next().copied().unwrap_or(self.current.identity.sequence)
     }
 
-    /// Files from the oldest to the one that takes records.
+    /// Number of files from the oldest to the active one, inclusive.
     pub(super) fn used(&self) -> usize {
-        self.all.range(..=self.current.stamp.sequence).count()
+        self.all.range(..=self.current.identity.sequence).count()
     }
 
-    /// The oldest file, if nobody needs it.
-    pub(super) fn removable(&self) -> Option<Stamp> {
-        let (front, stamp) = self.all.iter().next()?;
-        let oldest_needed = self.needs.by_file.keys().next().copied().unwrap_or(u64::MAX);
-        (*front < oldest_needed && *front < self.current.stamp.sequence).then_some(*stamp)
+    /// The oldest file, if it is neither pinned nor active.
+    pub(super) fn removable(&self) -> Option<FileIdentity> {
+        let (oldest, identity) = self.all.iter().next()?;
+        let oldest_needed = self.pins.by_file.keys().next().copied().unwrap_or(u64::MAX);
+        (*oldest < oldest_needed && *oldest < self.current.identity.sequence).then_some(*identity)
     }
 
-    /// Groups for which the oldest file is kept.
-    pub(super) fn holding_front(&self) -> impl Iterator<Item = VnodeId> {
-        let front = self.front();
-        self.needs.by_file.range(..=front).flat_map(|(_, groups)| groups.iter().copied())
+    pub(super) fn groups_pinning_oldest(&self) -> impl Iterator<Item = VnodeId> {
+        let oldest = self.oldest();
+        self.pins.by_file.range(..=oldest).flat_map(|(_, groups)| groups.iter().copied())
     }
 
-    /// The identity of the next file.
-    pub(super) fn next_stamp(&self, seed: u64) -> Stamp {
-        let sequence = self.current.stamp.sequence + 1;
-        Stamp { sequence, salt: salt(seed, sequence) }
+    pub(super) fn next_identity(&self, seed: u64) -> FileIdentity {
+        let sequence = self.current.identity.sequence + 1;
+        FileIdentity { sequence, salt: salt(seed, sequence) }
     }
 }
 
-/// Spreads the seed over the files (the finishing step of SplitMix64).
+/// Derives a per-file salt from the seed with the SplitMix64 finalizer.
 pub(super) fn salt(seed: u64, sequence: u64) -> u32 {
     let mut mixed = seed.wrapping_add(sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,22 +1,23 @@
-//! Flushes: what waits is encoded back to back, written and synced by one job, and answered.
+//! Group commit for the Raft log: pending records are encoded, written and fsynced in one job, and then
+//! acknowledged.
 
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use types::{RaftIndex, VnodeId};
 
-use super::files::{Current, Spare};
+use super::files::{ActiveFile, NextFile};
 use super::request::{Action, Reply};
 use super::{JobResult, RaftLog, Task};
 use crate::disk::Step;
-use crate::format::raft_log::{self, MARK_GROUP, Place, Spot, Update};
+use crate::format::raft_log::{self, LogPosition, MARK_GROUP, RecordContext, Update};
 use crate::store::RequestId;
 
 /// A record that waits for its flush.
 #[derive(Debug)]
-pub(super) struct Pending {
-    /// Whom to answer, and what, once it is durable.
-    pub(super) done: Option<(RequestId, Reply)>,
+pub(super) struct PendingRecord {
+    /// The request to complete, and its reply, once the record is durable.
+    pub(super) waiter: Option<(RequestId, Reply)>,
     pub(super) group: VnodeId,
     pub(super) group_serial: u64,
     pub(super) body: Body,
@@ -29,66 +30,65 @@ pub(super) enum Body {
     Mark,
 }
 
-/// A flush on its way to the disk.
+/// An in-flight flush.
 #[derive(Debug)]
 pub(super) struct Flush {
-    pub(super) done: Vec<(RequestId, Reply)>,
-    /// Where the log ends when it is durable.
-    end: Spot,
-    /// What each group in it needs once a later record testifies to it.
-    pub(super) needs: Vec<Need>,
-    /// Whether it is a mark and nothing else.
+    pub(super) waiters: Vec<(RequestId, Reply)>,
+    /// The end of the log after this flush.
+    end: LogPosition,
+    /// What each group in the flush still needs once a later record confirms it.
+    pub(super) retentions: Vec<Retention>,
+    /// Whether the flush contains only marks.
     is_mark: bool,
 }
 
-/// Counters of the log's end.
+/// State of the end of the log.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     /// Serial of the last record.
     pub(super) serial: u64,
-    /// Serial of the last mark among the marks.
+    /// Group serial of the last mark record.
     pub(super) mark_serial: u64,
     /// Everything below is durable.
-    pub(super) durable: Spot,
-    /// The last flush has no record after it that says it was durable.
-    pub(super) untestified: bool,
+    pub(super) durable: LogPosition,
+    /// No later record confirms that the last flush is durable.
+    pub(super) needs_mark: bool,
 }
 
-/// What a group's state in a flush lets go of.
+/// Which log files and snapshots a group still needs after a flush.
 ///
-/// Not before a later flush is durable: a flush that nothing testifies to can still be lost to rot without
-/// anybody noticing, and what it replaced must then be there.
+/// The rest is released only when a later flush is durable. Until then, corruption of this flush would look
+/// like a torn write, and recovery would need the superseded data.
 #[derive(Debug)]
-pub(super) struct Need {
+pub(super) struct Retention {
     group: VnodeId,
-    /// The oldest log file it needs; none when the group is gone.
+    /// The oldest log file needed, or `None` if the group was removed.
     oldest_file: Option<u64>,
-    /// Snapshots it does not need.
-    drop: BTreeSet<RaftIndex>,
+    obsolete_snapshots: BTreeSet<RaftIndex>,
 }
 
-impl Need {
-    /// The file of this name is about to be written anew.
-    pub(super) fn keep(&mut self, group: VnodeId, index: RaftIndex) {
+impl Retention {
+    /// Cancels the deletion of a snapshot whose file name is about to be reused.
+    pub(super) fn keep_snapshot(&mut self, group: VnodeId, index: RaftIndex) {
         if self.group == group {
-            self.drop.remove(&index);
+            self.obsolete_snapshots.remove(&index);
         }
     }
 }
 
 impl Tail {
-    pub(super) fn mark(&mut self) -> Pending {
+    pub(super) fn next_mark(&mut self) -> PendingRecord {
         self.mark_serial += 1;
-        Pending { done: None, group: MARK_GROUP, group_serial: self.mark_serial, body: Body::Mark }
+        PendingRecord { waiter: None, group: MARK_GROUP, group_serial: self.mark_serial, body: Body::Mark }
     }
 }
 
-/// Encodes records back to back from `current.at`.
-pub(super) fn encode(records: &[Pending], current: &Current, tail: &Tail, out: &mut BytesMut) {
+/// Encodes consecutive records starting at `current.at`.
+pub(super) fn encode(records: &[PendingRecord], current: &ActiveFile, tail: &Tail, out: &mut BytesMut) {
     let start = out.len();
     for (serial, record) in (tail.serial + 1..).zip(records) {
-        let place = Place {
-            stamp: current.stamp,
+        let context = RecordContext {
+            identity: current.identity,
             at: current.at + (out.len() - start) as u64,
             serial,
             group: record.group,
@@ -96,20 +96,20 @@ pub(super) fn encode(records: &[Pending], current: &Current, tail: &Tail, out: &
             durable_before: tail.durable,
         };
         match &record.body {
-            Body::Update(update) => raft_log::encode_update(place, update, out),
-            Body::Forget => raft_log::encode_forget(place, out),
-            Body::Mark => raft_log::encode_mark(place, out),
+            Body::Update(update) => raft_log::encode_update(context, update, out),
+            Body::Forget => raft_log::encode_forget(context, out),
+            Body::Mark => raft_log::encode_mark(context, out),
         }
     }
 }
 
 impl RaftLog {
-    /// Starts a flush of everything that waits, unless one is running.
+    /// Starts a flush of all pending records, unless one is in flight.
     pub(super) fn flush(&mut self, out: &mut Vec<Action>) {
-        if self.flush.is_some() || self.gather.is_empty() || self.check_open().is_err() {
+        if self.flush.is_some() || self.pending.is_empty() || self.check_open().is_err() {
             return;
         }
-        let records = std::mem::take(&mut self.gather);
+        let records = std::mem::take(&mut self.pending);
         let mut data = BytesMut::new();
         let current = self.files().current;
         encode(&records, &current, &self.tail, &mut data);
@@ -119,13 +119,13 @@ impl RaftLog {
             encode(&records, &current, &self.tail, &mut data);
         }
         self.tail.serial += records.len() as u64;
-        let Current { file, at, stamp } = self.files().current;
+        let ActiveFile { file, at, identity } = self.files().current;
         self.files().current.at = at + data.len() as u64;
-        let end = self.files().current.spot();
-        let needs = self.written(&records, stamp.sequence);
+        let end = self.files().current.position();
+        let retentions = self.assign_to_file(&records, identity.sequence);
         let is_mark = records.iter().all(|record| matches!(record.body, Body::Mark));
-        let done = records.into_iter().filter_map(|record| record.done).collect();
-        self.flush = Some(Flush { done, end, needs, is_mark });
+        let waiters = records.into_iter().filter_map(|record| record.waiter).collect();
+        self.flush = Some(Flush { waiters, end, retentions, is_mark });
         let write = Step::Write { file, at, data: vec![data.freeze()] };
         let mut steps = vec![write];
         if !self.skips_sync() {
@@ -134,27 +134,27 @@ impl RaftLog {
         self.submit(Task::Flush, steps, out);
     }
 
-    /// Everything accepted so far goes to the file `sequence`: what its groups need from then on.
-    fn written(&mut self, records: &[Pending], sequence: u64) -> Vec<Need> {
-        let mut needs = Vec::new();
+    /// Assigns all accepted changes to the file `sequence`, and returns what their groups need afterwards.
+    fn assign_to_file(&mut self, records: &[PendingRecord], sequence: u64) -> Vec<Retention> {
+        let mut retentions = Vec::new();
         for record in records.iter().filter(|record| record.group != MARK_GROUP) {
             let group = record.group;
             if let Some(forgotten) = self.forgotten.get_mut(&group) {
                 forgotten.file = sequence;
             }
-            let mut drop = self.snapshots.on_disk.get(&group).cloned().unwrap_or_default();
+            let mut obsolete_snapshots = self.snapshots.on_disk.get(&group).cloned().unwrap_or_default();
             let oldest_file = self.groups.get_mut(&group).map(|state| {
-                state.written_to(sequence);
-                let _needed = drop.split_off(&state.snapshot().index);
+                state.assign_to_file(sequence);
+                let _needed = obsolete_snapshots.split_off(&state.snapshot().index);
                 state.oldest_file()
             });
-            needs.push(Need { group, oldest_file, drop });
+            retentions.push(Retention { group, oldest_file, obsolete_snapshots });
         }
-        needs
+        retentions
     }
 
-    /// Moves on to the spare file when `len` more bytes do not fit into the present one. While the spare is
-    /// still being made the present one grows instead: slower, and as safe.
+    /// Switches to the preallocated file if `len` more bytes do not fit in the active one. If it is not ready
+    /// yet, the active file grows instead, which is slower but equally safe.
     fn roll(&mut self, len: u64, out: &mut Vec<Action>) -> bool {
         let file_bytes = self.config.file_bytes;
         let files = self.files();
@@ -162,42 +162,44 @@ impl RaftLog {
         if current.at == 0 || current.at + len <= file_bytes {
             return false;
         }
-        let Spare::Ready { stamp, file } = files.spare else { return false };
-        files.current = Current { stamp, file, at: 0 };
-        files.spare = Spare::None;
+        let NextFile::Ready { identity, file } = files.next else { return false };
+        files.current = ActiveFile { identity, file, at: 0 };
+        files.next = NextFile::None;
         self.submit(Task::CleanUp, vec![Step::Close(current.file)], out);
-        self.make_spare(out);
+        self.start_preallocation(out);
         true
     }
 
-    pub(super) fn flushed(&mut self, result: JobResult, out: &mut Vec<Action>) {
+    pub(super) fn on_flush_completed(&mut self, result: JobResult, out: &mut Vec<Action>) {
         if let Err(error) = result {
             self.fail(error, out);
             return;
         }
         let Some(flush) = self.flush.take() else { return };
         self.tail.durable = flush.end;
-        self.tail.untestified = !flush.is_mark;
-        let proven = std::mem::replace(&mut self.unproven, flush.needs);
-        for need in proven {
-            self.files().need(need.group, need.oldest_file);
-            self.drop_snapshots(need.group, &need.drop, out);
+        self.tail.needs_mark = !flush.is_mark;
+        let confirmed = std::mem::replace(&mut self.unconfirmed, flush.retentions);
+        for retention in confirmed {
+            self.files().set_pin(retention.group, retention.oldest_file);
+            self.drop_snapshots(retention.group, &retention.obsolete_snapshots, out);
         }
         let files = self.files.as_mut().expect("an open log has files");
-        self.unproven.iter().for_each(|need| files.need_also(need.group, need.oldest_file));
-        out.extend(flush.done.into_iter().map(|(id, reply)| Action::Reply(id, reply)));
-        self.move_forward();
-        self.remove_front(out);
-        self.retry_spare(false, out);
+        self.unconfirmed
+            .iter()
+            .for_each(|retention| files.extend_pin(retention.group, retention.oldest_file));
+        out.extend(flush.waiters.into_iter().map(|(id, reply)| Action::Reply(id, reply)));
+        self.compact();
+        self.remove_oldest(out);
+        self.retry_preallocation(false, out);
         self.flush(out);
     }
 
-    #[cfg(feature = "planted")]
+    #[cfg(feature = "mutants")]
     fn skips_sync(&self) -> bool {
-        self.config.planted.skip_sync
+        self.config.mutants.skip_sync
     }
 
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(feature = "mutants"))]
     #[allow(clippy::unused_self)]
     fn skips_sync(&self) -> bool {
         false

@@ -1,7 +1,7 @@
-//! One group's state in memory: what the log would say after everything accepted so far.
+//! One Raft group's in-memory state, including accepted changes that are not yet durable.
 //!
-//! Decides whether a change is possible, before a byte of it is written. Does not know positions in files
-//! beyond "which file holds this entry", which decides when a file may go.
+//! This module validates each change before it is written. It tracks only which file holds each entry, which
+//! determines when a file can be deleted.
 
 use std::collections::VecDeque;
 
@@ -11,14 +11,14 @@ use types::{RaftIndex, Term, VnodeId};
 use super::request::{Append, Entry, Error, GroupView, HardState, SnapshotMark, Status};
 use crate::format::raft_log::{MARK_GROUP, Update};
 
-/// Stands for the file of a record that is not written yet.
+/// Placeholder file sequence for a record that has not been written yet.
 const UNWRITTEN: u64 = u64::MAX;
-/// Memory an entry takes beside its data, roughly.
+/// Approximate memory overhead per entry.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 /// One entry after the snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredEntry {
     pub(super) term: Term,
     pub(super) data: Bytes,
     /// Log file of the record that carries it.
@@ -29,18 +29,18 @@ pub(super) struct Stored {
 pub(super) struct Group {
     hard: HardState,
     snapshot: SnapshotMark,
-    /// From the entry after the snapshot.
-    entries: VecDeque<Stored>,
+    /// Starts with the first entry after the snapshot.
+    entries: VecDeque<StoredEntry>,
     bytes: usize,
     /// Log file of the group's latest record, which carries everything but the entries.
     latest_file: u64,
-    /// Serial of its latest record among its own.
+    /// Group serial of the latest record.
     pub(super) serial: u64,
     pub(super) status: Status,
 }
 
 impl Group {
-    /// A group nothing is stored of; `serial` continues an earlier life of the same number.
+    /// An empty group. `serial` continues from an earlier incarnation with the same id.
     pub(super) fn new(serial: u64) -> Self {
         Self {
             hard: HardState::default(),
@@ -53,11 +53,11 @@ impl Group {
         }
     }
 
-    /// A group as recovery found it.
+    /// A group restored by recovery.
     pub(super) fn recovered(
         hard: HardState,
         snapshot: SnapshotMark,
-        entries: VecDeque<Stored>,
+        entries: VecDeque<StoredEntry>,
         latest_file: u64,
         serial: u64,
     ) -> Self {
@@ -95,32 +95,32 @@ impl Group {
         RaftIndex(self.snapshot.index.0 + 1 + at as u64)
     }
 
-    /// Place of an index in `entries`; `None` for what the snapshot covers and for what lies past the end.
-    fn place_of(&self, index: RaftIndex) -> Option<usize> {
-        let place = usize::try_from(index.0.checked_sub(self.snapshot.index.0 + 1)?).ok()?;
-        (place < self.entries.len()).then_some(place)
+    /// Position of `index` in `entries`, or `None` if it is compacted or past the end.
+    fn slot_of(&self, index: RaftIndex) -> Option<usize> {
+        let slot = usize::try_from(index.0.checked_sub(self.snapshot.index.0 + 1)?).ok()?;
+        (slot < self.entries.len()).then_some(slot)
     }
 
     pub(super) fn term_at(&self, index: RaftIndex) -> Option<Term> {
         if index == self.snapshot.index {
             return Some(self.snapshot.term);
         }
-        self.place_of(index).map(|place| self.entries[place].term)
+        self.slot_of(index).map(|slot| self.entries[slot].term)
     }
 
     /// Entries from `from` up to but not including `end`; `None` when the snapshot covers `from`.
     pub(super) fn entries(&self, from: RaftIndex, end: RaftIndex) -> Option<Vec<Entry>> {
         let skip = usize::try_from(from.0.checked_sub(self.snapshot.index.0 + 1)?).ok()?;
         let count = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
-        let entry = |(place, stored): (usize, &Stored)| Entry {
-            index: self.index_at(place),
+        let entry = |(slot, stored): (usize, &StoredEntry)| Entry {
+            index: self.index_at(slot),
             term: stored.term,
             data: stored.data.clone(),
         };
         Some(self.entries.iter().enumerate().skip(skip).take(count).map(entry).collect())
     }
 
-    /// Takes a change, or says why it cannot be; then nothing changed.
+    /// Validates and applies a change. On error the group is unchanged.
     pub(super) fn append(&mut self, append: Append) -> Result<Update, Error> {
         let hard = self.check_hard_state(append.hard_state)?;
         let kept = self.check_entries(&append, hard)?;
@@ -130,7 +130,7 @@ impl Group {
         let entries: Vec<_> = append.entries.into_iter().map(|entry| (entry.term, entry.data)).collect();
         for (term, data) in &entries {
             self.bytes += data.len() + ENTRY_OVERHEAD_BYTES;
-            self.entries.push_back(Stored { term: *term, data: data.clone(), file: UNWRITTEN });
+            self.entries.push_back(StoredEntry { term: *term, data: data.clone(), file: UNWRITTEN });
         }
         Ok(self.update(first, entries))
     }
@@ -138,46 +138,46 @@ impl Group {
     fn check_hard_state(&self, new: Option<HardState>) -> Result<HardState, Error> {
         let Some(new) = new else { return Ok(self.hard) };
         if new.term < self.hard.term {
-            return Err(Error::Impossible("the term goes backwards"));
+            return Err(Error::InvalidChange("the term goes backwards"));
         }
         let vote_changes = self.hard.voted_for.is_some() && new.voted_for != self.hard.voted_for;
         if new.term == self.hard.term && vote_changes {
-            return Err(Error::Impossible("the vote changes within a term"));
+            return Err(Error::InvalidChange("the vote changes within a term"));
         }
         Ok(HardState { commit: new.commit.max(self.hard.commit), ..new })
     }
 
-    /// The last index that stays.
+    /// Validates the truncation and new entries, and returns the last existing index that is kept.
     fn check_entries(&self, append: &Append, hard: HardState) -> Result<RaftIndex, Error> {
         let last = self.last().index;
         let mut kept = match append.truncate_from {
             None => last,
             Some(from) if from.0 == 0 || from.0 > last.0 + 1 => {
-                return Err(Error::Impossible("the truncation starts past the log"));
+                return Err(Error::InvalidChange("the truncation starts past the log"));
             }
             Some(from) => RaftIndex(from.0 - 1),
         };
         if let Some(first) = append.entries.first() {
             if first.index.0 == 0 || first.index.0 > kept.0 + 1 {
-                return Err(Error::Impossible("the entries leave a gap"));
+                return Err(Error::InvalidChange("the entries leave a gap"));
             }
             kept = RaftIndex(first.index.0 - 1);
         }
         if kept < last && kept < self.hard.commit {
-            return Err(Error::Impossible("a committed entry would go"));
+            return Err(Error::InvalidChange("a committed entry would be truncated"));
         }
-        let mut before = SnapshotMark { index: kept, term: self.term_at(kept).unwrap_or_default() };
+        let mut prev = SnapshotMark { index: kept, term: self.term_at(kept).unwrap_or_default() };
         for entry in &append.entries {
-            if entry.index != before.index.next() || entry.term < before.term {
-                return Err(Error::Impossible("the entries are not in order"));
+            if entry.index != prev.index.next() || entry.term < prev.term {
+                return Err(Error::InvalidChange("the entries are not in order"));
             }
-            before = SnapshotMark { index: entry.index, term: entry.term };
+            prev = SnapshotMark { index: entry.index, term: entry.term };
         }
-        if before.term > hard.term && before.index > self.snapshot.index {
-            return Err(Error::Impossible("an entry of a term not seen yet"));
+        if prev.term > hard.term && prev.index > self.snapshot.index {
+            return Err(Error::InvalidChange("an entry's term exceeds the current term"));
         }
-        if hard.commit > before.index {
-            return Err(Error::Impossible("the commit index is past the log"));
+        if hard.commit > prev.index {
+            return Err(Error::InvalidChange("the commit index is past the log"));
         }
         Ok(kept)
     }
@@ -195,18 +195,18 @@ impl Group {
         if mark.index <= self.snapshot.index {
             return Err(Error::Stale);
         }
-        // A snapshot of what is committed agrees with the entries; one that replaces the log need not.
+        // A snapshot of committed state must match the entries. One that replaces the log need not.
         let differs = self.term_at(mark.index).is_some_and(|term| term != mark.term);
         if mark.index <= self.hard.commit && differs {
-            return Err(Error::Impossible("the snapshot's term is not its entry's"));
+            return Err(Error::InvalidChange("the snapshot's term conflicts with a committed entry"));
         }
         Ok(())
     }
 
-    /// Records a snapshot that is durable. Entries past it stay if they follow from it.
-    pub(super) fn take_snapshot(&mut self, mark: SnapshotMark) -> Update {
+    /// Applies a durable snapshot. Later entries are kept if the log matches its last index and term.
+    pub(super) fn apply_snapshot(&mut self, mark: SnapshotMark) -> Update {
         if self.term_at(mark.index) == Some(mark.term) {
-            let covered = self.place_of(mark.index).map_or(0, |place| place + 1);
+            let covered = self.slot_of(mark.index).map_or(0, |slot| slot + 1);
             for stored in self.entries.drain(..covered) {
                 self.bytes -= stored.data.len() + ENTRY_OVERHEAD_BYTES;
             }
@@ -223,7 +223,7 @@ impl Group {
         self.update(RaftIndex::ZERO, Vec::new())
     }
 
-    /// The group's whole live state as one record, so that older ones are not needed any more.
+    /// Returns the group's entire live state as one record, which makes its older records obsolete.
     pub(super) fn rewrite(&mut self) -> Update {
         self.entries.iter_mut().for_each(|stored| stored.file = UNWRITTEN);
         let entries: Vec<_> = self.entries.iter().map(|stored| (stored.term, stored.data.clone())).collect();
@@ -244,21 +244,21 @@ impl Group {
         }
     }
 
-    /// Everything accepted so far goes to `file`.
-    pub(super) fn written_to(&mut self, file: u64) {
+    /// Records that all changes accepted so far are written to `file`.
+    pub(super) fn assign_to_file(&mut self, file: u64) {
         self.latest_file = file;
         let unwritten = self.entries.iter_mut().rev().take_while(|stored| stored.file == UNWRITTEN);
         unwritten.for_each(|stored| stored.file = file);
     }
 
-    /// The oldest log file the group needs. Later entries lie in the same or later files, because whatever
-    /// replaces an entry also replaces all that follow it.
+    /// The oldest log file the group needs. Later entries are in the same or later files, because replacing
+    /// an entry also replaces all that follow it.
     pub(super) fn oldest_file(&self) -> u64 {
         self.entries.front().map_or(self.latest_file, |stored| stored.file.min(self.latest_file))
     }
 }
 
-/// Whether a group may have this number.
-pub(super) fn check_number(group: VnodeId) -> Result<(), Error> {
-    if group == MARK_GROUP { Err(Error::Impossible("the number is reserved")) } else { Ok(()) }
+/// Rejects the id that is reserved for marks.
+pub(super) fn check_id(group: VnodeId) -> Result<(), Error> {
+    if group == MARK_GROUP { Err(Error::InvalidChange("the group id is reserved")) } else { Ok(()) }
 }

@@ -1,64 +1,68 @@
-//! The Raft log of a node: entries, votes, commit indexes and snapshots of all its groups in one log, so that
-//! one sync serves everything that changed.
+//! A node's shared Raft log. It stores the entries, votes, commit indexes and snapshots of all Raft groups,
+//! so one fsync covers every change.
 //!
-//! A pure machine: requests in, disk jobs out, completions in, replies out. It owns its data directory. It
-//! does not know what an entry says, who leads, or what a group agrees on; it only refuses changes that could
-//! not follow from what is stored.
+//! `RaftLog` is a sans-I/O state machine that turns requests and disk completions into disk jobs and replies.
+//! It owns its data directory. It does not interpret entries or track leadership, but it rejects changes that
+//! are inconsistent with the stored state.
 //!
 //! ```text
-//!   append ─┐                    ┌────────── one job: write, sync ──────────┐
-//!   append ─┼─▶ gather ─▶ flush ─┤ [record][record][record]                 ├─▶ replies
-//!   forget ─┘   (while the last  └──────────────────────────────────────────┘
+//!   append ─┐                     ┌───────── one job: write, fsync ──────────┐
+//!   append ─┼─▶ pending ─▶ flush ─┤ [record][record][record]                 ├─▶ replies
+//!   forget ─┘   (while the last   └──────────────────────────────────────────┘
 //!                flush runs)
 //!
 //!   …wal   [########][########][####......]   [........]
-//!           oldest              ▲ current      spare, zeroed ahead
+//!           oldest              ▲ current      next, preallocated
 //! ```
 //!
-//! Invariants:
-//! - a reply leaves only after the sync that covers its record; records of one flush lie in one file, and
-//!   there is one flush at a time, so everything before a flush is durable when it is written;
-//! - every record says up to where the log was durable when it was written. With `S` the largest such place
-//!   in any record that decodes: what does not decode below `S` was once durable (damage: the groups it may
-//!   concern are out of service and their bytes are kept), what does not decode at or after `S` is a flush
-//!   that did not complete (dropped, erased before the log goes on);
-//! - a group's latest record and its live entries are all that it needs; a log file goes when nobody needs a
-//!   record in it, the oldest first;
-//! - a snapshot file is durable, name included, before the log mentions it, and stays until a later one is
-//!   mentioned durably;
-//! - what a flush replaced goes only when a later flush testifies to it;
-//! - after a failed write or sync nothing is written and nothing succeeds until the log is opened again.
+//! Every record stores the position up to which the log was durable when it was written, which *confirms* all
+//! earlier flushes. Let `S` be the highest such position in any decodable record.
 //!
-//! Entries after the last snapshot stay in memory: [`GroupView::bytes`] tells the owner when to take one.
+//! Invariants:
+//! - A reply is sent only after the fsync that covers its record. One flush runs at a time and writes to one
+//!   file, so everything before it is already durable.
+//! - Undecodable bytes below `S` are corruption. The groups they may affect go out of service and their data
+//!   is kept.
+//! - Undecodable bytes at or after `S` are an incomplete flush. They are dropped and zeroed before the log
+//!   accepts writes.
+//! - A group needs only its latest record and its live entries. Log files are deleted oldest first, once no
+//!   group needs them.
+//! - A snapshot file and its directory entry are durable before the log refers to it. It is kept until the
+//!   log durably refers to a newer one.
+//! - Data superseded by a flush is deleted only after a later flush confirms that flush.
+//! - After a failed write or fsync, all requests fail until the log is reopened.
+//!
+//! Entries after the last snapshot stay in memory. The caller uses [`GroupView::bytes`] to decide when to
+//! snapshot.
 
+mod file_reader;
 mod files;
 mod flush;
 mod group;
+mod maintenance;
 mod names;
-mod reading;
 mod recovery;
 mod request;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::{RaftIndex, Term, VnodeId};
 
-#[cfg(feature = "planted")]
-pub use request::Planted;
+#[cfg(feature = "mutants")]
+pub use request::Mutants;
 pub use request::{
-    Action, Append, Config, Entry, Error, Gauges, GroupView, HardState, Notice, Reply, SnapshotMark,
+    Action, Append, Config, Entry, Error, Gauges, GroupView, HardState, LogEvent, Reply, SnapshotMark,
     StartError, Status,
 };
 
 use crate::disk::{self, Completion, FileId, Job, JobId, Output, Step};
 use crate::store::RequestId;
-use files::{Files, Spare};
-use flush::{Body, Flush, Need, Pending, Tail};
+use files::{Files, NextFile};
+use flush::{Body, Flush, PendingRecord, Retention, Tail};
 use group::Group;
 use recovery::Recovery;
 
@@ -67,17 +71,18 @@ use recovery::Recovery;
 pub struct RaftLog {
     config: Config,
     phase: Phase,
-    ids: Ids,
+    ids: IdAllocator,
     tasks: BTreeMap<JobId, Task>,
     groups: BTreeMap<VnodeId, Group>,
-    /// Numbers of groups that left, whose records may still lie in the log: a new life goes on counting.
-    forgotten: BTreeMap<VnodeId, Forgotten>,
-    /// Lost records may have been of groups that are not listed.
+    /// Removed groups whose records may still be in the log. A recreated group continues from the same
+    /// serial.
+    forgotten: BTreeMap<VnodeId, Tombstone>,
+    /// Lost records may have belonged to groups that are missing from `groups`.
     unlisted_possible: bool,
-    gather: Vec<Pending>,
+    pending: Vec<PendingRecord>,
     flush: Option<Flush>,
-    /// What the last durable flush lets go of, once another one is durable.
-    unproven: Vec<Need>,
+    /// Data superseded by the last durable flush, released once a later flush is durable.
+    unconfirmed: Vec<Retention>,
     tail: Tail,
     /// `None` until the log is open.
     files: Option<Files>,
@@ -89,7 +94,7 @@ enum Phase {
     New,
     Starting(Box<Recovery>),
     Open,
-    /// Of the first failure.
+    /// Holds the first error.
     Failed(disk::Error),
 }
 
@@ -98,77 +103,77 @@ enum Phase {
 enum Task {
     Recover,
     Flush,
-    Spare,
-    RemoveFront {
+    Preallocate,
+    RemoveOldest {
         file: u64,
         is_retry: bool,
     },
     Save(VnodeId),
     Load(RequestId),
-    /// Files or descriptors that are not needed any more.
+    /// Removes files or closes descriptors that are no longer needed.
     CleanUp,
-    /// Something whose failure changes nothing.
-    Nothing,
+    /// A job whose failure is ignored.
+    BestEffort,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Forgotten {
+struct Tombstone {
     serial: u64,
     file: u64,
 }
 
 #[derive(Debug, Default)]
-struct Ids {
+struct IdAllocator {
     next_job: u64,
     next_file: u64,
 }
 
-impl Ids {
-    fn file(&mut self) -> FileId {
+impl IdAllocator {
+    fn next_file_id(&mut self) -> FileId {
         self.next_file += 1;
         FileId(self.next_file)
     }
 
-    fn job(&mut self) -> JobId {
+    fn next_job_id(&mut self) -> JobId {
         self.next_job += 1;
         JobId(self.next_job)
     }
 }
 
 impl RaftLog {
-    /// A log that has not looked at its directory yet.
+    /// Creates a log. No I/O happens until [`start`](Self::start).
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
             config,
             phase: Phase::New,
-            ids: Ids::default(),
+            ids: IdAllocator::default(),
             tasks: BTreeMap::new(),
             groups: BTreeMap::new(),
             forgotten: BTreeMap::new(),
             unlisted_possible: false,
-            gather: Vec::new(),
+            pending: Vec::new(),
             flush: None,
-            unproven: Vec::new(),
+            unconfirmed: Vec::new(),
             tail: Tail::default(),
             files: None,
             snapshots: snapshot::Snapshots::default(),
         }
     }
 
-    /// Reads what the directory holds; answered by [`Action::Started`] or [`Action::StartFailed`].
+    /// Starts recovery, which ends with [`Action::Started`] or [`Action::StartFailed`].
     pub fn start(&mut self, out: &mut Vec<Action>) {
         assert!(matches!(self.phase, Phase::New), "a log is started once");
         self.phase = Phase::Starting(Box::new(Recovery::new()));
         self.submit(Task::Recover, vec![Step::SyncDir(None), Step::List(None)], out);
     }
 
-    /// Changes a group, which begins with its first change. Answered by [`Reply::Appended`].
+    /// Applies a change to a group, creating the group if necessary. Replies with [`Reply::Appended`].
     pub fn append(&mut self, id: RequestId, group: VnodeId, append: Append, out: &mut Vec<Action>) {
         match self.accept(group, append) {
             Ok((group_serial, update)) => {
-                let done = Some((id, Reply::Appended));
-                self.gather.push(Pending { done, group, group_serial, body: Body::Update(update) });
+                let waiter = Some((id, Reply::Appended));
+                self.pending.push(PendingRecord { waiter, group, group_serial, body: Body::Update(update) });
                 self.flush(out);
             }
             Err(error) => out.push(Action::Reply(id, Reply::Failed(error))),
@@ -197,12 +202,12 @@ impl RaftLog {
     }
 
     fn new_group(&self, group: VnodeId) -> Group {
-        Group::new(self.forgotten.get(&group).map_or(0, |forgotten| forgotten.serial))
+        Group::new(self.forgotten.get(&group).map_or(0, |tombstone| tombstone.serial))
     }
 
-    /// Removes a group, damaged or not, and its snapshots. Answered by [`Reply::Forgotten`].
+    /// Removes a group, even a damaged one, and its snapshots. Replies with [`Reply::Forgotten`].
     pub fn forget(&mut self, id: RequestId, group: VnodeId, out: &mut Vec<Action>) {
-        let Err(error) = self.check_open().and_then(|()| group::check_number(group)) else {
+        let Err(error) = self.check_open().and_then(|()| group::check_id(group)) else {
             self.forget_group(id, group, out);
             return;
         };
@@ -212,18 +217,20 @@ impl RaftLog {
     fn forget_group(&mut self, id: RequestId, group: VnodeId, out: &mut Vec<Action>) {
         let serial = match self.groups.remove(&group) {
             Some(state) => state.serial,
-            None => self.forgotten.get(&group).map_or(0, |forgotten| forgotten.serial),
+            None => self.forgotten.get(&group).map_or(0, |tombstone| tombstone.serial),
         };
         self.abandon_save(group);
         let group_serial = serial + 1;
-        self.forgotten.insert(group, Forgotten { serial: group_serial, file: u64::MAX });
-        let done = Some((id, Reply::Forgotten));
-        self.gather.push(Pending { done, group, group_serial, body: Body::Forget });
+        self.forgotten.insert(group, Tombstone { serial: group_serial, file: u64::MAX });
+        let waiter = Some((id, Reply::Forgotten));
+        self.pending.push(PendingRecord { waiter, group, group_serial, body: Body::Forget });
         self.flush(out);
     }
 
-    /// Writes a snapshot file and records it. Answered by [`Reply::SnapshotSaved`]. A snapshot past the log's
-    /// end, or one whose last entry differs from the log's, replaces the log (a leader sent it).
+    /// Writes a snapshot file and records it in the log. Replies with [`Reply::SnapshotSaved`].
+    ///
+    /// A snapshot from a leader that is past the log's end, or conflicts with its entries, replaces the
+    /// group's log.
     pub fn save_snapshot(
         &mut self,
         id: RequestId,
@@ -237,14 +244,15 @@ impl RaftLog {
         }
     }
 
-    /// Reads a group's snapshot. Answered by [`Reply::Snapshot`]; a damaged one damages the group.
+    /// Reads a group's snapshot and replies with [`Reply::Snapshot`]. A corrupt snapshot marks the group as
+    /// damaged.
     pub fn load_snapshot(&mut self, id: RequestId, group: VnodeId, out: &mut Vec<Action>) {
         if let Err(error) = self.start_load(id, group, out) {
             out.push(Action::Reply(id, Reply::Failed(error)));
         }
     }
 
-    /// What the log holds and is busy with; costs nothing but a walk over the groups.
+    /// Current gauges. Takes time linear in the number of groups.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         let files = self.files.as_ref();
@@ -252,87 +260,89 @@ impl RaftLog {
             groups: self.groups.len(),
             groups_damaged: self.groups.values().filter(|group| group.status == Status::Damaged).count(),
             entry_bytes: self.groups.values().map(|group| group.view().bytes).sum(),
-            waiting: self.gather.len(),
+            waiting: self.pending.len(),
             files: files.map_or(0, Files::used),
-            spare_files: files.map_or(0, |files| usize::from(matches!(files.spare, Spare::Ready { .. }))),
+            preallocated_files: files
+                .map_or(0, |files| usize::from(matches!(files.next, NextFile::Ready { .. }))),
             snapshots: self.snapshots.on_disk.values().map(BTreeSet::len).sum(),
             failed: matches!(self.phase, Phase::Failed(_)),
         }
     }
 
-    /// Lets the last flush be testified for, so that recovery can tell its loss from a flush that never
-    /// completed, and that what it replaced can go. For a log that has been idle for a moment, or is about to
-    /// be closed, a few times a second; does nothing when there is nothing to testify for. A next file that could
-    /// not be made is tried again, and an old one that could not be removed.
-    pub fn mark(&mut self, out: &mut Vec<Action>) {
+    /// Writes a mark record to confirm the last flush, if it is unconfirmed. Recovery can then distinguish
+    /// corruption of that flush from a torn write, and the data it superseded can be deleted.
+    ///
+    /// Call this a few times per second while the log is idle, and before closing it. It also retries a
+    /// failed preallocation or file removal.
+    pub fn write_mark(&mut self, out: &mut Vec<Action>) {
         self.retry_removal(out);
-        let idle = self.gather.is_empty() && self.flush.is_none();
+        let idle = self.pending.is_empty() && self.flush.is_none();
         if self.check_open().is_err() || !idle {
             return;
         }
-        self.retry_spare(true, out);
-        if self.tail.untestified {
-            self.gather.push(self.tail.mark());
+        self.retry_preallocation(true, out);
+        if self.tail.needs_mark {
+            self.pending.push(self.tail.next_mark());
             self.flush(out);
         }
     }
 
-    /// The owner knows of every group that should be here: records that were lost can be of no other, and the
-    /// files kept for that doubt may go.
-    pub fn every_group_is_listed(&mut self, out: &mut Vec<Action>) {
+    /// Declares that the caller has accounted for every group that belongs on this node. Lost records then
+    /// cannot belong to an unlisted group, so the files retained for that case may be deleted.
+    pub fn confirm_all_groups_listed(&mut self, out: &mut Vec<Action>) {
         self.unlisted_possible = false;
-        self.hold_front_for_doubt(false);
-        self.remove_front(out);
+        self.pin_for_unlisted_groups(false);
+        self.remove_oldest(out);
     }
 
-    /// Takes the completion of a job of ours.
+    /// Handles the completion of a job that this log submitted.
     pub fn complete(&mut self, completion: Completion, out: &mut Vec<Action>) {
         let Some(task) = self.tasks.remove(&completion.job) else { return };
         match task {
             Task::Recover => self.recover(completion.result, out),
-            Task::Flush => self.flushed(completion.result, out),
-            Task::Spare => self.spare_done(completion.result, out),
-            Task::RemoveFront { file, is_retry } => {
-                self.front_removed(file, is_retry, completion.result, out)
+            Task::Flush => self.on_flush_completed(completion.result, out),
+            Task::Preallocate => self.on_preallocation_step(completion.result, out),
+            Task::RemoveOldest { file, is_retry } => {
+                self.on_oldest_removed(file, is_retry, completion.result, out)
             }
-            Task::Save(group) => self.save_step(group, completion.result, out),
-            Task::Load(id) => self.load_step(id, completion.result, out),
-            Task::CleanUp => self.cleaned_up(completion.result, out),
-            Task::Nothing => {}
+            Task::Save(group) => self.on_save_step(group, completion.result, out),
+            Task::Load(id) => self.on_load_step(id, completion.result, out),
+            Task::CleanUp => self.on_cleanup_completed(completion.result, out),
+            Task::BestEffort => {}
         }
     }
 
-    /// Where a group stands; `None` for one this log has no trace of.
+    /// A group's current state, or `None` if the log does not know it.
     #[must_use]
     pub fn group(&self, group: VnodeId) -> Option<GroupView> {
         self.groups.get(&group).map(Group::view)
     }
 
-    /// Every group, in the order of their numbers.
+    /// All groups, in id order.
     pub fn groups(&self) -> impl Iterator<Item = (VnodeId, GroupView)> {
         self.groups.iter().map(|(id, group)| (*id, group.view()))
     }
 
-    /// Entries of a group from `from` up to but not including `end`, fewer at the end of the log. `None` for
-    /// an unknown or damaged group, or when the snapshot covers `from`.
+    /// A group's entries in `[from, end)`, clipped to the end of the log. Returns `None` for an unknown or
+    /// damaged group, or if the snapshot covers `from`.
     #[must_use]
     pub fn entries(&self, group: VnodeId, from: RaftIndex, end: RaftIndex) -> Option<Vec<Entry>> {
-        self.intact(group)?.entries(from, end)
+        self.intact_group(group)?.entries(from, end)
     }
 
-    /// The term of an entry, or of the snapshot's last.
+    /// The term at `index`, which may be the snapshot's last included index.
     #[must_use]
     pub fn term_at(&self, group: VnodeId, index: RaftIndex) -> Option<Term> {
-        self.intact(group)?.term_at(index)
+        self.intact_group(group)?.term_at(index)
     }
 
-    /// Whether records were lost that may have been of groups that are not listed.
+    /// Whether lost records may have belonged to groups that are not listed.
     #[must_use]
     pub fn unlisted_groups_possible(&self) -> bool {
         self.unlisted_possible
     }
 
-    fn intact(&self, group: VnodeId) -> Option<&Group> {
+    fn intact_group(&self, group: VnodeId) -> Option<&Group> {
         self.groups.get(&group).filter(|group| group.status == Status::Intact)
     }
 
@@ -345,18 +355,18 @@ impl RaftLog {
     }
 
     fn check_group(&self, group: VnodeId) -> Result<(), Error> {
-        group::check_number(group)?;
+        group::check_id(group)?;
         match self.groups.get(&group).map(|group| group.status) {
             Some(Status::Damaged) => Err(Error::Damaged),
             Some(Status::Intact) => Ok(()),
-            // One that was forgotten here is known to be new.
+            // A group with a tombstone is known to start from scratch.
             None if self.unlisted_possible && !self.forgotten.contains_key(&group) => Err(Error::Damaged),
             None => Ok(()),
         }
     }
 
     fn submit(&mut self, task: Task, steps: Vec<Step>, out: &mut Vec<Action>) {
-        let id = self.ids.job();
+        let id = self.ids.next_job_id();
         self.tasks.insert(id, task);
         out.push(Action::Disk(Job { id, steps }));
     }
@@ -365,15 +375,15 @@ impl RaftLog {
         self.files.as_mut().expect("an open log has files")
     }
 
-    /// Gives up for good; everything that waits is told.
+    /// Fails the log permanently, along with all pending requests.
     fn fail(&mut self, error: disk::Error, out: &mut Vec<Action>) {
         if let Phase::Failed(_) = self.phase {
             return;
         }
-        out.push(Action::Notice(Notice::Failed { detail: error.to_string() }));
-        let flushing = self.flush.take().into_iter().flat_map(|flush| flush.done);
-        let gathered = self.gather.drain(..).filter_map(|pending| pending.done);
-        for (id, _) in flushing.chain(gathered) {
+        out.push(Action::LogEvent(LogEvent::Failed { detail: error.to_string() }));
+        let flushing = self.flush.take().into_iter().flat_map(|flush| flush.waiters);
+        let queued = self.pending.drain(..).filter_map(|pending| pending.waiter);
+        for (id, _) in flushing.chain(queued) {
             out.push(Action::Reply(id, Reply::Failed(Error::Storage(error.clone()))));
         }
         self.phase = Phase::Failed(error);

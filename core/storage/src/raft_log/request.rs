@@ -1,4 +1,4 @@
-//! What the broker may ask of a Raft log, and what it gets back.
+//! The Raft log's configuration, requests, replies and errors.
 
 use bytes::Bytes;
 use types::{NodeId, RaftIndex, Term, VnodeId};
@@ -6,21 +6,21 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 use crate::disk::{self, Job};
 use crate::store::RequestId;
 
-/// Sizes, and what a log file is salted with.
+/// Raft log configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A log file is made this large ahead of need, and left when the next flush does not fit any more.
+    /// Preallocated size of each log file. The log rolls when the next flush does not fit.
     pub file_bytes: u64,
-    /// Log files kept before idle groups are moved forward so that the oldest can go; at least 2.
+    /// Number of log files above which idle groups are rewritten so that the oldest file can be deleted. At
+    /// least 2.
     pub files_max: usize,
-    /// Bytes of live state moved forward in one flush at most; one group is moved whatever it holds, so its
-    /// owner keeps that small by taking snapshots (see [`GroupView::bytes`]).
-    pub move_bytes_max: usize,
-    /// Seeds the salts of new log files; drawn anew for each process.
+    /// Maximum live state rewritten per flush. At least one group is rewritten regardless of size, so the
+    /// caller should keep groups small by taking snapshots (see [`GroupView::bytes`]).
+    pub compact_bytes_max: usize,
+    /// Seeds the salts of new log files. Must be freshly generated for each process.
     pub seed: u64,
-    /// Bugs put back on purpose, to show that the simulator finds them.
-    #[cfg(feature = "planted")]
-    pub planted: Planted,
+    #[cfg(feature = "mutants")]
+    pub mutants: Mutants,
 }
 
 impl Default for Config {
@@ -28,51 +28,50 @@ impl Default for Config {
         Self {
             file_bytes: 16 * 1024 * 1024,
             files_max: 4,
-            move_bytes_max: 1024 * 1024,
+            compact_bytes_max: 1024 * 1024,
             seed: 0,
-            #[cfg(feature = "planted")]
-            planted: Planted::default(),
+            #[cfg(feature = "mutants")]
+            mutants: Mutants::default(),
         }
     }
 }
 
-/// Bugs put back on purpose.
-#[cfg(feature = "planted")]
+/// Deliberately injected bugs that the simulator must detect.
+#[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
-    /// Flushes are reported without having been synced.
+pub struct Mutants {
+    /// Flushes are acknowledged without an fsync.
     pub skip_sync: bool,
-    /// Recovery takes the first bad record for a torn tail, wherever it lies.
+    /// Recovery treats the first bad record as a torn tail, wherever it is.
     pub truncate_at_first_bad: bool,
-    /// A snapshot is recorded before its name is durable.
+    /// A snapshot is recorded before its directory entry is durable.
     pub skip_snapshot_dir_sync: bool,
     /// Recovery appends over a torn tail without zeroing it first.
     pub skip_zeroing: bool,
 }
 
-/// One entry.
+/// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// From 1.
+    /// Position in the Raft log, starting at 1.
     pub index: RaftIndex,
     /// Term of the leader that appended it.
     pub term: Term,
-    /// What it says.
     pub data: Bytes,
 }
 
-/// What binds a member across restarts.
+/// The Raft state that a member must preserve across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// Latest term seen; never decreases.
     pub term: Term,
-    /// Vote in that term; once given it stays until the term changes.
+    /// The vote in `term`. Once cast, it cannot change within the term.
     pub voted_for: Option<NodeId>,
-    /// Commit index known; a lower one than stored is ignored.
+    /// Highest known commit index. A value below the stored one is ignored.
     pub commit: RaftIndex,
 }
 
-/// Where a snapshot stands.
+/// A snapshot's last included index and term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMark {
     /// The last entry it covers; 0 when there is no snapshot.
@@ -81,49 +80,48 @@ pub struct SnapshotMark {
     pub term: Term,
 }
 
-/// One atomic change of a group: all of it is durable, or nothing. Applied in the order of the fields.
+/// An atomic change to one group. The fields are applied in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Append {
-    /// Drops the entries at and after this index; above the commit index.
+    /// Drops the entries at and after this index, which must be above the commit index.
     pub truncate_from: Option<RaftIndex>,
-    /// Contiguous. May start at or before the last index, above the commit index: what it overlaps and all
-    /// after it is dropped first.
+    /// Contiguous entries. They may overlap uncommitted entries, in which case the log is first truncated at
+    /// the overlap.
     pub entries: Vec<Entry>,
-    /// Replaces the stored one.
+    /// Replaces the stored hard state.
     pub hard_state: Option<HardState>,
 }
 
-/// The answer to a request.
+/// The reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The change is durable.
     Appended,
-    /// The snapshot is durable and recorded; entries up to it are gone from the log.
+    /// The snapshot is durable and recorded, and the entries it covers are compacted.
     SnapshotSaved,
     /// The group's snapshot.
     Snapshot {
-        /// What it covers.
         mark: SnapshotMark,
-        /// As it was saved.
+        /// The payload that was saved.
         data: Bytes,
     },
-    /// The group is gone, durably.
+    /// The group's removal is durable.
     Forgotten,
     /// The request was refused or failed.
     Failed(Error),
 }
 
-/// Why a request failed. Only [`Error::Storage`] leaves it unknown whether the change will be found after a
-/// restart; every other leaves the group as it was.
+/// Why a request failed. After [`Error::Storage`], the change may or may not survive a restart. All other
+/// errors leave the group unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The log has not been read yet.
+    /// Recovery has not completed.
     #[error("the log is not open")]
     NotStarted,
-    /// The change does not follow from what is stored: a mistake of the caller.
-    #[error("not a possible change: {0}")]
-    Impossible(&'static str),
-    /// Bytes of this group are damaged. It takes nothing but a forget.
+    /// The change is inconsistent with the stored state, which indicates a caller bug.
+    #[error("invalid change: {0}")]
+    InvalidChange(&'static str),
+    /// The group's data is corrupt. Only `forget` is accepted.
     #[error("the group's log is damaged")]
     Damaged,
     /// The group is not known here.
@@ -133,10 +131,9 @@ pub enum Error {
     #[error("no snapshot")]
     NoSnapshot,
     /// The group has a snapshot at or past this one, or another is being saved.
-    #[error("a snapshot as late is stored or being saved")]
+    #[error("an equal or newer snapshot is stored, or another is being saved")]
     Stale,
-    /// A disk operation failed. After a failed write or sync of the log, or sync of its directory, nothing is written
-    /// any more.
+    /// A disk operation failed. The log stops writing after a failed log write, log fsync or directory fsync.
     #[error("disk: {0}")]
     Storage(disk::Error),
 }
@@ -144,19 +141,19 @@ pub enum Error {
 /// What the driver must do for the log.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Run a job; hand its completion to [`super::RaftLog::complete`].
+    /// Run a job and pass its completion to [`super::RaftLog::complete`].
     Disk(Job),
-    /// Answer a request.
+    /// Deliver the reply to a request.
     Reply(RequestId, Reply),
-    /// The log is open and takes requests; [`super::RaftLog::groups`] says what it holds.
+    /// The log is open and accepts requests. [`super::RaftLog::groups`] lists the recovered groups.
     Started {
-        /// Names in the directory that are not the log's; left alone.
+        /// Unrecognised directory entries, which are left untouched.
         foreign: Vec<String>,
     },
-    /// The log could not be opened; nothing was changed that matters.
+    /// The log could not be opened. No durable state was affected.
     StartFailed(StartError),
-    /// Something an operator would ask about.
-    Notice(Notice),
+    /// Log an event for the operator.
+    LogEvent(LogEvent),
 }
 
 /// Why a log cannot be opened.
@@ -165,20 +162,20 @@ pub enum StartError {
     /// A disk operation failed.
     #[error("disk: {0}")]
     Disk(#[from] disk::Error),
-    /// A later build wrote it.
-    #[error("raft log version {0} is later than this build's")]
-    LaterVersion(u8),
-    /// There are snapshots and no log: somebody removed it, and with it votes and entries.
-    #[error("the directory holds raft snapshots and no raft log")]
+    /// The log has this newer format version.
+    #[error("raft log version {0} is newer than this build supports")]
+    NewerVersion(u8),
+    /// Snapshots exist but the log files were removed, so votes and entries are lost.
+    #[error("the directory contains raft snapshots but no raft log")]
     LogMissing,
-    /// Two log files have one number.
-    #[error("two raft log files have the number {0}")]
-    Ambiguous(u64),
+    /// Two log files have the same sequence number.
+    #[error("two raft log files have the sequence number {0}")]
+    DuplicateSequence(u64),
 }
 
-/// Changes of state an operator would ask about.
+/// State changes that should be logged for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum LogEvent {
     /// Recovery dropped a tail that was never acknowledged.
     TornTail {
         /// Log file.
@@ -192,78 +189,63 @@ pub enum Notice {
         file: u64,
         /// Where the damage begins.
         position: u64,
-        /// Records lost there, when it can be told.
+        /// Number of lost records, if known.
         records: Option<u64>,
     },
-    /// A group cannot be vouched for; its bytes are kept until it is forgotten.
-    GroupDamaged {
-        /// Which group.
-        group: VnodeId,
-        /// For people.
-        detail: String,
-    },
-    /// Records were lost that may have been of groups this log has no other trace of: a group that is not
-    /// listed may be damaged rather than new.
+    /// A group may have lost acknowledged state. Its data is kept until it is forgotten.
+    GroupDamaged { group: VnodeId, detail: String },
+    /// Lost records may have belonged to groups with no other record in this log, so an unlisted group may be
+    /// damaged rather than new.
     UnlistedGroupsPossible,
-    /// The log failed; it takes no more changes until it is opened again.
-    Failed {
-        /// For people.
-        detail: String,
-    },
-    /// The next file could not be made ahead of need: it is tried again, and until then the present one grows.
-    SpareFailed {
-        /// For people.
-        detail: String,
-    },
-    /// A file that is not needed any more could not be removed; one of the log is tried again with each mark, a snapshot at the
-    /// next start.
-    NotRemoved {
-        /// For people.
-        detail: String,
-    },
+    /// The log failed and accepts no changes until it is reopened.
+    Failed { detail: String },
+    /// The next file could not be preallocated. The active file grows until a retry succeeds.
+    PreallocationFailed { detail: String },
+    /// An obsolete file could not be removed. A log file is retried on each `write_mark`, a snapshot at the
+    /// next startup.
+    RemovalFailed { detail: String },
 }
 
-/// What a log holds and is busy with, at one moment.
+/// Point-in-time metrics of the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Groups, the damaged ones included.
+    /// Groups, including damaged ones.
     pub groups: usize,
-    /// Groups that cannot be vouched for.
+    /// Groups that may have lost acknowledged state.
     pub groups_damaged: usize,
     /// Bytes of entries after the snapshots, which are all in memory.
     pub entry_bytes: usize,
-    /// Changes that wait for the flush under way.
+    /// Changes queued behind the in-flight flush.
     pub waiting: usize,
-    /// Log files from the oldest that is needed to the one that takes records.
+    /// Log files from the oldest retained to the active one.
     pub files: usize,
-    /// Files made ahead: 1, or 0 while it is being made.
-    pub spare_files: usize,
+    /// 1 if the next file is preallocated and ready, otherwise 0.
+    pub preallocated_files: usize,
     /// Snapshot files.
     pub snapshots: usize,
-    /// A write failed: nothing is taken until the log is opened again.
+    /// A write failed, and the log accepts no changes until it is reopened.
     pub failed: bool,
 }
 
-/// Whether a group can be vouched for.
+/// Whether a group's stored state can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Everything that was acknowledged is there.
+    /// All acknowledged state is present.
     Intact,
-    /// Something that was acknowledged may be missing: the member must leave its group and come back new.
+    /// Acknowledged state may be missing. The member must leave its Raft group and rejoin as a new member.
     Damaged,
 }
 
-/// Where a group stands, changes that are on their way to the disk included.
+/// A group's current state, including changes that are not yet durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupView {
-    /// Whether the rest can be relied on.
+    /// Whether the other fields can be trusted.
     pub status: Status,
-    /// What binds the member.
     pub hard_state: HardState,
-    /// Its snapshot; all zero when there is none.
+    /// All zero if there is no snapshot.
     pub snapshot: SnapshotMark,
-    /// Its last entry, or its snapshot when there is none after it.
+    /// The last entry, or the snapshot if no entry follows it.
     pub last: SnapshotMark,
-    /// Bytes of the entries after the snapshot, which are all in memory: take a snapshot before it is much.
+    /// Memory used by the entries after the snapshot. The caller should snapshot before this grows large.
     pub bytes: usize,
 }

@@ -1,29 +1,29 @@
-//! Names of directories and files, both ways.
+//! Builds and parses directory and file names.
 //!
 //! ```text
-//! <topic id, 32 hex digits>-r<range>-s<segment>/     one directory for each copy
+//! <topic id, 32 hex digits>-r<range>-s<segment>/     one directory per replica
 //!     <base, 20 digits>.log    frames
 //!     <base, 20 digits>.idx    sparse index, once sealed
 //!     copy.meta                identity and state; copy.meta.tmp while it is replaced
-//! made-<the same>/             empty: such a copy was made here, and its end may not be recorded yet
+//! made-<replica directory>/    empty marker: the replica was created here and its seal may not be recorded yet
 //! ```
 
 use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use crate::disk::{Name, Path};
 
-/// Name of the file that explains a directory.
+/// Name of a replica's metadata file.
 pub const META: &str = "copy.meta";
-/// Where its replacement is written aside.
-pub const META_ASIDE: &str = "copy.meta.tmp";
+/// Temporary file used to replace `copy.meta` atomically.
+pub const META_TMP: &str = "copy.meta.tmp";
 
-/// The directory of a segment's copy.
+/// The directory of a segment's replica.
 #[must_use]
 pub fn dir(segment: SegmentId) -> Name {
     name(&segment.to_string())
 }
 
-/// The segment whose directory has this name; `None` for any name [`dir`] does not give.
+/// The inverse of [`dir`]. Returns `None` for any other name.
 #[must_use]
 pub fn parse_dir(name: &str) -> Option<SegmentId> {
     let (topic, rest) = name.split_once("-r")?;
@@ -31,24 +31,24 @@ pub fn parse_dir(name: &str) -> Option<SegmentId> {
     let topic = TopicId(u128::from_str_radix(topic, 16).ok()?);
     let range = RangeId { topic, seq: RangeSeq(range.parse().ok()?) };
     let segment = SegmentId { range, seq: SegmentSeq(segment.parse().ok()?) };
-    // One segment has one name: no signs, leading zeros or capitals.
+    // Accept only the canonical form: no signs, leading zeros or upper case.
     (segment.to_string() == name).then_some(segment)
 }
 
-/// The empty directory that says that a copy of a segment was made. It lies beside the copy, so that a hand that removes
-/// the copy does not make it one that never was.
+/// The creation marker: an empty directory recording that a replica of the segment was created. It is outside
+/// the replica's directory, so a manually deleted replica is not mistaken for one that never existed.
 #[must_use]
-pub fn mark(segment: SegmentId) -> Name {
-    name(&format!("{MARK}{segment}"))
+pub fn marker(segment: SegmentId) -> Name {
+    name(&format!("{MARKER_PREFIX}{segment}"))
 }
 
-/// The segment that a name of [`mark`] is for; `None` for any other name.
+/// The inverse of [`marker`]. Returns `None` for any other name.
 #[must_use]
-pub fn parse_mark(name: &str) -> Option<SegmentId> {
-    parse_dir(name.strip_prefix(MARK)?)
+pub fn parse_marker(name: &str) -> Option<SegmentId> {
+    parse_dir(name.strip_prefix(MARKER_PREFIX)?)
 }
 
-const MARK: &str = "made-";
+const MARKER_PREFIX: &str = "made-";
 
 /// The log file.
 #[must_use]
@@ -56,13 +56,13 @@ pub fn log(segment: SegmentId, base: Offset) -> Path {
     file(segment, &format!("{:020}.log", base.0))
 }
 
-/// Whether a name is one that [`log`] gives.
+/// Whether `name` has the form produced by [`log`].
 #[must_use]
 pub fn is_log(name: &str) -> bool {
     is_numbered(name, ".log")
 }
 
-/// Whether a name is one that [`index`] gives.
+/// Whether `name` has the form produced by [`index`].
 #[must_use]
 pub fn is_index(name: &str) -> bool {
     is_numbered(name, ".idx")
@@ -79,16 +79,16 @@ pub fn index(segment: SegmentId, base: Offset) -> Path {
     file(segment, &format!("{:020}.idx", base.0))
 }
 
-/// The file that explains the directory.
+/// The replica's `copy.meta` file.
 #[must_use]
 pub fn meta(segment: SegmentId) -> Path {
     file(segment, META)
 }
 
-/// Where its replacement is written aside.
+/// The temporary file used to replace `copy.meta`.
 #[must_use]
-pub fn meta_aside(segment: SegmentId) -> Path {
-    file(segment, META_ASIDE)
+pub fn meta_tmp(segment: SegmentId) -> Path {
+    file(segment, META_TMP)
 }
 
 fn file(segment: SegmentId, text: &str) -> Path {
@@ -96,7 +96,7 @@ fn file(segment: SegmentId, text: &str) -> Path {
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text).expect("hexadecimal, digits, dots, dashes and lower-case letters make a name")
+    Name::new(text).expect("generated names contain only allowed characters")
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_names_are_read_back_and_nothing_else_is() {
+    fn only_canonical_directory_names_parse() {
         let range = RangeId { topic: TopicId(u128::MAX - 5), seq: RangeSeq(u64::MAX) };
         let segment = SegmentId { range, seq: SegmentSeq(7) };
         assert_eq!(parse_dir(dir(segment).as_str()), Some(segment));
@@ -120,7 +120,10 @@ mod tests {
         ] {
             assert_eq!(parse_dir(&bad), None, "{bad}");
         }
-        let mark = mark(segment).as_str().to_owned();
-        assert_eq!((parse_mark(&mark), parse_dir(&mark), parse_mark(&good)), (Some(segment), None, None));
+        let marker = marker(segment).as_str().to_owned();
+        assert_eq!(
+            (parse_marker(&marker), parse_dir(&marker), parse_marker(&good)),
+            (Some(segment), None, None)
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! One segment copy as bytes: names, sparse index, scanning and reading.
+//! The files of one segment replica: naming, sparse index, scanning and reading.
 //!
-//! Pure functions of bytes handed in; who reads them, when, and what follows is `store`'s.
+//! Everything here operates on bytes passed in. `store` performs the I/O and acts on the results.
 
 pub mod index;
 pub mod layout;

@@ -1,4 +1,4 @@
-//! Collecting whole batches for a reader, from the frame an index entry points at onwards.
+//! Reads complete batches for a fetch, starting from an index entry.
 
 use bytes::Bytes;
 use types::Offset;
@@ -8,25 +8,25 @@ use super::index::Entry;
 use crate::format::batch::{Batch, HEADER_BYTES, Header, Identity, Undecodable};
 use crate::store::{Damage, DamageClass};
 
-/// Collects batches from the one that holds `from`, up to a number of bytes. Every batch returned has been
-/// checked in full; frames that are only stepped over have had their headers checked.
+/// Collects batches up to a byte limit, starting with the one that contains `from`. Returned batches are
+/// fully verified. For skipped frames, only the header is verified.
 #[derive(Debug)]
-pub struct Collect {
+pub struct BatchReader {
     identity: Identity,
     from: Offset,
     bytes_max: u64,
     limit: u64,
     at: u64,
     next: Offset,
-    want: usize,
+    read_len: usize,
     batches: Vec<Batch>,
     bytes: u64,
 }
 
-/// What to do next.
+/// The result of [`BatchReader::feed`].
 #[derive(Debug)]
 pub enum Progress {
-    /// Read again: [`Collect::wants`] says where.
+    /// More data is needed; see [`BatchReader::next_read`].
     More,
     /// The batches; at least one.
     Done(Vec<Batch>),
@@ -34,12 +34,13 @@ pub enum Progress {
     Damaged(Damage),
 }
 
-impl Collect {
+impl BatchReader {
     /// Reads from the frame at `start` (the log's own start, or an index entry) and never at or past `limit`.
     #[must_use]
     pub fn new(identity: Identity, start: Entry, from: Offset, bytes_max: usize, limit: u64) -> Self {
         let bytes_max = bytes_max as u64;
-        let want = usize::try_from(bytes_max).unwrap_or(usize::MAX).saturating_add(READ_WINDOW_BYTES / 16);
+        let read_len =
+            usize::try_from(bytes_max).unwrap_or(usize::MAX).saturating_add(READ_WINDOW_BYTES / 16);
         Self {
             identity,
             from,
@@ -47,71 +48,71 @@ impl Collect {
             limit,
             at: start.position,
             next: start.offset,
-            want: want.min(READ_WINDOW_BYTES * 8),
+            read_len: read_len.min(READ_WINDOW_BYTES * 8),
             batches: Vec::new(),
             bytes: 0,
         }
     }
 
-    /// About so many bytes lie before what is wanted: the first read is to reach over them.
+    /// Extends the first read by `bytes`, the estimated distance from the start to the requested offset.
     #[must_use]
-    pub fn behind(mut self, bytes: u64) -> Self {
-        let behind = usize::try_from(bytes).unwrap_or(usize::MAX).min(READ_WINDOW_BYTES);
-        self.want = self.want.saturating_add(behind).min(READ_WINDOW_BYTES * 8);
+    pub fn with_skip_hint(mut self, bytes: u64) -> Self {
+        let skipped = usize::try_from(bytes).unwrap_or(usize::MAX).min(READ_WINDOW_BYTES);
+        self.read_len = self.read_len.saturating_add(skipped).min(READ_WINDOW_BYTES * 8);
         self
     }
 
-    /// The bytes wanted next, `(position, length)`.
+    /// The next read, as `(position, length)`.
     #[must_use]
-    pub fn wants(&self) -> (u64, usize) {
-        let left = usize::try_from(self.limit.saturating_sub(self.at)).unwrap_or(usize::MAX);
-        (self.at, self.want.min(left))
+    pub fn next_read(&self) -> (u64, usize) {
+        let remaining = usize::try_from(self.limit.saturating_sub(self.at)).unwrap_or(usize::MAX);
+        (self.at, self.read_len.min(remaining))
     }
 
-    /// Takes the bytes last wanted; fewer only where the file ends.
+    /// Consumes the result of the last read, which may be short only at the end of the file.
     #[must_use]
     pub fn feed(&mut self, mut data: Bytes) -> Progress {
-        let file_ends = data.len() < self.wants().1;
+        let eof = data.len() < self.next_read().1;
         loop {
             if self.at >= self.limit {
-                return self.done(DamageClass::Short);
+                return self.finish(DamageClass::Truncated);
             }
             let Some(bytes) = data.first_chunk::<HEADER_BYTES>() else {
-                return if file_ends || self.limit - self.at < HEADER_BYTES as u64 {
-                    self.done(DamageClass::Short)
+                return if eof || self.limit - self.at < HEADER_BYTES as u64 {
+                    self.finish(DamageClass::Truncated)
                 } else {
                     Progress::More
                 };
             };
             let header = match Header::decode(bytes, self.identity) {
                 Ok((header, _)) => header,
-                Err(Undecodable::NotAHeader) => return self.done(DamageClass::Header),
-                Err(Undecodable::Unsupported { .. }) => return self.done(DamageClass::Unsupported),
+                Err(Undecodable::NotAHeader) => return self.finish(DamageClass::Header),
+                Err(Undecodable::Unsupported { .. }) => return self.finish(DamageClass::Unsupported),
             };
             if header.base_offset != self.next {
-                return self.done(DamageClass::Order);
+                return self.finish(DamageClass::Order);
             }
             if header.frame_len() > self.limit - self.at {
-                return self.done(DamageClass::Short);
+                return self.finish(DamageClass::Truncated);
             }
             let frame_len = usize::try_from(header.frame_len()).expect("a frame is far smaller than memory");
-            let wanted = header.end_offset() > self.from;
-            if wanted && !self.batches.is_empty() && self.bytes + header.frame_len() > self.bytes_max {
-                return self.done(DamageClass::Short);
+            let requested = header.end_offset() > self.from;
+            if requested && !self.batches.is_empty() && self.bytes + header.frame_len() > self.bytes_max {
+                return self.finish(DamageClass::Truncated);
             }
             if data.len() < frame_len {
-                if wanted && file_ends {
-                    return self.done(DamageClass::Short);
+                if requested && eof {
+                    return self.finish(DamageClass::Truncated);
                 }
-                if wanted {
-                    self.want = self.want.max(frame_len);
+                if requested {
+                    self.read_len = self.read_len.max(frame_len);
                     return Progress::More;
                 }
             }
-            if wanted {
+            if requested {
                 let batch = Batch { header, payload: data.slice(HEADER_BYTES..frame_len) };
                 if !batch.is_intact(self.identity.seed) {
-                    return self.done(DamageClass::Payload);
+                    return self.finish(DamageClass::Payload);
                 }
                 self.bytes += header.frame_len();
                 self.batches.push(batch);
@@ -122,10 +123,10 @@ impl Collect {
         }
     }
 
-    /// What was collected; with nothing collected, `class` says what is wrong where the reader stands.
-    fn done(&mut self, class: DamageClass) -> Progress {
+    /// Returns the collected batches or, if there are none, damage of `class` at the current position.
+    fn finish(&mut self, class: DamageClass) -> Progress {
         if self.batches.is_empty() {
-            Progress::Damaged(Damage { position: self.at, offset: self.next, class, resumes: None })
+            Progress::Damaged(Damage { position: self.at, offset: self.next, class, resume_at: None })
         } else {
             Progress::Done(std::mem::take(&mut self.batches))
         }

@@ -1,4 +1,4 @@
-//! Walking a log file in bounded windows: frame by frame while it is intact, byte by byte behind damage.
+//! Scans a log file in bounded windows: frame by frame while it is intact, and byte by byte after corruption.
 
 use bytes::Bytes;
 use types::Offset;
@@ -10,29 +10,27 @@ use crate::store::{Damage, DamageClass};
 
 /// An intact frame.
 #[derive(Clone, Copy, Debug)]
-pub struct Found {
+pub struct ScannedFrame {
     /// First byte in the log.
     pub position: u64,
-    /// What it says.
     pub header: Header,
-    /// How far the file was known to be synced when the frame was written.
+    /// The position up to which the file was known to be fsynced when the frame was written.
     pub durable_before: u64,
 }
 
-impl Found {
-    /// The index entry that leads to this frame.
+impl ScannedFrame {
+    /// The index entry for this frame.
     #[must_use]
     pub fn entry(&self) -> Entry {
         Entry { offset: self.header.base_offset, time: self.header.append_time, position: self.position }
     }
 }
 
-/// Where a walk ended.
+/// Where a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// Exactly at the limit, after an intact frame (or at the start of an empty log).
     Limit {
-        /// The limit.
         position: u64,
         /// The offset after the last frame.
         end: Offset,
@@ -41,8 +39,8 @@ pub enum Stop {
     Bad(Damage),
 }
 
-/// A walk over consecutive frames, checking both checksums of each. Holds no payload: a frame larger than the
-/// window is checked piece by piece.
+/// Scans consecutive frames and verifies their checksums. Payloads are not retained, so a frame larger than
+/// the window is hashed incrementally.
 #[derive(Debug)]
 pub struct Scan {
     identity: Identity,
@@ -51,19 +49,19 @@ pub struct Scan {
     at: u64,
     next: Offset,
     read_at: u64,
-    payload: Option<Payload>,
+    payload: Option<PartialPayload>,
     stop: Option<Stop>,
 }
 
 #[derive(Debug)]
-struct Payload {
-    found: Found,
+struct PartialPayload {
+    frame: ScannedFrame,
     hasher: crc32fast::Hasher,
-    left: u64,
+    remaining: u64,
 }
 
 impl Scan {
-    /// A walk from the frame at `position`, which begins with offset `next`, to `limit` (exclusive).
+    /// Scans from the frame at `position`, whose base offset is `next`, up to `limit` (exclusive).
     #[must_use]
     pub fn new(identity: Identity, position: u64, next: Offset, limit: u64) -> Self {
         let mut scan = Self {
@@ -80,11 +78,11 @@ impl Scan {
         scan
     }
 
-    /// The next bytes wanted, `(position, length)`; `None` once the walk has ended.
+    /// The next read as `(position, length)`, or `None` once the scan has stopped.
     #[must_use]
-    pub fn wants(&self) -> Option<(u64, usize)> {
-        let left = usize::try_from(self.limit.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
-        self.stop.is_none().then_some((self.read_at, left.min(self.window)))
+    pub fn next_read(&self) -> Option<(u64, usize)> {
+        let remaining = usize::try_from(self.limit.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
+        self.stop.is_none().then_some((self.read_at, remaining.min(self.window)))
     }
 
     /// The offset the next frame must begin with.
@@ -99,66 +97,71 @@ impl Scan {
         self.at
     }
 
-    /// Where the walk ended, once it has.
+    /// Where the scan stopped, or `None` while it is running.
     #[must_use]
     pub fn stop(&self) -> Option<Stop> {
         self.stop
     }
 
-    /// Takes the bytes at the position last wanted (fewer only where the file ends) and reports each frame they
-    /// complete. `visit` answers whether to go on.
-    pub fn feed(&mut self, mut data: Bytes, visit: &mut impl FnMut(&Found) -> bool) {
-        let file_ends = self.wants().is_some_and(|(_, len)| data.len() < len);
+    /// Consumes the result of the last read, which may be short only at the end of the file. Calls `visit`
+    /// for each completed frame, and stops if it returns `false`.
+    pub fn feed(&mut self, mut data: Bytes, visit: &mut impl FnMut(&ScannedFrame) -> bool) {
+        let eof = self.next_read().is_some_and(|(_, len)| data.len() < len);
         while self.stop.is_none() {
-            let more =
-                if self.payload.is_some() { self.payload(&mut data, visit) } else { self.header(&mut data) };
+            let more = if self.payload.is_some() {
+                self.consume_payload(&mut data, visit)
+            } else {
+                self.consume_header(&mut data)
+            };
             if !more {
                 break;
             }
         }
-        if self.stop.is_none() && file_ends {
-            self.bad(DamageClass::Short);
+        if self.stop.is_none() && eof {
+            self.stop_at_damage(DamageClass::Truncated);
         }
     }
 
-    /// Takes a header from the front of `data`; false when the rest is too short for one, or none is there.
-    fn header(&mut self, data: &mut Bytes) -> bool {
-        // A header that goes on in the next window is read again from its first byte.
+    /// Consumes a header from the front of `data`. Returns `false` if it is incomplete or invalid.
+    fn consume_header(&mut self, data: &mut Bytes) -> bool {
+        // A header that spans two windows is reread from its first byte.
         let Some(bytes) = data.first_chunk::<HEADER_BYTES>() else { return false };
         match Header::decode(bytes, self.identity) {
-            Err(Undecodable::NotAHeader) => self.bad(DamageClass::Header),
-            Err(Undecodable::Unsupported { .. }) => self.bad(DamageClass::Unsupported),
-            Ok((header, _)) if header.base_offset != self.next => self.bad(DamageClass::Order),
-            Ok((header, _)) if header.frame_len() > self.limit - self.at => self.bad(DamageClass::Short),
+            Err(Undecodable::NotAHeader) => self.stop_at_damage(DamageClass::Header),
+            Err(Undecodable::Unsupported { .. }) => self.stop_at_damage(DamageClass::Unsupported),
+            Ok((header, _)) if header.base_offset != self.next => self.stop_at_damage(DamageClass::Order),
+            Ok((header, _)) if header.frame_len() > self.limit - self.at => {
+                self.stop_at_damage(DamageClass::Truncated)
+            }
             Ok((header, durable_before)) => {
                 let _ = data.split_to(HEADER_BYTES);
                 self.read_at += HEADER_BYTES as u64;
-                let found = Found { position: self.at, header, durable_before };
-                let left = u64::from(header.payload_len);
-                self.payload = Some(Payload { found, hasher: self.identity.seed.hasher(), left });
+                let frame = ScannedFrame { position: self.at, header, durable_before };
+                let remaining = u64::from(header.payload_len);
+                self.payload = Some(PartialPayload { frame, hasher: self.identity.seed.hasher(), remaining });
             }
         }
         self.stop.is_none()
     }
 
-    /// Takes what `data` holds of the payload; false when it is used up before the payload's end.
-    fn payload(&mut self, data: &mut Bytes, visit: &mut impl FnMut(&Found) -> bool) -> bool {
+    /// Consumes payload bytes from `data`. Returns `false` if the payload is incomplete or corrupt.
+    fn consume_payload(&mut self, data: &mut Bytes, visit: &mut impl FnMut(&ScannedFrame) -> bool) -> bool {
         let payload = self.payload.as_mut().expect("called while a payload is being read");
-        let take = usize::try_from(payload.left).unwrap_or(usize::MAX).min(data.len());
+        let take = usize::try_from(payload.remaining).unwrap_or(usize::MAX).min(data.len());
         payload.hasher.update(&data.split_to(take));
-        payload.left -= take as u64;
+        payload.remaining -= take as u64;
         self.read_at += take as u64;
-        if payload.left > 0 {
+        if payload.remaining > 0 {
             return false;
         }
-        let payload = self.payload.take().expect("just used");
-        if payload.hasher.finalize() != payload.found.header.payload_crc {
-            self.bad(DamageClass::Payload);
+        let payload = self.payload.take().expect("checked above");
+        if payload.hasher.finalize() != payload.frame.header.payload_crc {
+            self.stop_at_damage(DamageClass::Payload);
             return false;
         }
-        self.at += payload.found.header.frame_len();
-        self.next = payload.found.header.end_offset();
-        if visit(&payload.found) {
+        self.at += payload.frame.header.frame_len();
+        self.next = payload.frame.header.end_offset();
+        if visit(&payload.frame) {
             self.check_limit();
         } else {
             self.stop = Some(Stop::Limit { position: self.at, end: self.next });
@@ -167,24 +170,24 @@ impl Scan {
     }
 
     fn check_limit(&mut self) {
-        let left = self.limit.saturating_sub(self.at);
-        if left == 0 {
+        let remaining = self.limit.saturating_sub(self.at);
+        if remaining == 0 {
             self.stop = Some(Stop::Limit { position: self.at, end: self.next });
-        } else if left < HEADER_BYTES as u64 {
-            self.bad(DamageClass::Short);
+        } else if remaining < HEADER_BYTES as u64 {
+            self.stop_at_damage(DamageClass::Truncated);
         }
     }
 
-    fn bad(&mut self, class: DamageClass) {
-        self.stop = Some(Stop::Bad(Damage { position: self.at, offset: self.next, class, resumes: None }));
+    fn stop_at_damage(&mut self, class: DamageClass) {
+        self.stop = Some(Stop::Bad(Damage { position: self.at, offset: self.next, class, resume_at: None }));
     }
 }
 
-/// A search of everything behind the first bad frame, byte by byte, for headers of this copy: what they
-/// testify, and how far they reach.
+/// Searches everything after the first bad frame for this replica's headers, to find the synced watermark and
+/// the extent of the tail.
 ///
-/// Only the header of a frame found here has to be intact: it was written after the sync it speaks of, whatever
-/// became of its payload.
+/// An intact header is enough. It was written after the fsync that it reports, whatever happened to its
+/// payload.
 #[derive(Debug)]
 pub struct TailSearch {
     identity: Identity,
@@ -194,15 +197,16 @@ pub struct TailSearch {
     file_len: u64,
     window: usize,
     /// The largest `durable before` of any header found.
-    pub testimony: u64,
-    /// Where the furthest frame found ends, at most the file's length; the search's start if none was.
-    pub reach: u64,
-    /// Whether the bytes where the next header would stand are all zero.
+    pub synced_watermark: u64,
+    /// End of the furthest frame found, capped at the file length. Equals the start of the search if there is
+    /// none.
+    pub frames_end: u64,
+    /// Whether the bytes where the next header would be are all zero.
     pub clean: bool,
 }
 
 impl TailSearch {
-    /// A search of `[start, file_len)`.
+    /// Searches `[start, file_len)`.
     #[must_use]
     pub fn new(identity: Identity, start: u64, file_len: u64) -> Self {
         Self {
@@ -212,20 +216,20 @@ impl TailSearch {
             read_at: start,
             file_len,
             window: SCAN_WINDOW_BYTES,
-            testimony: 0,
-            reach: start,
+            synced_watermark: 0,
+            frames_end: start,
             clean: true,
         }
     }
 
-    /// The next bytes wanted; `None` once the whole tail was searched.
+    /// The next read, or `None` once the whole tail has been searched.
     #[must_use]
-    pub fn wants(&self) -> Option<(u64, usize)> {
-        let left = usize::try_from(self.file_len.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
-        (left > 0).then_some((self.read_at, left.min(self.window)))
+    pub fn next_read(&self) -> Option<(u64, usize)> {
+        let remaining = usize::try_from(self.file_len.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
+        (remaining > 0).then_some((self.read_at, remaining.min(self.window)))
     }
 
-    /// Takes the bytes at the position last wanted.
+    /// Consumes the result of the last read.
     pub fn feed(&mut self, data: &[u8]) {
         if self.read_at == self.start {
             self.clean = data.iter().take(HEADER_BYTES).all(|byte| *byte == 0);
@@ -234,11 +238,11 @@ impl TailSearch {
             let Some(bytes) = data[at..].first_chunk::<HEADER_BYTES>() else { break };
             if let Ok((header, durable_before)) = Header::decode(bytes, self.identity) {
                 let end = self.read_at.saturating_add(at as u64).saturating_add(header.frame_len());
-                self.testimony = self.testimony.max(durable_before);
-                self.reach = self.reach.max(end.min(self.file_len));
+                self.synced_watermark = self.synced_watermark.max(durable_before);
+                self.frames_end = self.frames_end.max(end.min(self.file_len));
             }
         }
-        // The next window starts with the bytes in which a header that is cut here would begin.
+        // Overlap the windows so that a header that spans both is found.
         let overlap = if data.len() < self.window { 0 } else { HEADER_BYTES - 1 };
         self.read_at += (data.len() - overlap) as u64;
         if data.is_empty() {
@@ -247,37 +251,37 @@ impl TailSearch {
     }
 }
 
-/// A search behind damage, byte by byte, for the next header of this copy.
+/// Searches for this replica's next valid header after a corrupt region.
 ///
-/// What follows the header may be damaged too: whoever goes on there will see.
+/// The payload after that header is not verified; the read that resumes there does so.
 #[derive(Debug)]
-pub struct Behind {
+pub struct ResyncSearch {
     identity: Identity,
     finder: memchr::memmem::Finder<'static>,
     read_at: u64,
     limit: u64,
-    /// What is damaged begins with this: what follows has a later one.
+    /// Base offset of the corrupt frame. The next frame must have a higher one.
     after: Offset,
-    /// Nothing of the copy ends later.
+    /// The replica's end offset, which no frame may exceed.
     end: Offset,
 }
 
-impl Behind {
-    /// A search behind `damage`, to `limit` (exclusive), in a copy that ends at `end`.
+impl ResyncSearch {
+    /// Searches after `damage` up to `limit` (exclusive), in a replica whose end offset is `end`.
     #[must_use]
     pub fn new(identity: Identity, damage: &Damage, limit: u64, end: Offset) -> Self {
         let finder = memchr::memmem::Finder::new(&MAGIC).into_owned();
         Self { identity, finder, read_at: damage.position + 1, limit, after: damage.offset, end }
     }
 
-    /// The next bytes wanted; `None` once everything was searched.
+    /// The next read, or `None` once everything has been searched.
     #[must_use]
-    pub fn wants(&self) -> Option<(u64, usize)> {
-        let left = usize::try_from(self.limit.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
-        (left >= HEADER_BYTES).then_some((self.read_at, left.min(SCAN_WINDOW_BYTES)))
+    pub fn next_read(&self) -> Option<(u64, usize)> {
+        let remaining = usize::try_from(self.limit.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
+        (remaining >= HEADER_BYTES).then_some((self.read_at, remaining.min(SCAN_WINDOW_BYTES)))
     }
 
-    /// Takes the bytes at the position last wanted; gives the first header in them.
+    /// Consumes the result of the last read, and returns the first valid header in it.
     pub fn feed(&mut self, data: &[u8]) -> Option<Entry> {
         for at in self.finder.find_iter(data) {
             let Some(bytes) = data[at..].first_chunk::<HEADER_BYTES>() else { break };
@@ -289,7 +293,7 @@ impl Behind {
                 return Some(Entry { offset, time, position });
             }
         }
-        // The next window starts with the bytes in which a header that is cut here would begin.
+        // Overlap the windows so that a header that spans both is found.
         let read = data.len().saturating_sub(HEADER_BYTES - 1).max(1);
         self.read_at = if data.len() < HEADER_BYTES { self.limit } else { self.read_at + read as u64 };
         None

@@ -1,225 +1,239 @@
-//! What goes to the disk together, and by which way.
+//! Group commit: decides which appends are flushed together, and whether they go through the journal.
 //!
-//! Appends are gathered while earlier flushes run, so the running syncs are the batching window and no timer is
-//! needed, unless an operator asks for one ([`pace`](super::pace)).
-//! While one flight is synced the next waits at the disk ([`flights`](super::flights)), and what comes meanwhile for
-//! a file that this one syncs anyway joins it.
-//! A copy that has much to write gets its own write and sync; when many have little, they share the journal.
+//! Appends accumulate while earlier flushes run, so the running fsync is the batching window. No timer is
+//! needed unless the operator configures one ([`flush_interval`](super::flush_interval)).
+//!
+//! While one flush group is being fsynced, the next is queued at the disk
+//! ([`inflight_flushes`](super::inflight_flushes)). New appends join the queued group if it already fsyncs
+//! their file.
+//!
+//! A replica with a lot to write gets its own write and fsync. Many replicas with small writes share the
+//! journal.
 
 use types::SegmentId;
 
 use super::Store;
-use super::desk::{Desk, Owner};
-use super::journal::{Journal, Part, State};
+use super::journal::{Journal, JournalRecord, State};
+use super::shared_state::{JobOwner, SharedState};
 use crate::disk::{self, Output, Step};
 use crate::format::journal::HEADER_BYTES;
-use crate::planted::Bug;
+use crate::mutants::Mutant;
 
-/// The part of all log files that one flight may have to open.
-const FLIGHT_SHARE: usize = 4;
-/// Copies brought from the journal to their own files with each flight.
-const WRITE_BACK: usize = 8;
-/// The same, when nothing else is going on.
-const WRITE_BACK_IDLE: usize = 64;
+/// One flush group may use at most `open_replicas_max / OPEN_FILES_DIVISOR` files.
+const OPEN_FILES_DIVISOR: usize = 4;
+/// Replicas written back from the journal to their log files with each flush group.
+const WRITE_BACKS_PER_FLUSH: usize = 8;
+/// Replicas written back per tick when no flush is in flight.
+const WRITE_BACKS_WHEN_IDLE: usize = 64;
 
 impl Store {
-    /// Sends what waits to the disk, if it is not busy with enough already.
-    pub(super) fn send_gathered(&mut self) {
-        while self.desk.flights.has_room() && !self.desk.dirty.is_empty() {
-            let waiting = self.desk.take_dirty();
-            let flight = self.desk.flights.begin();
-            let (small, mut large) = self.sort(waiting);
-            let journaled = self.fitting(small, &mut large);
-            self.flush_to_files(flight, large);
+    /// Submits buffered appends, up to the limit on in-flight flushes.
+    pub(super) fn flush_dirty(&mut self) {
+        while self.shared.inflight.has_capacity() && !self.shared.dirty.is_empty() {
+            let waiting = self.shared.take_dirty();
+            let flush_group = self.shared.inflight.begin();
+            let (small, mut large) = self.partition_by_size(waiting);
+            let journaled = self.select_for_journal(small, &mut large);
+            self.flush_to_files(flush_group, large);
             if !journaled.is_empty() {
-                self.flush_to_journal(flight, journaled);
-                for segment in self.desk.journal.overdue(WRITE_BACK) {
-                    self.bring_home(flight, segment);
+                self.flush_to_journal(flush_group, journaled);
+                for segment in self.shared.journal.overdue(WRITE_BACKS_PER_FLUSH) {
+                    self.write_back_replica(flush_group, segment);
                 }
             }
         }
-        let most = self.desk.config.join_bytes.min(self.desk.config.flush_bytes);
-        while let Some((flight, segment)) = self.desk.flights.joinable(&self.desk.dirty, most) {
-            self.desk.dirty.remove(&segment);
-            self.flush_to_file(flight, segment);
+        let limit = self.shared.config.join_bytes.min(self.shared.config.flush_bytes);
+        while let Some((flush_group, segment)) = self.shared.inflight.joinable(&self.shared.dirty, limit) {
+            self.shared.dirty.remove(&segment);
+            self.flush_to_file(flush_group, segment);
         }
     }
 
-    /// Those of the `small` copies that the journal has room for and pays for. Of the others, those that find no
-    /// room beside them wait for the next flight; when it does not pay they go to `large`.
-    fn fitting(&mut self, mut small: Vec<SegmentId>, large: &mut Vec<SegmentId>) -> Vec<SegmentId> {
-        let least = self.desk.config.journal_copies_min;
-        if small.len() >= least && self.desk.journal.state == State::Absent {
-            self.make_journal();
+    /// Selects the `small` replicas that fit in the journal, and defers the rest to the next flush group. If
+    /// too few qualify for journaling to pay off, moves them all to `large`.
+    fn select_for_journal(
+        &mut self,
+        mut small: Vec<SegmentId>,
+        large: &mut Vec<SegmentId>,
+    ) -> Vec<SegmentId> {
+        let replicas_min = self.shared.config.journal_replicas_min;
+        if small.len() >= replicas_min && self.shared.journal.state == State::Absent {
+            self.create_journal();
         }
-        rotate(&mut small, self.desk.journaled_last);
-        let mut left = self.desk.journal.room();
-        let need = |segment: &SegmentId| self.copies.get(segment).map_or(0, |copy| copy.unsent_bytes());
+        rotate(&mut small, self.shared.journaled_last);
+        let mut capacity = self.shared.journal.capacity();
+        let unsent =
+            |segment: &SegmentId| self.replicas.get(segment).map_or(0, |replica| replica.unsent_bytes());
         let fits = small.iter().take_while(|segment| {
-            let need = need(segment) + HEADER_BYTES as u64;
-            let fits = need <= left;
-            left = left.saturating_sub(need);
+            let record_bytes = unsent(segment) + HEADER_BYTES as u64;
+            let fits = record_bytes <= capacity;
+            capacity = capacity.saturating_sub(record_bytes);
             fits
         });
-        let fitting = fits.count();
-        if small.len() < least || fitting < least {
+        let fit_count = fits.count();
+        if small.len() < replicas_min || fit_count < replicas_min {
             large.append(&mut small);
-        } else if fitting < small.len() {
-            self.desk.dirty.extend(small.split_off(fitting));
-            self.desk.journaled_last = small.last().copied();
+        } else if fit_count < small.len() {
+            self.shared.dirty.extend(small.split_off(fit_count));
+            self.shared.journaled_last = small.last().copied();
         }
         small
     }
 
-    /// Flushes copies to their own files, as many as one flight takes; the others wait for the next, and come first
-    /// then, so that a node with thousands of busy copies needs neither thousands of descriptors nor patience.
-    fn flush_to_files(&mut self, flight: u64, mut segments: Vec<SegmentId>) {
-        let most = (self.desk.config.open_copies_max / FLIGHT_SHARE).max(1);
-        let unsent = |segment: &SegmentId| self.copies.get(segment).map_or(0, |copy| copy.unsent_bytes());
-        let mut room = self.desk.config.flush_bytes.max(1);
-        if segments.len() > most || segments.iter().map(unsent).sum::<u64>() > room {
-            rotate(&mut segments, self.desk.flushed_last);
-            let has_room = |segment: &&SegmentId| {
-                let has_room = room > 0;
-                room = room.saturating_sub(unsent(segment));
-                has_room
+    /// Flushes as many replicas to their log files as one flush group allows. The rest go first in the next
+    /// group, so thousands of busy replicas neither exhaust file descriptors nor starve.
+    fn flush_to_files(&mut self, flush_group: u64, mut segments: Vec<SegmentId>) {
+        let limit = (self.shared.config.open_replicas_max / OPEN_FILES_DIVISOR).max(1);
+        let unsent =
+            |segment: &SegmentId| self.replicas.get(segment).map_or(0, |replica| replica.unsent_bytes());
+        let mut budget = self.shared.config.flush_bytes.max(1);
+        if segments.len() > limit || segments.iter().map(unsent).sum::<u64>() > budget {
+            rotate(&mut segments, self.shared.flushed_last);
+            let has_budget = |segment: &&SegmentId| {
+                let has_budget = budget > 0;
+                budget = budget.saturating_sub(unsent(segment));
+                has_budget
             };
-            let most = segments.iter().take(most).take_while(has_room).count();
-            self.desk.dirty.extend(segments.split_off(most));
-            self.desk.flushed_last = segments.last().copied();
+            let limit = segments.iter().take(limit).take_while(has_budget).count();
+            self.shared.dirty.extend(segments.split_off(limit));
+            self.shared.flushed_last = segments.last().copied();
         }
         for segment in segments {
-            self.flush_to_file(flight, segment);
+            self.flush_to_file(flush_group, segment);
         }
     }
 
-    fn sort(&self, waiting: Vec<SegmentId>) -> (Vec<SegmentId>, Vec<SegmentId>) {
-        let most = self.desk.config.journal_part_bytes_max;
-        let use_sequence = self.desk.journal.born();
+    fn partition_by_size(&self, waiting: Vec<SegmentId>) -> (Vec<SegmentId>, Vec<SegmentId>) {
+        let limit = self.shared.config.journal_write_bytes_max;
+        let journal_sequence = self.shared.journal.current_sequence();
         let is_small = |segment: &SegmentId| {
-            self.copies.get(segment).is_some_and(|copy| {
-                let bytes = copy.unsent_bytes();
-                bytes > 0 && bytes <= most && copy.may_journal(&self.desk, use_sequence)
+            self.replicas.get(segment).is_some_and(|replica| {
+                let bytes = replica.unsent_bytes();
+                bytes > 0 && bytes <= limit && replica.may_journal(&self.shared, journal_sequence)
             })
         };
         waiting.into_iter().partition(is_small)
     }
 
-    fn make_journal(&mut self) {
-        let files = [self.desk.new_file(), self.desk.new_file()];
-        self.desk.run(Owner::Nobody, vec![Step::CreateDir(Journal::dir())]);
-        let steps = self.desk.journal.make(files);
-        self.desk.run(Owner::MakeJournal(files), steps);
+    fn create_journal(&mut self) {
+        let files = [self.shared.new_file(), self.shared.new_file()];
+        self.shared.submit(JobOwner::BestEffort, vec![Step::CreateDir(Journal::dir())]);
+        let steps = self.shared.journal.create_steps(files);
+        self.shared.submit(JobOwner::CreateJournal(files), steps);
     }
 
-    /// Takes the completion of the making of the journal's files.
-    pub(super) fn journal_made(&mut self, files: [disk::FileId; 2], result: Result<Output, disk::Error>) {
-        match result {
-            Ok(_) => self.desk.journal.ready(files),
-            Err(_) => self.desk.journal.state = State::Unusable,
-        }
-    }
-
-    fn flush_to_file(&mut self, flight: u64, segment: SegmentId) {
-        if let Some(copy) = self.copies.get_mut(&segment)
-            && let Some(bytes) = copy.flush(&mut self.desk, flight)
-        {
-            self.desk.flights.add_file(flight, segment, bytes);
-        }
-    }
-
-    /// The same for what the journal holds of it. Its next appends do not join: they are to go to the journal again.
-    fn bring_home(&mut self, flight: u64, segment: SegmentId) {
-        if let Some(copy) = self.copies.get_mut(&segment)
-            && copy.flush(&mut self.desk, flight).is_some()
-        {
-            self.desk.flights.add(flight);
-        }
-    }
-
-    fn flush_to_journal(&mut self, flight: u64, small: Vec<SegmentId>) {
-        let mut parts = Vec::with_capacity(small.len());
-        for segment in small {
-            let Some(copy) = self.copies.get_mut(&segment) else { continue };
-            let nonce = copy.nonce();
-            if let Some((position, mark, data)) = copy.take_unsent() {
-                parts.push(Part { segment, nonce, position, mark, data });
-            }
-        }
-        let sync = !self.desk.config.has_bug(Bug::SkipSync);
-        let salt = self.desk.new_salt();
-        let (steps, spot, half) = self.desk.journal.write(&parts, sync, salt);
-        for part in &parts {
-            if let Some(copy) = self.copies.get_mut(&part.segment) {
-                copy.is_journaled(half, part.mark);
-            }
-        }
-        let covered = parts.iter().map(|part| (part.segment, part.mark)).collect();
-        self.desk.flights.add(flight);
-        self.desk.run(Owner::Journal { flight, spot, covered }, steps);
-    }
-
-    /// Takes the completion of a write to the journal.
-    pub(super) fn journal_done(
+    pub(super) fn on_journal_created(
         &mut self,
-        spot: crate::format::journal::Spot,
-        covered: Vec<(SegmentId, super::copy::Mark)>,
+        files: [disk::FileId; 2],
+        result: Result<Output, disk::Error>,
+    ) {
+        match result {
+            Ok(_) => self.shared.journal.set_ready(files),
+            Err(_) => self.shared.journal.state = State::Unusable,
+        }
+    }
+
+    fn flush_to_file(&mut self, flush_group: u64, segment: SegmentId) {
+        if let Some(replica) = self.replicas.get_mut(&segment)
+            && let Some(bytes) = replica.flush(&mut self.shared, flush_group)
+        {
+            self.shared.inflight.add_file_job(flush_group, segment, bytes);
+        }
+    }
+
+    /// Writes a replica's journaled frames back to its log file. Later appends do not join this job, because
+    /// they should use the journal again.
+    fn write_back_replica(&mut self, flush_group: u64, segment: SegmentId) {
+        if let Some(replica) = self.replicas.get_mut(&segment)
+            && replica.flush(&mut self.shared, flush_group).is_some()
+        {
+            self.shared.inflight.add_job(flush_group);
+        }
+    }
+
+    fn flush_to_journal(&mut self, flush_group: u64, small: Vec<SegmentId>) {
+        let mut records = Vec::with_capacity(small.len());
+        for segment in small {
+            let Some(replica) = self.replicas.get_mut(&segment) else { continue };
+            let nonce = replica.nonce();
+            if let Some((position, boundary, data)) = replica.take_unsent() {
+                records.push(JournalRecord { segment, nonce, position, boundary, data });
+            }
+        }
+        let sync = !self.shared.config.has_mutant(Mutant::SkipSync);
+        let salt = self.shared.new_salt();
+        let (steps, journal_end, file_index) = self.shared.journal.write(&records, sync, salt);
+        for record in &records {
+            if let Some(replica) = self.replicas.get_mut(&record.segment) {
+                replica.set_journaled(file_index, record.boundary);
+            }
+        }
+        let covered = records.iter().map(|record| (record.segment, record.boundary)).collect();
+        self.shared.inflight.add_job(flush_group);
+        self.shared.submit(JobOwner::Journal { flush_group, journal_end, covered }, steps);
+    }
+
+    pub(super) fn on_journal_write_completed(
+        &mut self,
+        journal_end: crate::format::journal::JournalPosition,
+        covered: Vec<(SegmentId, super::replica::FrameBoundary)>,
         result: Result<Output, disk::Error>,
     ) {
         if result.is_ok() {
-            self.desk.journal.synced(spot);
+            self.shared.journal.on_synced(journal_end);
         } else {
-            self.desk.journal.state = State::Unusable;
+            self.shared.journal.state = State::Unusable;
         }
-        for (segment, mark) in covered {
+        for (segment, boundary) in covered {
             let journaled = result.is_ok();
-            self.with(
-                segment,
-                |copy, desk| {
-                    if journaled { copy.journaled(desk, mark) } else { copy.not_journaled(desk) }
-                },
-            );
+            self.with_replica(segment, |replica, shared| {
+                if journaled {
+                    replica.on_journaled(shared, boundary)
+                } else {
+                    replica.on_journal_failed(shared)
+                }
+            });
         }
     }
 
-    /// Brings copies from the journal to their own files while little else is going on.
+    /// Writes journaled frames back to their log files when no flush is in flight.
     pub(super) fn write_back(&mut self) {
-        if !self.desk.flights.is_empty() {
+        if !self.shared.inflight.is_empty() {
             return;
         }
-        let flight = self.desk.flights.begin();
-        for segment in self.desk.journal.owed(WRITE_BACK_IDLE) {
-            self.bring_home(flight, segment);
+        let flush_group = self.shared.inflight.begin();
+        for segment in self.shared.journal.dependents(WRITE_BACKS_WHEN_IDLE) {
+            self.write_back_replica(flush_group, segment);
         }
     }
 }
 
-/// In order, beginning after `last`, so that everybody's turn comes.
+/// Sorts the segments and rotates them to start after `last`, for round-robin fairness.
 fn rotate(segments: &mut [SegmentId], last: Option<SegmentId>) {
     segments.sort_unstable();
     let next = segments.partition_point(|segment| Some(*segment) <= last);
     segments.rotate_left(next);
 }
 
-impl Desk {
-    /// So much was appended to a copy.
-    pub(super) fn appended(&mut self, segment: SegmentId, records: u64, bytes: u64) {
+impl SharedState {
+    /// Marks a replica dirty and counts the append towards the flush interval's limits.
+    pub(super) fn on_appended(&mut self, segment: SegmentId, records: u64, bytes: u64) {
         self.dirty.insert(segment);
-        self.pace.gathered(&self.config, records, bytes);
+        self.pacer.on_appended(&self.config, records, bytes);
     }
 
-    /// A copy has something to send that waits for no interval.
-    pub(super) fn wants_flush(&mut self, segment: SegmentId) {
+    /// Marks a replica dirty and makes the next flush due immediately, regardless of the interval.
+    pub(super) fn request_flush(&mut self, segment: SegmentId) {
         self.dirty.insert(segment);
-        self.pace.hurry();
+        self.pacer.expedite();
     }
 
     fn take_dirty(&mut self) -> Vec<SegmentId> {
         std::mem::take(&mut self.dirty).into_iter().collect()
     }
 
-    /// Something is on its way to the disk, or about to be.
+    /// Whether a flush is in flight or pending.
     pub(super) fn is_flushing(&self) -> bool {
-        !self.flights.is_empty() || !self.dirty.is_empty()
+        !self.inflight.is_empty() || !self.dirty.is_empty()
     }
 }

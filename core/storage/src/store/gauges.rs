@@ -1,81 +1,80 @@
-//! What a store holds and is busy with, at one moment: numbers for an operator, which decide nothing.
+//! Point-in-time store metrics for operators. No store logic depends on them.
 
-use super::copy::Copy;
+use super::replica::Replica;
 use super::{State, Status, Store};
 
-/// What a store holds and is busy with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Copies, whatever became of them.
-    pub copies: usize,
-    /// Copies that take appends, as far as is known without opening them.
+    /// Replicas in any state.
+    pub replicas: usize,
+    /// Replicas that accept appends, as far as is known without opening them.
     pub active: usize,
-    /// Copies on which a write failed in this process lifetime.
+    /// Replicas on which a write has failed since startup.
     pub stopped: usize,
-    /// Copies out of service, durably.
-    pub latched: usize,
-    /// Copies whose `copy.meta` could not be read, now or for good.
+    /// Replicas that are durably out of service.
+    pub quarantined: usize,
+    /// Replicas whose `copy.meta` is temporarily or permanently unreadable.
     pub unreadable: usize,
     /// Log files open.
     pub open_files: usize,
-    /// Copies with appends that have not been sent to the disk.
+    /// Replicas with appends not yet submitted to the disk.
     pub dirty: usize,
-    /// Bytes of batches kept in memory because they were appended lately.
+    /// Bytes of recently appended batches cached in memory.
     pub tail_cache_bytes: usize,
-    /// Bytes of batches in memory because their log's file lacks them.
-    pub held_bytes: u64,
-    /// Appends that have not been answered.
-    pub unanswered: usize,
-    /// Requests that wait for the copy they are about.
+    /// Bytes of batches buffered because they are not in their log file yet.
+    pub buffered_bytes: u64,
+    /// Appends not yet acknowledged.
+    pub pending_appends: usize,
+    /// Requests queued for a busy replica.
     pub queued: usize,
-    /// Reads under way.
+    /// Reads in flight.
     pub reads: usize,
-    /// Bytes written to the present use of the journal.
+    /// Bytes written to the current journal generation.
     pub journal_bytes: u64,
-    /// Copies whose own files lack frames that the journal holds, counted for each of its two files.
-    pub journal_copies: usize,
-    /// Whether the journal can be used, or will be made when it pays.
+    /// Replicas with journaled frames not yet written back, counted once per journal file.
+    pub journal_replicas: usize,
+    /// Whether the journal is ready or can be created on demand.
     pub journal_usable: bool,
-    /// Files of removed copies, free for reuse.
+    /// Log files of deleted replicas available for reuse.
     pub recycled_files: usize,
-    /// Files of zeros, free for use.
-    pub spare_files: usize,
+    /// Zero-filled log files available for use.
+    pub preallocated_files: usize,
 }
 
 impl Store {
-    /// What the store holds and is busy with; costs nothing but a walk over the copies.
+    /// Current gauges. Takes time linear in the number of replicas and performs no I/O.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
-        let desk = &self.desk;
+        let shared = &self.shared;
         let mut gauges = Gauges {
-            copies: self.copies.len(),
-            open_files: desk.open_files(),
-            dirty: desk.dirty.len(),
-            tail_cache_bytes: desk.cached_bytes(),
-            journal_bytes: desk.journal.bytes(),
-            journal_copies: desk.journal.copies(),
-            journal_usable: desk.journal.is_usable(),
-            recycled_files: desk.recycled.len(),
-            spare_files: desk.spares.ready.len(),
+            replicas: self.replicas.len(),
+            open_files: shared.open_files(),
+            dirty: shared.dirty.len(),
+            tail_cache_bytes: shared.cached_bytes(),
+            journal_bytes: shared.journal.bytes(),
+            journal_replicas: shared.journal.dependent_count(),
+            journal_usable: shared.journal.is_usable(),
+            recycled_files: shared.recycled.len(),
+            preallocated_files: shared.prealloc.ready.len(),
             ..Gauges::default()
         };
-        self.copies.values().for_each(|copy| gauges.add(copy));
+        self.replicas.values().for_each(|replica| gauges.add(replica));
         gauges
     }
 }
 
 impl Gauges {
-    fn add(&mut self, copy: &Copy) {
-        match copy.status() {
-            Status::Here(extent) => match extent.state {
+    fn add(&mut self, replica: &Replica) {
+        match replica.status() {
+            Status::Present(extent) => match extent.state {
                 State::Active => self.active += 1,
                 State::Sealed => {}
                 State::Stopped(_) => self.stopped += 1,
-                State::Latched(_) => self.latched += 1,
+                State::Quarantined(_) => self.quarantined += 1,
             },
-            Status::Unread | Status::Unreadable => self.unreadable += 1,
+            Status::MetaPending | Status::Unreadable => self.unreadable += 1,
             Status::Creating | Status::Deleting => {}
         }
-        copy.count(self);
+        replica.add_to_gauges(self);
     }
 }

@@ -1,9 +1,11 @@
-//! The journal's state: two files used in turn, and which copies still need what each of them holds.
+//! Journal state: two files used alternately, and the replicas that still depend on each.
 //!
-//! When many copies have a little to make durable, their frames go here together and one sync acknowledges them
-//! all. Each copy's own file is written later; until then the frames are held in memory, and after a crash they
-//! are taken from here (`replay`). A file is used again once every copy whose frames it holds has them in its
-//! own file, synced. While neither file has room, everything goes to the copies' files directly.
+//! When many replicas have small writes, their frames are journaled together and one fsync acknowledges them
+//! all. The frames stay in memory until they are written back to each replica's log file. After a crash they
+//! are recovered from the journal (see `replay`).
+//!
+//! A journal file is reused, as a new generation, once all its frames have been written back and fsynced.
+//! While neither file has space, appends go directly to the log files.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +13,21 @@ use bytes::Bytes;
 use types::SegmentId;
 
 use super::Config;
-use super::copy::Mark;
+use super::replica::FrameBoundary;
 use crate::disk::{FileId, Name, Path, Step};
 use crate::format::batch::Nonce;
-use crate::format::journal::{HEADER_BYTES, Header, RECORDS_AT, SECOND_HEADER_AT, Spot, Stamp};
-use crate::planted::Bug;
+use crate::format::journal::{
+    FileHeader, HEADER_BYTES, Header, JournalPosition, RECORDS_AT, SECOND_HEADER_AT,
+};
+use crate::mutants::Mutant;
 
-/// Frames of one copy, on their way to the journal.
+/// One replica's frames to be journaled.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct JournalRecord {
     pub(super) segment: SegmentId,
     pub(super) nonce: Nonce,
     pub(super) position: u64,
-    pub(super) mark: Mark,
+    pub(super) boundary: FrameBoundary,
     pub(super) data: Vec<Bytes>,
 }
 
@@ -32,20 +36,20 @@ pub(super) struct Part {
 pub(super) enum State {
     /// There are no files yet.
     Absent,
-    /// The files are being made.
-    Making,
+    /// The files are being created.
+    Creating,
     /// Frames can be journaled.
     Ready,
-    /// Something failed: not in this process lifetime.
+    /// Disabled by configuration, or by a failure until the next restart.
     Unusable,
 }
 
 #[derive(Debug, Default)]
-struct Half {
+struct JournalFile {
     file: Option<FileId>,
-    stamp: Option<Stamp>,
-    /// Copies whose own files lack frames this one holds.
-    owed: BTreeSet<SegmentId>,
+    file_header: Option<FileHeader>,
+    /// Replicas with frames in this file that have not been written back.
+    dependents: BTreeSet<SegmentId>,
 }
 
 /// The journal of one store.
@@ -54,14 +58,14 @@ pub(super) struct Journal {
     pub(super) state: State,
     bytes_max: u64,
     block_bytes: u64,
-    /// A planted bug: nobody's needs keep a file from being used again.
-    reckless: bool,
-    halves: [Half; 2],
+    /// Mutant: reuse a file even though replicas still depend on it.
+    reuse_early: bool,
+    slots: [JournalFile; 2],
     current: usize,
     at: u64,
     next_sequence: u64,
-    /// Everything before is synced.
-    durable: Spot,
+    /// The journal is fsynced up to this position.
+    durable: JournalPosition,
 }
 
 impl Journal {
@@ -71,48 +75,50 @@ impl Journal {
             state: if bytes_max == 0 { State::Unusable } else { State::Absent },
             bytes_max,
             block_bytes: config.block_bytes,
-            reckless: config.has_bug(Bug::ReuseJournalEarly),
-            halves: Default::default(),
+            reuse_early: config.has_mutant(Mutant::ReuseJournalEarly),
+            slots: Default::default(),
             current: 1,
             at: u64::MAX,
             next_sequence: 1,
-            durable: Spot::default(),
+            durable: JournalPosition::default(),
         }
     }
 
     pub(super) fn dir() -> Name {
-        Name::new("journal").expect("lower-case letters make a name")
+        Name::new("journal").expect("lower-case letters are a valid name")
     }
 
-    pub(super) fn path(half: usize) -> Path {
-        let name = Name::new(["a.log", "b.log"][half]).expect("lower-case letters and a dot make a name");
+    pub(super) fn path(file_index: usize) -> Path {
+        let name =
+            Name::new(["a.log", "b.log"][file_index]).expect("lower-case letters and a dot are a valid name");
         Path { dir: Some(Self::dir()), name }
     }
 
-    /// The files were found and emptied, or made, under these numbers.
-    pub(super) fn ready(&mut self, files: [FileId; 2]) {
-        self.halves = files.map(|file| Half { file: Some(file), ..Half::default() });
+    /// Enables the journal with the handles of its newly created or reset files.
+    pub(super) fn set_ready(&mut self, files: [FileId; 2]) {
+        self.slots = files.map(|file| JournalFile { file: Some(file), ..JournalFile::default() });
         self.state = State::Ready;
     }
 
-    /// Uses up to `sequence` belong to the past. One more is left out: a file without a readable header may have
-    /// had it.
-    pub(super) fn go_on_after(&mut self, sequence: u64) {
+    /// Continues numbering generations after `sequence`. One number is skipped, because a file with an
+    /// unreadable header may have used it.
+    pub(super) fn resume_after(&mut self, sequence: u64) {
         self.next_sequence = self.next_sequence.max(sequence.saturating_add(2));
     }
 
-    /// The first use that frames of a copy made now can go to.
-    pub(super) fn born(&self) -> u64 {
-        let current = self.halves[self.current].stamp.filter(|_| self.state == State::Ready);
-        current.map_or(self.next_sequence, |stamp| stamp.sequence)
+    /// The first generation that can hold frames of a replica created now.
+    pub(super) fn current_sequence(&self) -> u64 {
+        let current = self.slots[self.current].file_header.filter(|_| self.state == State::Ready);
+        current.map_or(self.next_sequence, |file_header| file_header.sequence)
     }
 
-    /// The steps that make both files: real blocks, so that journaling never changes a length.
-    pub(super) fn make(&mut self, files: [FileId; 2]) -> Vec<Step> {
-        self.state = State::Making;
+    /// The steps that create both files. They are zero-filled so that journaling never changes a file's
+    /// length.
+    pub(super) fn create_steps(&mut self, files: [FileId; 2]) -> Vec<Step> {
+        self.state = State::Creating;
         let mut steps = Vec::new();
-        for (half, file) in files.into_iter().enumerate() {
-            steps.push(Step::Create { file, path: Self::path(half) });
+        for (file_index, file) in files.into_iter().enumerate() {
+            steps.push(Step::Create { file, path: Self::path(file_index) });
             steps.push(Step::Zero { file, at: 0, len: self.bytes_max });
             steps.push(Step::Sync(file));
         }
@@ -122,45 +128,53 @@ impl Journal {
     }
 
     /// Bytes of records, headers included, that can be journaled now.
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         if self.state != State::Ready {
             return 0;
         }
-        let other = &self.halves[1 - self.current];
-        let here = self.bytes_max.saturating_sub(self.at);
-        let free = other.owed.is_empty() || self.reckless;
-        // The header of the next use says where this one ended, synced: so everything sent must have landed.
-        let sent =
-            self.halves[self.current].stamp.map(|stamp| Spot { sequence: stamp.sequence, at: self.at });
-        let landed = sent.is_none_or(|sent| self.durable == sent);
-        let there = if free && landed { self.bytes_max.saturating_sub(RECORDS_AT) } else { 0 };
-        here.max(there)
+        let other = &self.slots[1 - self.current];
+        let in_current = self.bytes_max.saturating_sub(self.at);
+        let free = other.dependents.is_empty() || self.reuse_early;
+        // The next generation's header declares this one fully fsynced, so no write may still be in flight.
+        let submitted = self.slots[self.current]
+            .file_header
+            .map(|file_header| JournalPosition { sequence: file_header.sequence, at: self.at });
+        let all_synced = submitted.is_none_or(|submitted| self.durable == submitted);
+        let in_next = if free && all_synced { self.bytes_max.saturating_sub(RECORDS_AT) } else { 0 };
+        in_current.max(in_next)
     }
 
-    /// The steps that write these parts and sync them, and the place they end at. Only while there is room.
-    pub(super) fn write(&mut self, parts: &[Part], sync: bool, salt: u64) -> (Vec<Step>, Spot, usize) {
-        let bytes: u64 = parts.iter().map(|part| HEADER_BYTES as u64 + part_len(part)).sum();
+    /// Returns the steps that write and fsync the records, their end position, and the index of the file
+    /// used. The records must fit in [`capacity`](Self::capacity).
+    pub(super) fn write(
+        &mut self,
+        records: &[JournalRecord],
+        sync: bool,
+        salt: u64,
+    ) -> (Vec<Step>, JournalPosition, usize) {
+        let bytes: u64 = records.iter().map(|record| HEADER_BYTES as u64 + payload_len(record)).sum();
         let mut steps = Vec::with_capacity(8);
         if self.at.checked_add(bytes).is_none_or(|end| end > self.bytes_max) {
-            self.switch(&mut steps, salt);
+            self.rotate(&mut steps, salt);
         }
-        let half = &mut self.halves[self.current];
-        let (file, stamp) = (half.file.expect("a ready journal has its files"), half.stamp.expect("in use"));
-        let mut data = Vec::with_capacity(parts.len() * 3);
+        let slot = &mut self.slots[self.current];
+        let (file, file_header) =
+            (slot.file.expect("a ready journal has its files"), slot.file_header.expect("in use"));
+        let mut data = Vec::with_capacity(records.len() * 3);
         let mut at = self.at;
-        for part in parts {
-            let len = part_len(part);
+        for record in records {
+            let len = payload_len(record);
             let header = Header {
-                payload_len: u32::try_from(len).expect("parts are far smaller than the journal"),
-                segment: part.segment,
-                nonce: part.nonce,
-                position: part.position,
+                payload_len: u32::try_from(len).expect("records are far smaller than the journal"),
+                segment: record.segment,
+                nonce: record.nonce,
+                position: record.position,
                 durable_before: self.durable,
             };
-            data.push(header.encode(stamp, at, &part.data));
-            data.extend(part.data.iter().cloned());
+            data.push(header.encode(file_header, at, &record.data));
+            data.extend(record.data.iter().cloned());
             at += HEADER_BYTES as u64 + len;
-            half.owed.insert(part.segment);
+            slot.dependents.insert(record.segment);
         }
         steps.push(Step::Write { file, at: self.at, data });
         let zeros = at.next_multiple_of(self.block_bytes).min(self.bytes_max).saturating_sub(at);
@@ -171,71 +185,73 @@ impl Journal {
             steps.push(Step::Sync(file));
         }
         self.at = at;
-        (steps, Spot { sequence: stamp.sequence, at }, self.current)
+        (steps, JournalPosition { sequence: file_header.sequence, at }, self.current)
     }
 
-    /// Begins a new use of the other file: one header after the other, so that one of them is always whole.
-    fn switch(&mut self, steps: &mut Vec<Step>, salt: u64) {
+    /// Starts a new generation in the other file. The two headers are written one at a time, so one is always
+    /// intact.
+    fn rotate(&mut self, steps: &mut Vec<Step>, salt: u64) {
         self.current = 1 - self.current;
         let previous_end = if self.at == u64::MAX { 0 } else { self.at };
-        let stamp = Stamp { sequence: self.next_sequence, salt, previous_end };
+        let file_header = FileHeader { sequence: self.next_sequence, salt, previous_end };
         self.next_sequence += 1;
-        let half = &mut self.halves[self.current];
-        let file = half.file.expect("a ready journal has its files");
-        half.stamp = Some(stamp);
+        let slot = &mut self.slots[self.current];
+        let file = slot.file.expect("a ready journal has its files");
+        slot.file_header = Some(file_header);
         self.at = RECORDS_AT;
-        steps.push(Step::Write { file, at: 0, data: vec![stamp.encode()] });
+        steps.push(Step::Write { file, at: 0, data: vec![file_header.encode()] });
         steps.push(Step::Sync(file));
-        steps.push(Step::Write { file, at: SECOND_HEADER_AT, data: vec![stamp.encode()] });
+        steps.push(Step::Write { file, at: SECOND_HEADER_AT, data: vec![file_header.encode()] });
     }
 
-    /// Bytes written to the present use.
+    /// Bytes written to the current generation.
     pub(super) fn bytes(&self) -> u64 {
         if self.at == u64::MAX { 0 } else { self.at }
     }
 
-    /// Copies that still need either file; one that needs both counts twice.
-    pub(super) fn copies(&self) -> usize {
-        self.halves.iter().map(|half| half.owed.len()).sum()
+    /// Number of replicas that depend on each file, summed over both files.
+    pub(super) fn dependent_count(&self) -> usize {
+        self.slots.iter().map(|slot| slot.dependents.len()).sum()
     }
 
-    /// Whether frames can be journaled, or could once the files are made.
+    /// Whether frames can be journaled, now or once the files are created.
     pub(super) fn is_usable(&self) -> bool {
         self.state != State::Unusable
     }
 
-    /// Everything before `spot` is durable.
-    pub(super) fn synced(&mut self, spot: Spot) {
-        self.durable = self.durable.max(spot);
+    /// Records that the journal is durable up to `end`.
+    pub(super) fn on_synced(&mut self, end: JournalPosition) {
+        self.durable = self.durable.max(end);
     }
 
-    /// A copy has everything below `written` in its own file; `journaled` is how far each file speaks of it.
-    pub(super) fn settled(&mut self, segment: SegmentId, journaled: &[u64; 2], written: u64) {
-        for (half, furthest) in self.halves.iter_mut().zip(journaled) {
+    /// Releases the files that a replica no longer needs, now that its log is written up to `written`.
+    /// `journaled` is the highest log position that each file holds for it.
+    pub(super) fn on_written_back(&mut self, segment: SegmentId, journaled: &[u64; 2], written: u64) {
+        for (slot, furthest) in self.slots.iter_mut().zip(journaled) {
             if *furthest <= written {
-                half.owed.remove(&segment);
+                slot.dependents.remove(&segment);
             }
         }
     }
 
-    /// A copy needs nothing from the journal any more, whatever it holds.
+    /// Drops a replica's dependency on both files.
     pub(super) fn forget(&mut self, segment: SegmentId) {
-        for half in &mut self.halves {
-            half.owed.remove(&segment);
+        for slot in &mut self.slots {
+            slot.dependents.remove(&segment);
         }
     }
 
-    /// Copies whose frames should be brought to their own files next: those that keep the file not in use.
-    pub(super) fn overdue(&self, most: usize) -> Vec<SegmentId> {
-        self.halves[1 - self.current].owed.iter().take(most).copied().collect()
+    /// Replicas to write back first: those that prevent reuse of the inactive file.
+    pub(super) fn overdue(&self, limit: usize) -> Vec<SegmentId> {
+        self.slots[1 - self.current].dependents.iter().take(limit).copied().collect()
     }
 
-    /// Copies that still need either file.
-    pub(super) fn owed(&self, most: usize) -> Vec<SegmentId> {
-        self.halves.iter().flat_map(|half| &half.owed).take(most).copied().collect()
+    /// Up to `limit` replicas that still depend on either file.
+    pub(super) fn dependents(&self, limit: usize) -> Vec<SegmentId> {
+        self.slots.iter().flat_map(|slot| &slot.dependents).take(limit).copied().collect()
     }
 }
 
-fn part_len(part: &Part) -> u64 {
-    part.data.iter().map(|slice| slice.len() as u64).sum()
+fn payload_len(record: &JournalRecord) -> u64 {
+    record.data.iter().map(|slice| slice.len() as u64).sum()
 }

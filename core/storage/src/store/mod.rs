@@ -1,27 +1,28 @@
-//! All segment copies of one data directory.
+//! The segment store: all segment replicas in one data directory.
 //!
-//! A pure machine: [`Request`]s and disk completions in, [`Action`]s out. It owns what a copy's bytes mean and
-//! what has been decided about the copy; it knows nothing of quorums, other nodes or topics.
+//! `Store` is a sans-I/O state machine that turns [`Request`]s and disk completions into [`Action`]s. It owns
+//! each replica's data and persistent state, and knows nothing about quorums, other nodes or topics.
 //!
-//! - Copies are independent: a failure takes one copy out of service and no other (INV-27).
-//! - Whatever a reply says is durable when the reply is made.
-//! - That a copy was made outlives it: one that a hand removed is told from one that never was (`layout::mark`).
-//! - A copy that nobody uses costs no descriptor and a few hundred bytes.
+//! - Replicas are independent: a failure takes only that replica out of service (INV-27).
+//! - Everything a reply reports is durable before the reply is sent.
+//! - A creation marker (`layout::marker`) distinguishes a manually deleted replica from one that never
+//!   existed.
+//! - An idle replica uses no file descriptor and a few hundred bytes of memory.
 
 mod config;
-mod copy;
-mod desk;
-mod flights;
 mod flush;
+mod flush_interval;
 mod gauges;
+mod idle_checkpoint;
+mod inflight_flushes;
 mod journal;
-mod pace;
+mod prealloc_pool;
 mod removals;
 pub(crate) mod replay;
+mod replica;
 mod request;
-mod resting;
-mod spares;
-mod start;
+mod shared_state;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,251 +30,260 @@ use std::ops::Bound;
 use types::{Instant, SegmentId};
 
 pub use config::Config;
+pub use flush_interval::Interval;
 pub use gauges::Gauges;
-pub use pace::Interval;
 pub use request::{
-    Action, Damage, DamageClass, Error, Extent, FailReason, Notice, Reply, Report, Request, RequestId, State,
-    Status,
+    Action, Damage, DamageClass, Error, Extent, FailReason, LogEvent, Reply, Report, Request, RequestId,
+    State, Status,
 };
 
-use self::copy::{Copy, META_DAMAGED};
-use self::desk::{Desk, Owner};
-use self::start::Start;
+use self::replica::{META_DAMAGED, Replica};
+use self::shared_state::{JobOwner, SharedState};
+use self::startup::Startup;
 use crate::disk;
 use crate::format::meta::Meta;
 
-/// Marks removed at one time: an append arriving now waits for them.
+/// Creation markers removed per call. This bounds the delay for a concurrent append.
 const RELEASES_MAX: usize = 32;
 
-/// Copies whose `copy.meta` could not be read at the start that are tried again with each tick.
-const UNREAD_PER_TICK: usize = 4;
+/// Failed `copy.meta` reads retried per tick.
+const META_RETRIES_PER_TICK: usize = 4;
 
-/// The copies of one data directory.
+/// The segment replicas of one data directory.
 #[derive(Debug)]
 pub struct Store {
-    desk: Desk,
-    start: Start,
-    copies: BTreeMap<SegmentId, Copy>,
+    shared: SharedState,
+    startup: Startup,
+    replicas: BTreeMap<SegmentId, Replica>,
 }
 
 impl Store {
-    /// A store that has not looked at its directory yet.
+    /// Creates a store. No I/O happens until [`start`](Self::start).
     #[must_use]
     pub fn new(config: Config) -> Self {
-        Self { desk: Desk::new(config), start: Start::default(), copies: BTreeMap::new() }
+        Self { shared: SharedState::new(config), startup: Startup::default(), replicas: BTreeMap::new() }
     }
 
-    /// Looks at the directory; ends with [`Action::Started`] or [`Action::StartFailed`]. Requests made before
-    /// that are refused as [`Error::Overloaded`].
+    /// Scans the directory, ending with [`Action::Started`] or [`Action::StartFailed`]. Until then, requests
+    /// fail with [`Error::Overloaded`].
     pub fn start(&mut self, out: &mut Vec<Action>) {
-        self.look();
-        out.append(&mut self.desk.actions);
+        self.begin_startup();
+        out.append(&mut self.shared.actions);
     }
 
-    /// Sends what the requests and completions since the last call have gathered to the disk.
+    /// Submits the appends buffered since the last call to the disk.
     ///
-    /// Whoever drives the store calls this after each burst of calls: what is gathered in one burst shares a
-    /// sync. Nothing that was appended moves before it.
+    /// The driver must call this after each event batch, so that the batch's appends share an fsync. Appends
+    /// make no progress until it does.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Action>) {
-        if !self.desk.dirty.is_empty() && self.desk.pace.is_due(now) {
-            self.send_gathered();
-            if self.desk.dirty.is_empty() {
-                self.desk.pace.sent(&self.desk.config, now);
+        if !self.shared.dirty.is_empty() && self.shared.pacer.is_due(now) {
+            self.flush_dirty();
+            if self.shared.dirty.is_empty() {
+                self.shared.pacer.on_flushed(&self.shared.config, now);
             }
         }
-        out.append(&mut self.desk.actions);
+        out.append(&mut self.shared.actions);
     }
 
-    /// When [`flush`](Self::flush) has to be called though nothing happens; never without a [`Config::interval`].
+    /// The deadline for calling [`flush`](Self::flush) if no event arrives. Always `None` without a
+    /// [`Config::interval`].
     #[must_use]
     pub fn next_flush(&self) -> Option<Instant> {
-        self.desk.pace.until().filter(|_| !self.desk.dirty.is_empty())
+        self.shared.pacer.deadline().filter(|_| !self.shared.dirty.is_empty())
     }
 
-    /// Takes a request. Its reply comes in these actions or in those of a later call, exactly once.
+    /// Handles a request. It gets exactly one reply, in `out` or from a later call.
     pub fn request(&mut self, now: Instant, id: RequestId, request: Request, out: &mut Vec<Action>) {
-        self.desk.now = now;
+        self.shared.now = now;
         self.dispatch(id, request);
-        self.settle(out);
+        self.finish_step(out);
     }
 
-    /// Takes the completion of a job.
+    /// Handles the completion of a disk job.
     pub fn complete(&mut self, now: Instant, completion: disk::Completion, out: &mut Vec<Action>) {
-        self.desk.now = now;
+        self.shared.now = now;
         let result = completion.result;
-        match self.desk.owner_of(completion.job) {
-            Some(Owner::Start(lookup)) => self.looked(lookup, result),
-            Some(Owner::Flush { flight, segment, mark }) => {
-                self.desk.flights.landed(flight);
-                self.with(segment, |copy, desk| copy.flush_done(desk, mark, result));
+        match self.shared.take_owner(completion.job) {
+            Some(JobOwner::Startup(job)) => self.on_startup_job(job, result),
+            Some(JobOwner::Flush { flush_group, segment, boundary }) => {
+                self.shared.inflight.on_job_completed(flush_group);
+                self.with_replica(segment, |replica, shared| {
+                    replica.on_flush_completed(shared, boundary, result)
+                });
             }
-            Some(Owner::Journal { flight, spot, covered }) => {
-                self.desk.flights.landed(flight);
-                self.journal_done(spot, covered, result);
+            Some(JobOwner::Journal { flush_group, journal_end, covered }) => {
+                self.shared.inflight.on_job_completed(flush_group);
+                self.on_journal_write_completed(journal_end, covered, result);
             }
-            Some(Owner::MakeJournal(files)) => self.journal_made(files, result),
-            Some(Owner::Unused(name, cut)) => self.desk.unused_cut(name, cut, result.is_err()),
-            Some(Owner::Rest) => self.end_recorded(),
-            Some(Owner::Piece(piece)) => self.piece_done(piece, result),
-            Some(Owner::Read(segment, op)) => {
-                self.with(segment, |copy, desk| copy.read_done(desk, op, result))
+            Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
+            Some(JobOwner::ReclaimRecycled(name, chunk)) => {
+                self.shared.on_recycled_reclaimed(name, chunk, result.is_err())
             }
-            Some(Owner::Recheck(segment, task)) => {
-                self.with(segment, |copy, desk| copy.recheck_done(desk, task, result));
+            Some(JobOwner::Checkpoint) => self.on_checkpoint_completed(),
+            Some(JobOwner::Preallocate(chunk)) => self.on_prealloc_completed(chunk, result),
+            Some(JobOwner::Read(segment, op)) => {
+                self.with_replica(segment, |replica, shared| replica.on_read_completed(shared, op, result))
             }
-            Some(Owner::Task(segment)) => {
-                self.with(segment, |copy, desk| copy.task_done(desk, result));
-                if !self.start.done {
-                    self.brought_home(segment);
+            Some(JobOwner::Recheck(segment, task)) => {
+                self.with_replica(segment, |replica, shared| replica.on_recheck_step(shared, task, result));
+            }
+            Some(JobOwner::Task(segment)) => {
+                self.with_replica(segment, |replica, shared| replica.on_task_completed(shared, result));
+                if !self.startup.done {
+                    self.on_replay_step(segment);
                 }
             }
-            Some(Owner::Unmake(segment)) if result.is_ok() => drop(self.desk.half_created.remove(&segment)),
-            Some(Owner::Nobody | Owner::Unmake(_)) | None => {}
+            Some(JobOwner::CreateRollback(segment)) if result.is_ok() => {
+                self.shared.half_created.remove(&segment);
+            }
+            Some(JobOwner::BestEffort | JobOwner::CreateRollback(_)) | None => {}
         }
-        self.settle(out);
+        self.finish_step(out);
     }
 
-    /// Does what can wait: records the durable ends of copies that have been idle for a while, writes zeros ahead
-    /// of need, reads again what could not be read. Call it a few times a second.
+    /// Runs background work: idle checkpoints, journal write-back, `copy.meta` read retries and
+    /// preallocation. Call it a few times per second.
     pub fn tick(&mut self, now: Instant, out: &mut Vec<Action>) {
-        self.desk.now = now;
-        self.record_ends();
+        self.shared.now = now;
+        self.checkpoint_idle();
         self.write_back();
-        self.read_unread();
-        self.desk.drop_unused();
-        self.write_ahead(true);
-        self.settle(out);
+        self.retry_meta_reads();
+        self.shared.expire_recycled();
+        self.preallocate(true);
+        self.finish_step(out);
     }
 
-    /// Tries again to read some `copy.meta` files that could not be read.
-    fn read_unread(&mut self) {
-        for _ in 0..self.desk.unread.len().min(UNREAD_PER_TICK) {
-            let Some(segment) = self.desk.unread.pop_front() else { return };
-            let Some(copy) = self.copies.get_mut(&segment).filter(|copy| copy.is_unread()) else { continue };
-            copy.read_again(&mut self.desk);
-            self.desk.unread.push_back(segment);
+    /// Retries a few failed `copy.meta` reads.
+    fn retry_meta_reads(&mut self) {
+        for _ in 0..self.shared.meta_retries.len().min(META_RETRIES_PER_TICK) {
+            let Some(segment) = self.shared.meta_retries.pop_front() else { return };
+            let Some(replica) = self.replicas.get_mut(&segment).filter(|replica| replica.is_meta_pending())
+            else {
+                continue;
+            };
+            replica.retry_meta_read(&mut self.shared);
+            self.shared.meta_retries.push_back(segment);
         }
     }
 
-    /// What there is of every copy, in order of segment; costs nothing but the walk.
-    pub fn copies(&self) -> impl Iterator<Item = (SegmentId, Status)> {
-        self.copies_after(None)
+    /// The status of every replica, in segment order. Performs no I/O.
+    pub fn replicas(&self) -> impl Iterator<Item = (SegmentId, Status)> {
+        self.replicas_after(None)
     }
 
-    /// The same, of those behind one.
-    pub fn copies_after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, Status)> {
-        let behind = self.copies.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        behind.map(|(segment, copy)| (*segment, copy.status()))
+    /// The status of every replica after the segment `after` (exclusive), in segment order.
+    pub fn replicas_after(&self, after: Option<SegmentId>) -> impl Iterator<Item = (SegmentId, Status)> {
+        let rest = self.replicas.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.map(|(segment, replica)| (*segment, replica.status()))
     }
 
-    /// What there is of one copy; `None` when it is not here.
+    /// The status of one replica, or `None` if this store does not have it.
     #[must_use]
     pub fn status(&self, segment: SegmentId) -> Option<Status> {
-        self.copies.get(&segment).map(Copy::status)
+        self.replicas.get(&segment).map(Replica::status)
     }
 
-    /// Segments whose copies were made here and are gone, though nobody removed them in order.
-    pub fn gone(&self) -> impl Iterator<Item = SegmentId> {
-        self.desk.marks.iter().copied().filter(|segment| !self.copies.contains_key(segment))
+    /// Segments whose replica was created here but has disappeared without a `Delete` request.
+    pub fn missing_replicas(&self) -> impl Iterator<Item = SegmentId> {
+        self.shared.markers.iter().copied().filter(|segment| !self.replicas.contains_key(segment))
     }
 
-    /// Whether a segment is one of those.
+    /// Whether the segment's replica was created here but has disappeared without a `Delete` request.
     #[must_use]
-    pub fn is_gone(&self, segment: SegmentId) -> bool {
-        self.desk.marks.contains(&segment) && !self.copies.contains_key(&segment)
+    pub fn is_missing(&self, segment: SegmentId) -> bool {
+        self.shared.markers.contains(&segment) && !self.replicas.contains_key(&segment)
     }
 
-    /// Forgets that sealed copies were made here, where the end of their segment is recorded elsewhere: from then on one that
-    /// is gone is noticed by what it lacks.
-    pub fn release(&mut self, is_recorded: impl Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
-        let is_here = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Here(_)));
-        let due =
-            self.desk.sealed_marks.iter().copied().filter(is_here).filter(|segment| is_recorded(*segment));
+    /// Removes the creation markers of sealed replicas whose seal is recorded in the metadata. From then on,
+    /// the metadata is enough to detect a missing replica.
+    pub fn release_markers(&mut self, is_recorded: impl Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
+        let is_present = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Present(_)));
+        let due = self
+            .shared
+            .sealed_markers
+            .iter()
+            .copied()
+            .filter(is_present)
+            .filter(|segment| is_recorded(*segment));
         for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
-            self.desk.unmark(segment);
+            self.shared.remove_marker(segment);
         }
-        self.settle(out);
+        self.finish_step(out);
     }
 
     fn dispatch(&mut self, id: RequestId, request: Request) {
         let segment = request.segment();
-        if !self.start.done {
-            return self.desk.reply(id, Reply::Failed(Error::Overloaded));
+        if !self.startup.done {
+            return self.shared.reply(id, Reply::Failed(Error::Overloaded));
         }
-        self.clear_the_way(&request);
-        if let Some(copy) = self.copies.get_mut(&segment) {
-            copy.request(&mut self.desk, id, request);
-            return self.bury(segment);
+        self.discard_unreadable(&request);
+        if let Some(replica) = self.replicas.get_mut(&segment) {
+            replica.request(&mut self.shared, id, request);
+            return self.remove_if_deleted(segment);
         }
         match request {
             Request::Create { base, epoch, expect_full, rebuilding, .. } => {
-                let meta = Meta { rebuilding, ..Meta::new(segment, base, self.desk.new_nonce(), epoch) };
-                let copy = Copy::create(&mut self.desk, id, meta, expect_full);
-                self.copies.insert(segment, copy);
+                let meta = Meta { rebuilding, ..Meta::new(segment, base, self.shared.new_nonce(), epoch) };
+                let replica = Replica::create(&mut self.shared, id, meta, expect_full);
+                self.replicas.insert(segment, replica);
             }
             Request::Delete { .. } => {
-                self.desk.unmark(segment);
-                self.desk.reply(id, Reply::Deleted);
+                self.shared.remove_marker(segment);
+                self.shared.reply(id, Reply::Deleted);
             }
-            // A copy that is gone is no copy that never was: it may have acknowledged anything.
-            Request::Fence { .. } if self.desk.marks.contains(&segment) => {
-                self.desk.reply(id, Reply::Failed(Error::Damaged(META_DAMAGED)));
+            // A missing replica may have acknowledged records, so it must not look like one that never
+            // existed.
+            Request::Fence { .. } if self.shared.markers.contains(&segment) => {
+                self.shared.reply(id, Reply::Failed(Error::Damaged(META_DAMAGED)));
             }
-            Request::Append { .. }
-            | Request::Read { .. }
-            | Request::SeekTime { .. }
-            | Request::Fence { .. }
-            | Request::Seal { .. }
-            | Request::Rebuilt { .. }
-            | Request::Latch { .. }
-            | Request::Verify { .. }
-            | Request::Inspect { .. } => self.desk.reply(id, Reply::Failed(Error::NoSuchSegment)),
+            _ => self.shared.reply(id, Reply::Failed(Error::NoSuchSegment)),
         }
     }
 
-    /// A copy that nobody can read is in the way of one that is to be made in its place: like what a creation that
-    /// failed has left, it is written over. Whoever asks for that has seen that it is not needed.
-    fn clear_the_way(&mut self, request: &Request) {
+    /// Lets a rebuild overwrite an unreadable replica, like the remains of a failed creation. The requester
+    /// has already established that its data is not needed.
+    fn discard_unreadable(&mut self, request: &Request) {
         if let Request::Create { segment, base, rebuilding: true, .. } = request
             && self.status(*segment) == Some(Status::Unreadable)
         {
-            self.copies.remove(segment);
-            self.desk.journal.forget(*segment);
-            self.desk.half_created.insert(*segment, *base);
+            self.replicas.remove(segment);
+            self.shared.journal.forget(*segment);
+            self.shared.half_created.insert(*segment, *base);
         }
     }
 
-    fn with(&mut self, segment: SegmentId, act: impl FnOnce(&mut Copy, &mut Desk)) {
-        if let Some(copy) = self.copies.get_mut(&segment) {
-            act(copy, &mut self.desk);
-            self.bury(segment);
+    fn with_replica(&mut self, segment: SegmentId, f: impl FnOnce(&mut Replica, &mut SharedState)) {
+        if let Some(replica) = self.replicas.get_mut(&segment) {
+            f(replica, &mut self.shared);
+            self.remove_if_deleted(segment);
         }
     }
 
-    /// Forgets a copy that is gone; what waited for it is answered, or begins its next life.
-    fn bury(&mut self, segment: SegmentId) {
-        if !self.copies.get(&segment).is_some_and(Copy::is_gone) {
+    /// Drops a deleted replica and redispatches its queued requests, which either complete or recreate it.
+    fn remove_if_deleted(&mut self, segment: SegmentId) {
+        if !self.replicas.get(&segment).is_some_and(Replica::is_deleted) {
             return;
         }
-        let queue = self.copies.remove(&segment).map(Copy::into_queue).unwrap_or_default();
+        let queue = self.replicas.remove(&segment).map(Replica::into_queue).unwrap_or_default();
         for (id, request) in queue {
             self.dispatch(id, request);
         }
     }
 
-    /// Brings what all copies share back within its limits and hands out the actions.
-    fn settle(&mut self, out: &mut Vec<Action>) {
-        while let Some((segment, end)) = self.desk.cache_surplus() {
-            self.with(segment, |copy, _| copy.uncache(end));
+    /// Enforces the tail cache and open file limits, resumes space reclamation, and emits the accumulated
+    /// actions.
+    fn finish_step(&mut self, out: &mut Vec<Action>) {
+        while let Some((segment, end)) = self.shared.next_cache_eviction() {
+            self.with_replica(segment, |replica, _| replica.evict_cached(end));
         }
-        for segment in self.desk.surplus() {
-            self.with(segment, |copy, desk| copy.close(desk));
+        for segment in self.shared.files_to_close() {
+            self.with_replica(segment, |replica, shared| replica.close(shared));
         }
-        while self.desk.may_open() {
-            let Some(segment) = self.desk.wanting.pop_front() else { break };
-            self.with(segment, |copy, desk| copy.may_open_now(desk));
+        while self.shared.may_open() {
+            let Some(segment) = self.shared.open_waiters.pop_front() else { break };
+            self.with_replica(segment, |replica, shared| replica.on_descriptor_available(shared));
         }
-        self.free_blocks();
-        out.append(&mut self.desk.actions);
+        self.reclaim_space();
+        out.append(&mut self.shared.actions);
     }
 }

@@ -1,50 +1,50 @@
-//! The order and the pace in which logs that nobody needs give their blocks back.
+//! Throttles the freeing of disk space from deleted logs.
 //!
-//! Freeing keeps the device busy by the byte: half a millisecond for each MiB where it is told of it.
-//! A topic that is deleted, or a sweep of retention, would hold up every append for as long as all of it takes. So only a
-//! piece is at the disk at one time: several small logs, or the end of a large one.
+//! Freeing blocks occupies the device for about 0.5 ms per MiB when discards are enabled. A topic deletion or
+//! retention sweep would stall all appends until it finished. So only one chunk is in flight at a time:
+//! several small logs, or the tail of a large one.
 //!
-//! - An append waits for one piece.
-//! - A piece is at least twice what is being appended, so that space comes back faster than it is taken.
+//! - An append waits for at most one chunk.
+//! - A chunk is at least twice the in-flight append bytes, so space is freed faster than it is consumed.
 
 use std::collections::VecDeque;
 
 use types::SegmentId;
 
 use super::Store;
-use super::desk::{Desk, Owner};
+use super::shared_state::{JobOwner, SharedState};
 use crate::disk::{Name, Path, Step};
 
-/// A log that is to go.
+/// A log file to be deleted.
 #[derive(Debug)]
 pub(super) enum Garbage {
-    /// Of a copy that is being removed, and waits for this.
-    Copy(SegmentId),
-    /// It was put aside for reuse, and nobody came.
-    Unused(Name),
+    /// The log of a replica whose deletion is waiting for it.
+    Replica(SegmentId),
+    /// A recycled file that expired without being reused.
+    Recycled(Name),
 }
 
-/// Logs that are to go.
+/// The queue of log files to delete.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
-    /// With their lengths, the next first.
+    /// Files and their lengths, in deletion order.
     waiting: VecDeque<(Garbage, u64)>,
-    /// Bytes that the jobs under way free.
+    /// Bytes being freed by in-flight jobs.
     freeing: u64,
 }
 
-/// What a log gives back with one job.
+/// The part of a log file freed by one job.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cut {
+pub(super) struct ReclaimChunk {
     bytes: u64,
-    /// Its length afterwards.
-    left: u64,
+    /// The file's length afterwards.
+    remaining: u64,
 }
 
-impl Cut {
-    /// Whether the log is removed with it.
+impl ReclaimChunk {
+    /// Whether this chunk removes the file.
     pub(super) fn is_last(self) -> bool {
-        self.left == 0
+        self.remaining == 0
     }
 }
 
@@ -53,62 +53,66 @@ impl Removals {
         self.waiting.push_back((log, len));
     }
 
-    /// The job of a cut has ended, well or not.
-    pub(super) fn ended(&mut self, cut: Cut) {
-        self.freeing -= cut.bytes;
+    /// Accounts for a finished job, whether or not it succeeded.
+    pub(super) fn on_chunk_completed(&mut self, chunk: ReclaimChunk) {
+        self.freeing -= chunk.bytes;
     }
 
-    /// What a cut has left comes before all others.
-    pub(super) fn go_on(&mut self, log: Garbage, cut: Cut) {
-        self.waiting.push_front((log, cut.left));
+    /// Puts a partly truncated file back at the front of the queue.
+    pub(super) fn requeue(&mut self, log: Garbage, chunk: ReclaimChunk) {
+        self.waiting.push_front((log, chunk.remaining));
     }
 }
 
-impl Desk {
-    /// Whose turn it is, unless the disk is at enough of that already.
-    fn next_cut(&mut self) -> Option<(Garbage, Cut)> {
+impl SharedState {
+    /// The next chunk to free, unless enough are already in flight.
+    fn next_reclaim(&mut self) -> Option<(Garbage, ReclaimChunk)> {
         let Removals { waiting, freeing } = &mut self.removals;
         let len = waiting.front()?.1;
-        let piece = self.config.removal_piece_bytes.max(2 * self.flights.bytes()).max(1);
-        if *freeing > 0 && len > piece.saturating_sub(*freeing) {
+        let chunk_bytes = self.config.removal_chunk_bytes.max(2 * self.inflight.bytes()).max(1);
+        if *freeing > 0 && len > chunk_bytes.saturating_sub(*freeing) {
             return None;
         }
-        let bytes = len.min(piece);
+        let bytes = len.min(chunk_bytes);
         *freeing += bytes;
-        Some((waiting.pop_front()?.0, Cut { bytes, left: len - bytes }))
+        Some((waiting.pop_front()?.0, ReclaimChunk { bytes, remaining: len - bytes }))
     }
 
-    /// Submits the job of a cut.
-    pub(super) fn cut(&mut self, owner: Owner, path: Path, cut: Cut) {
-        if cut.is_last() {
-            return self.run(owner, vec![Step::Remove(path)]);
+    /// Submits the job that truncates or removes the file.
+    pub(super) fn submit_reclaim(&mut self, owner: JobOwner, path: Path, truncation: ReclaimChunk) {
+        if truncation.is_last() {
+            return self.submit(owner, vec![Step::Remove(path)]);
         }
-        // Within a block the disk would have to write it.
-        let (file, len) = (self.new_file(), cut.left - cut.left % self.config.block_bytes);
-        self.run(owner, vec![Step::Open { file, path }, Step::Truncate { file, len }]);
-        self.run(Owner::Nobody, vec![Step::Close(file)]);
+        // Truncate at a block boundary, or the disk would have to rewrite the partial block.
+        let (file, len) =
+            (self.new_file(), truncation.remaining - truncation.remaining % self.config.block_bytes);
+        self.submit(owner, vec![Step::Open { file, path }, Step::Truncate { file, len }]);
+        self.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
     }
 
-    /// Takes the completion of a cut of a file that was put aside. What cannot be removed is left to the next start.
-    pub(super) fn unused_cut(&mut self, name: Name, cut: Cut, has_failed: bool) {
-        self.removals.ended(cut);
-        match (cut.is_last(), has_failed) {
+    /// Handles a completed chunk of a recycled file. A file that cannot be removed is left for the next
+    /// startup.
+    pub(super) fn on_recycled_reclaimed(&mut self, name: Name, chunk: ReclaimChunk, has_failed: bool) {
+        self.removals.on_chunk_completed(chunk);
+        match (chunk.is_last(), has_failed) {
             (true, _) => {}
-            (false, false) => self.removals.go_on(Garbage::Unused(name), cut),
-            (false, true) => self.run(Owner::Nobody, vec![Step::Remove(self.recycle_path(name))]),
+            (false, false) => self.removals.requeue(Garbage::Recycled(name), chunk),
+            (false, true) => self.submit(JobOwner::BestEffort, vec![Step::Remove(self.recycle_path(name))]),
         }
     }
 }
 
 impl Store {
-    /// Begins the cuts that there is room for.
-    pub(super) fn free_blocks(&mut self) {
-        while let Some((log, cut)) = self.desk.next_cut() {
+    /// Starts as many chunks as the throttle allows.
+    pub(super) fn reclaim_space(&mut self) {
+        while let Some((log, chunk)) = self.shared.next_reclaim() {
             match log {
-                Garbage::Copy(segment) => self.with(segment, |copy, desk| copy.cut_log(desk, cut)),
-                Garbage::Unused(name) => {
-                    let path = self.desk.recycle_path(name.clone());
-                    self.desk.cut(Owner::Unused(name, cut), path, cut);
+                Garbage::Replica(segment) => {
+                    self.with_replica(segment, |replica, shared| replica.reclaim_log_chunk(shared, chunk))
+                }
+                Garbage::Recycled(name) => {
+                    let path = self.shared.recycle_path(name.clone());
+                    self.shared.submit_reclaim(JobOwner::ReclaimRecycled(name, chunk), path, chunk);
                 }
             }
         }

@@ -1,15 +1,14 @@
-//! After a crash: which frames of which copies only the journal has.
+//! Parses the journal after a crash to find the frames that must be replayed into replica logs.
 //!
-//! Reading follows the rule of `recovery`: with `S` = the furthest place in a file that any record of it, or the
-//! header of the file that follows, testifies to, bytes that do not decode below `S` were synced once and are
-//! rot, and at or above `S` they belong to a flush that did not complete, in which nothing was acknowledged.
+//! The rule is the same as in `recovery`. Let `S` be the highest position in a file that any of its records,
+//! or the next generation's header, reports as fsynced. Undecodable bytes below `S` are corruption. At or
+//! above `S` they belong to an incomplete flush, none of which was acknowledged.
 //!
-//! - Torn: what stands there and behind is dropped.
-//! - Rot in a payload: its header says which copy should reach how far; if that copy's own file does not, the
-//!   copy is damaged (its recovery finds that out).
-//! - Rot in a header, or both headers of a file gone: nobody can say which copies lost frames, so every copy
-//!   that takes appends leaves service, unless it was made later. A shortened history is never passed off as a
-//!   whole one.
+//! - Torn write: that record and everything after it are dropped.
+//! - Corrupt payload: the record's header gives the position that the replica's log must reach. If it does
+//!   not, the replica's recovery reports damage.
+//! - Corrupt record header, or both file headers lost: the affected replicas are unknown, so every unsealed
+//!   replica is quarantined unless it was created later. A truncated log is never presented as complete.
 
 use std::collections::BTreeMap;
 
@@ -18,100 +17,105 @@ use types::SegmentId;
 
 use crate::format::batch::Nonce;
 use crate::format::journal::{
-    FILE_HEADER_BYTES, HEADER_BYTES, Header, MAGIC, RECORDS_AT, SECOND_HEADER_AT, Stamp,
+    FILE_HEADER_BYTES, FileHeader, HEADER_BYTES, Header, MAGIC, RECORDS_AT, SECOND_HEADER_AT,
 };
 
-/// What the journal holds for one life of a copy.
+/// The journal's contents for one incarnation of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Owed {
-    /// Runs of frames with their place in the log, in the order they were journaled.
+pub(crate) struct JournalReplay {
+    /// Frames to write back, in journal order.
     pub(crate) patches: Vec<Patch>,
-    /// The log was once durable up to here.
-    pub(crate) must_reach: u64,
+    /// The log was once durable up to this byte position.
+    pub(crate) durable_end: u64,
 }
 
-/// A run of frames and its place in a copy's log.
+/// Consecutive frames and their byte position in a replica's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Patch {
     pub(crate) position: u64,
     pub(crate) bytes: Bytes,
 }
 
-/// What the journal holds for a segment, by the life of its copy.
-pub(super) type Lives = BTreeMap<Nonce, Owed>;
+/// The journal's contents for one segment, by replica incarnation.
+pub(super) type ReplaysByNonce = BTreeMap<Nonce, JournalReplay>;
 
-/// What both files hold.
+/// The parsed contents of both journal files.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Replay {
-    pub(super) owed: BTreeMap<SegmentId, Lives>,
-    /// Frames of unknown copies are lost, in uses of the journal up to this one.
+pub(super) struct JournalContents {
+    pub(super) segments: BTreeMap<SegmentId, ReplaysByNonce>,
+    /// Generations up to this one have lost frames of unknown replicas.
     pub(super) unknown_loss: Option<u64>,
     /// The highest sequence seen.
     pub(super) sequence: u64,
 }
 
-struct File {
-    stamp: Stamp,
+struct ScannedFile {
+    file_header: FileHeader,
     bytes: Bytes,
-    /// Every record whose header decodes, intact or not.
-    found: Vec<(u64, Header, Option<Bytes>)>,
-    /// Places where a record was due and no header decoded.
+    /// Every record whose header decodes, with its payload if that is intact.
+    records: Vec<(u64, Header, Option<Bytes>)>,
+    /// Positions where a record was expected but no header decoded.
     gaps: Vec<u64>,
 }
 
-impl Replay {
-    /// Reads both files' bytes. `believe_all` is a planted bug: nothing is ever rot.
-    pub(super) fn read(files: [Bytes; 2], believe_all: bool) -> Self {
-        let mut replay = Self::default();
-        let mut read: Vec<File> = Vec::new();
-        let mut nameless = false;
+impl JournalContents {
+    /// Parses both files. `ignore_corruption` is a mutant that treats all corruption as a torn write.
+    pub(super) fn read(files: [Bytes; 2], ignore_corruption: bool) -> Self {
+        let mut contents = Self::default();
+        let mut scanned: Vec<ScannedFile> = Vec::new();
+        let mut headers_lost = false;
         for bytes in files {
-            match stamp_of(&bytes) {
-                Some(stamp) => read.push(File::read(stamp, bytes)),
-                None => nameless |= second_was_written(&bytes) && !believe_all,
+            match read_file_header(&bytes) {
+                Some(file_header) => scanned.push(ScannedFile::read(file_header, bytes)),
+                None => headers_lost |= second_header_written(&bytes) && !ignore_corruption,
             }
         }
-        if nameless {
-            // The files are used in turn, so its use is the one before the other's, or the one after.
-            replay.unknown_loss = Some(read.first().map_or(u64::MAX, |file| file.stamp.sequence + 1));
+        if headers_lost {
+            // The files alternate, so the lost generation is either just before or just after the other
+            // file's.
+            contents.unknown_loss =
+                Some(scanned.first().map_or(u64::MAX, |file| file.file_header.sequence + 1));
         }
-        read.sort_by_key(|file| file.stamp.sequence);
-        let mut later: Option<Stamp> = None;
+        scanned.sort_by_key(|file| file.file_header.sequence);
+        let mut later: Option<FileHeader> = None;
         let mut synced = Vec::new();
-        for file in read.iter().rev() {
-            let sequence = file.stamp.sequence;
-            let spoken = file.found.iter().map(|(_, header, _)| header.durable_before);
-            let spoken =
-                spoken.filter(|spot| spot.sequence == sequence).map(|spot| spot.at).max().unwrap_or(0);
-            let ended =
+        for file in scanned.iter().rev() {
+            let sequence = file.file_header.sequence;
+            let reported = file.records.iter().map(|(_, header, _)| header.durable_before);
+            let reported = reported
+                .filter(|position| position.sequence == sequence)
+                .map(|position| position.at)
+                .max()
+                .unwrap_or(0);
+            let previous_end =
                 later.filter(|later| later.sequence == sequence + 1).map_or(0, |later| later.previous_end);
-            synced.push(spoken.max(ended));
-            later = Some(file.stamp);
+            synced.push(reported.max(previous_end));
+            later = Some(file.file_header);
         }
-        for file in read {
-            replay.sequence = replay.sequence.max(file.stamp.sequence);
-            replay.take(file, synced.pop().unwrap_or(0), believe_all);
+        for file in scanned {
+            contents.sequence = contents.sequence.max(file.file_header.sequence);
+            contents.add_file(file, synced.pop().unwrap_or(0), ignore_corruption);
         }
-        replay
+        contents
     }
 
-    /// Takes what a file holds that was known to be synced below `synced`.
-    fn take(&mut self, file: File, synced: u64, believe_all: bool) {
-        let is_rot = |at: u64| at < synced && !believe_all;
-        let torn_at = file.gaps.iter().copied().filter(|at| !is_rot(*at)).min().unwrap_or(u64::MAX);
-        if file.gaps.iter().any(|at| is_rot(*at)) {
-            self.unknown_loss = self.unknown_loss.max(Some(file.stamp.sequence));
+    /// Adds the records of a file that is known to have been fsynced below `synced`.
+    fn add_file(&mut self, file: ScannedFile, synced: u64, ignore_corruption: bool) {
+        let is_corruption = |at: u64| at < synced && !ignore_corruption;
+        let torn_at = file.gaps.iter().copied().filter(|at| !is_corruption(*at)).min().unwrap_or(u64::MAX);
+        if file.gaps.iter().any(|at| is_corruption(*at)) {
+            self.unknown_loss = self.unknown_loss.max(Some(file.file_header.sequence));
         }
-        for (at, header, payload) in file.found {
+        for (at, header, payload) in file.records {
             if at >= torn_at {
                 return;
             }
-            let owed = self.owed.entry(header.segment).or_default().entry(header.nonce).or_default();
+            let replay = self.segments.entry(header.segment).or_default().entry(header.nonce).or_default();
             match payload {
-                Some(bytes) => owed.patches.push(Patch { position: header.position, bytes }),
-                None if is_rot(at) => {
+                Some(bytes) => replay.patches.push(Patch { position: header.position, bytes }),
+                None if is_corruption(at) => {
                     let end = header.position + u64::from(header.payload_len);
-                    owed.must_reach = owed.must_reach.max(end);
+                    replay.durable_end = replay.durable_end.max(end);
                 }
                 None => return,
             }
@@ -119,35 +123,36 @@ impl Replay {
     }
 }
 
-/// The second header is written once the first is synced. Only if there is something of it can records have been
-/// acknowledged; without it a first header that does not decode was torn when the file's first use began.
-fn second_was_written(bytes: &Bytes) -> bool {
+/// The second header is written after the first is fsynced, so records can have been acknowledged only if
+/// some of it is present. Without it, an undecodable first header is a torn write from the start of the
+/// file's first generation.
+fn second_header_written(bytes: &Bytes) -> bool {
     let at = usize::try_from(SECOND_HEADER_AT).expect("a small constant");
     bytes.get(at..at + FILE_HEADER_BYTES).is_some_and(|header| header.iter().any(|byte| *byte != 0))
 }
 
-fn stamp_of(bytes: &Bytes) -> Option<Stamp> {
+fn read_file_header(bytes: &Bytes) -> Option<FileHeader> {
     let second =
-        usize::try_from(SECOND_HEADER_AT).ok().and_then(|at| bytes.get(at..)).and_then(Stamp::decode);
-    // While a new use begins the first header is ahead of the second.
-    Stamp::decode(bytes).into_iter().chain(second).max_by_key(|stamp| stamp.sequence)
+        usize::try_from(SECOND_HEADER_AT).ok().and_then(|at| bytes.get(at..)).and_then(FileHeader::decode);
+    // During a rotation, the first header is newer than the second.
+    FileHeader::decode(bytes).into_iter().chain(second).max_by_key(|file_header| file_header.sequence)
 }
 
-impl File {
-    fn read(stamp: Stamp, bytes: Bytes) -> Self {
-        let mut file = Self { stamp, bytes, found: Vec::new(), gaps: Vec::new() };
+impl ScannedFile {
+    fn read(file_header: FileHeader, bytes: Bytes) -> Self {
+        let mut file = Self { file_header, bytes, records: Vec::new(), gaps: Vec::new() };
         let finder = memchr::memmem::Finder::new(&MAGIC);
         let mut at = usize::try_from(RECORDS_AT).expect("a small constant");
         while let Some(rest) = file.bytes.get(at..) {
             if let Some((header, payload)) = file.record(at) {
-                file.found.push((at as u64, header, payload));
+                file.records.push((at as u64, header, payload));
                 at += HEADER_BYTES + header.payload_len as usize;
                 continue;
             }
             if file.gaps.last().is_none_or(|gap| *gap != at as u64) {
                 file.gaps.push(at as u64);
             }
-            let next = finder.find_iter(rest).map(|found| at + found).find(|at| file.record(*at).is_some());
+            let next = finder.find_iter(rest).map(|offset| at + offset).find(|at| file.record(*at).is_some());
             match next {
                 Some(next) => at = next,
                 None => break,
@@ -157,10 +162,13 @@ impl File {
     }
 
     fn record(&self, at: usize) -> Option<(Header, Option<Bytes>)> {
-        let (header, crc) = Header::decode(self.bytes.get(at..)?, self.stamp, at as u64)?;
+        let (header, crc) = Header::decode(self.bytes.get(at..)?, self.file_header, at as u64)?;
         let start = at + HEADER_BYTES;
         let end = start.checked_add(header.payload_len as usize)?;
         let payload = (end <= self.bytes.len()).then(|| self.bytes.slice(start..end));
-        Some((header, payload.filter(|payload| Header::vouches(self.stamp, at as u64, crc, payload))))
+        Some((
+            header,
+            payload.filter(|payload| Header::payload_is_intact(self.file_header, at as u64, crc, payload)),
+        ))
     }
 }

@@ -1,113 +1,87 @@
-//! What the broker may ask of a store, and what it gets back.
+//! The store's requests, replies, errors and actions.
 
 use types::{Epoch, Offset, SegmentId, WallTime};
 
 use crate::disk::{self, Job};
 use crate::format::batch::Batch;
 
-/// Chosen by the caller, echoed in the one reply each request gets.
+/// Chosen by the caller and echoed in the request's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What a store can be asked to do with one segment copy.
+/// An operation on one segment replica.
 ///
-/// Requests on one copy take effect in the order they were made. Each gets exactly one [`Reply`].
+/// Requests on the same replica take effect in submission order. Each gets exactly one [`Reply`].
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Makes a new, empty copy that starts at `base`. Only after the registration of the segment committed.
+    /// Creates an empty replica that starts at `base`. Send this only after the segment's registration has
+    /// committed.
     Create {
-        /// Which segment.
         segment: SegmentId,
-        /// Offset of its first record.
+        /// Offset of the segment's first record.
         base: Offset,
         /// Epoch given by the registration; appends below it are refused.
         epoch: Epoch,
-        /// The copy is expected to fill (its range has just filled another): it gets a recycled file, whose
-        /// blocks are written already, when there is one.
+        /// The replica is expected to fill up, because its range just filled a segment. It gets a recycled or
+        /// preallocated file if one is available.
         expect_full: bool,
-        /// It takes the place of a copy that may have acknowledged more than this one holds, so it is neither a
-        /// source nor an answer until it was told to be whole ([`Request::Rebuilt`]) or is sealed. Recorded durably.
-        /// A copy here whose `copy.meta` nobody can read is written over.
+        /// The replica replaces one that may have acknowledged more data. It cannot serve as a source, and
+        /// its replies do not count, until [`Request::Rebuilt`] or a seal. The flag is persisted.
+        ///
+        /// With this flag, an existing replica whose `copy.meta` is unreadable is overwritten.
         rebuilding: bool,
     },
-    /// Appends batches at exactly the copy's end, all of them or none, and makes them durable; answered by
-    /// [`Reply::Appended`] once the sync that covers the last of them has completed. Should that fail, some of them
-    /// may be durable.
+    /// Appends batches at exactly the replica's end, accepting all or none. Replies with [`Reply::Appended`]
+    /// after the fsync that covers the last batch. If that fails, some batches may still be durable.
     Append {
-        /// Which segment.
         segment: SegmentId,
-        /// Epoch the sender acts under.
+        /// The sender's epoch.
         epoch: Epoch,
-        /// At least one. The `base_offset` of the first must be the copy's end, that of each other the end of the one
-        /// before.
+        /// One or more contiguous batches. The first `base_offset` must equal the replica's end.
         batches: Vec<Batch>,
     },
-    /// Reads durable batches, the first of which holds `from`. What lies behind damage is read too, as far as it is found
-    /// again; what lies in it is [`Error::Damaged`], which says where to go on.
+    /// Reads durable batches, starting with the one that contains `from`. Intact data after a corrupt region
+    /// is still readable. An offset inside the region fails with [`Error::Damaged`], which gives the offset
+    /// to resume at.
     Read {
-        /// Which segment.
         segment: SegmentId,
-        /// First offset wanted: `base <= from < end`.
+        /// First offset to read: `base <= from < end`.
         from: Offset,
-        /// Stop before the batch that would pass this many bytes; at least one batch is returned.
+        /// Stop before the batch that would exceed this size. At least one batch is returned.
         bytes_max: usize,
     },
-    /// The offset of the first batch appended at or after a time.
-    SeekTime {
-        /// Which segment.
-        segment: SegmentId,
-        /// The time.
-        at: WallTime,
-    },
-    /// Refuses every append under a lower epoch from now on, durably, and tells where the copy ends. Of a copy that was
-    /// made here and is gone it says [`Error::Damaged`], of one that never was [`Error::NoSuchSegment`].
+    /// Finds the offset of the first batch appended at or after `at`.
+    SeekTime { segment: SegmentId, at: WallTime },
+    /// Durably rejects all future appends with a lower epoch, and reports the replica's end. Fails with
+    /// [`Error::Damaged`] if the replica was created here but is missing, and with [`Error::NoSuchSegment`]
+    /// if it never existed.
     Fence {
-        /// Which segment.
         segment: SegmentId,
         /// The new epoch; a lower one than recorded is refused.
         epoch: Epoch,
     },
-    /// Ends the copy for good at `end`, dropping what lies past it.
+    /// Permanently closes the replica at `end`, dropping any later data.
     Seal {
-        /// Which segment.
         segment: SegmentId,
-        /// Exclusive; a batch boundary at or below the copy's durable end.
+        /// Exclusive. Must be a batch boundary at or below the replica's durable end.
         end: Offset,
-        /// Recorded for people.
+        /// The seal time, recorded for information.
         at: WallTime,
     },
-    /// Tells a copy that is being rebuilt that it holds everything that was ever acknowledged; recorded durably.
-    /// Changes nothing about any other.
-    Rebuilt {
-        /// Which segment.
-        segment: SegmentId,
-    },
-    /// Takes the copy out of service, durably.
-    Latch {
-        /// Which segment.
-        segment: SegmentId,
-        /// Why.
-        reason: FailReason,
-    },
-    /// Checks every frame of the copy; changes nothing.
-    Verify {
-        /// Which segment.
-        segment: SegmentId,
-    },
-    /// Removes the copy. Succeeds too when there is none.
-    Delete {
-        /// Which segment.
-        segment: SegmentId,
-    },
-    /// Where the copy stands; recovers it first if it has not been looked at since the start.
-    Inspect {
-        /// Which segment.
-        segment: SegmentId,
-    },
+    /// Durably clears the `rebuilding` flag, because the replica now holds everything that was ever
+    /// acknowledged. Has no effect on a replica that is not rebuilding.
+    Rebuilt { segment: SegmentId },
+    /// Durably takes the replica out of service.
+    Quarantine { segment: SegmentId, reason: FailReason },
+    /// Checks every frame of the replica without modifying the log.
+    Verify { segment: SegmentId },
+    /// Deletes the replica. Also succeeds if there is none.
+    Delete { segment: SegmentId },
+    /// Reports the replica's extent, first running recovery if it has not been opened since startup.
+    Inspect { segment: SegmentId },
 }
 
 impl Request {
-    /// The segment it is about.
     #[must_use]
     pub fn segment(&self) -> SegmentId {
         match self {
@@ -118,62 +92,61 @@ impl Request {
             | Self::Fence { segment, .. }
             | Self::Seal { segment, .. }
             | Self::Rebuilt { segment }
-            | Self::Latch { segment, .. }
+            | Self::Quarantine { segment, .. }
             | Self::Verify { segment }
             | Self::Delete { segment }
             | Self::Inspect { segment } => *segment,
         }
     }
 
-    /// Whether it may change what the copy takes or holds, so that it matters what was appended before.
+    /// Whether the request can change the replica's data or what it accepts, so that its order relative to
+    /// appends matters.
     #[must_use]
-    pub fn changes_copy(&self) -> bool {
+    pub fn is_mutating(&self) -> bool {
         match self {
             Self::Create { .. }
             | Self::Append { .. }
             | Self::Fence { .. }
             | Self::Seal { .. }
             | Self::Rebuilt { .. }
-            | Self::Latch { .. }
+            | Self::Quarantine { .. }
             | Self::Delete { .. } => true,
             Self::Read { .. } | Self::SeekTime { .. } | Self::Verify { .. } | Self::Inspect { .. } => false,
         }
     }
 }
 
-/// The answer to a [`Request`].
+/// The reply to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// The copy exists durably and is empty.
+    /// The replica exists durably and is empty.
     Created,
-    /// Everything below `end` is durable on this copy.
+    /// Everything below `end` is durable on this replica.
     Appended {
-        /// Exclusive.
+        /// The exclusive end offset.
         end: Offset,
     },
-    /// Whole batches in order, at least one; the first holds the offset asked for.
+    /// One or more complete batches, in order. The first contains the requested offset.
     Read(Vec<Batch>),
-    /// First offset appended at or after the time; the copy's end when there is none yet.
-    Sought(Offset),
+    /// The first offset appended at or after the requested time, or the replica's end if there is none.
+    OffsetForTime(Offset),
     /// The fence is durable; nothing below its epoch will be appended again.
     Fenced(Extent),
-    /// The copy is sealed durably.
+    /// The seal is durable.
     Sealed(Extent),
-    /// The copy is not being rebuilt, durably.
+    /// The `rebuilding` flag is durably cleared.
     Rebuilt(Extent),
-    /// The copy is out of service.
-    Latched,
-    /// What verification found.
+    /// The replica is out of service.
+    Quarantined,
     Verified(Report),
-    /// No copy is left.
+    /// The replica no longer exists.
     Deleted,
-    /// Where the copy stands.
     Inspected(Extent),
     /// The request was refused or failed.
     Failed(Error),
 }
 
-/// Where a copy stands.
+/// A replica's offsets, size and state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     /// Offset of its first record.
@@ -184,48 +157,46 @@ pub struct Extent {
     pub bytes: u64,
     /// Highest epoch it has durably accepted.
     pub epoch: Epoch,
-    /// When the last batch was appended, or when the copy was sealed, which is not earlier; `None` when the log of a
-    /// copy that is not sealed has not been looked at since the start.
+    /// The last append time or, once sealed, the seal time, which is no earlier. `None` if an unsealed
+    /// replica's log has not been opened since startup.
     pub last_append: Option<WallTime>,
-    /// It was made in the place of another, and may hold less than that one acknowledged.
+    /// The replica replaces another and may hold less than that one acknowledged.
     pub rebuilding: bool,
-    /// Its state.
     pub state: State,
 }
 
-/// What there is of a copy.
+/// A replica's lifecycle status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It is being made, and may come to nothing.
+    /// Creation is in progress and may still fail.
     Creating,
-    /// It is there. Of an unsealed copy that has not been opened since the start, the extent's end is only what
-    /// its `copy.meta` last recorded.
-    Here(Extent),
-    /// Its `copy.meta` could not be read yet; it is tried again.
-    Unread,
-    /// Its `copy.meta` is damaged or of a later format: it is left alone, and no request succeeds.
+    /// The replica exists. If it is unsealed and has not been opened since startup, the extent's end is only
+    /// the last checkpoint in `copy.meta`.
+    Present(Extent),
+    /// Reading `copy.meta` failed and will be retried.
+    MetaPending,
+    /// `copy.meta` is corrupt or of a newer format. The replica is left untouched and all requests fail.
     Unreadable,
-    /// It is being removed, or its removal began and failed; asking again goes on.
+    /// Deletion is in progress or has failed. Another `Delete` resumes it.
     Deleting,
 }
 
-/// What may be done with a copy.
+/// Which operations a replica accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Takes appends.
+    /// Accepts appends.
     Active,
-    /// Ended for good at its extent.
+    /// Permanently closed to appends.
     Sealed,
-    /// A write failed: takes no more appends until the next start or, after a full volume, the next fence.
-    /// What its extent covers is intact, can be
-    /// read, and may be sealed.
+    /// A write failed. Appends are rejected until the next startup or, after `ENOSPC`, the next fence. The
+    /// data within the extent is intact and can be read and sealed.
     Stopped(FailReason),
-    /// Out of service, durably: it is damaged, or was declared so. Its bytes are kept; what lies before the
-    /// damage can be read, but it is no answer to anybody and cannot be sealed.
-    Latched(FailReason),
+    /// Durably out of service, because it is corrupt or was declared so. Its data is kept and is readable up
+    /// to the corruption, but its replies do not count and it cannot be sealed.
+    Quarantined(FailReason),
 }
 
-/// Why a copy failed.
+/// Why a replica failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FailReason {
     /// The volume is full.
@@ -234,11 +205,11 @@ pub enum FailReason {
     Eio,
     /// The volume is read-only.
     Erofs,
-    /// Damaged bytes, or anything else.
+    /// Corruption or any other cause.
     Other,
 }
 
-/// What verification found.
+/// The result of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Records in intact frames before the first damage.
@@ -249,18 +220,17 @@ pub struct Report {
     pub damage: Option<Damage>,
 }
 
-/// Bytes that are not what was written.
+/// The location and kind of on-disk corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Byte position in the copy's log file.
+    /// Byte position in the replica's log file.
     pub position: u64,
-    /// What the frame there should begin with.
+    /// The base offset expected at that position.
     pub offset: Offset,
-    /// What is wrong.
     pub class: DamageClass,
-    /// Where a read found that the copy goes on behind it: the next offset from which it may be intact, or its end. `None`
-    /// where nobody looked.
-    pub resumes: Option<Offset>,
+    /// The first offset after the corruption that may be intact, or the replica's end. `None` if no read has
+    /// searched for it.
+    pub resume_at: Option<Offset>,
 }
 
 /// What is wrong with a frame.
@@ -273,69 +243,66 @@ pub enum DamageClass {
     /// An intact frame that is not the next one.
     Order,
     /// The file ends inside the frame, or before it.
-    Short,
-    /// An intact frame of a later format, which this build must not guess about.
+    Truncated,
+    /// An intact frame of a newer format that this build does not support.
     Unsupported,
     /// `copy.meta` is missing or damaged.
     Meta,
 }
 
-/// Why a request failed, and with it what state was left behind: only [`Error::Storage`] after an append or
-/// a seal leaves an unknown one (the bytes may be on disk), every other leaves the copy as it was.
+/// Why a request failed. After [`Error::Storage`] from an append or a seal, the outcome is unknown because
+/// the data may have reached the disk. All other errors leave the replica unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This node holds no copy of the segment.
-    #[error("no copy of this segment")]
+    #[error("no replica of this segment")]
     NoSuchSegment,
-    /// The copy exists already.
-    #[error("the copy exists")]
+    #[error("the replica already exists")]
     Exists,
-    /// The copy ended for good.
     #[error("sealed at {end}")]
     Sealed {
-        /// Exclusive.
+        /// The exclusive end offset.
         end: Offset,
     },
-    /// The sender acts under an outdated epoch.
+    /// The sender's epoch is stale.
     #[error("fenced by epoch {epoch}")]
     Fenced {
-        /// The epoch the copy has accepted.
+        /// The replica's current epoch.
         epoch: Epoch,
     },
-    /// The batch does not start at the copy's end.
-    #[error("out of sync: the copy ends at {end}")]
+    /// The batch does not start at the replica's end.
+    #[error("out of sync: the replica ends at {end}")]
     OutOfSync {
         /// Where an append must start.
         end: Offset,
     },
-    /// The offset lies below the copy's base.
-    #[error("below the copy's base {base}")]
+    /// The offset is below the replica's base.
+    #[error("below the replica's base offset {base}")]
     OutOfRange {
         /// First offset held.
         base: Offset,
     },
-    /// The offset lies at or past the copy's durable end.
-    #[error("past the copy's end {end}")]
+    /// The offset is at or past the replica's durable end.
+    #[error("past the replica's end offset {end}")]
     EndOfData {
-        /// Exclusive.
+        /// The exclusive end offset.
         end: Offset,
     },
-    /// The seal's end is not a batch boundary of this copy, or lies past its durable end.
-    #[error("cannot seal there: the copy ends at {end}")]
+    /// The seal offset is not a batch boundary of this replica, or is past its durable end.
+    #[error("cannot seal at that offset: the replica ends at {end}")]
     CannotSeal {
         /// Exclusive durable end.
         end: Offset,
     },
-    /// The bytes that hold the answer are damaged.
+    /// The requested data is corrupt.
     #[error("damaged at position {}: {:?}", .0.position, .0.class)]
     Damaged(Damage),
-    /// The copy is stopped or latched.
+    /// The replica is stopped or quarantined.
     #[error("out of service: {0:?}")]
-    Latched(FailReason),
-    /// A disk operation failed now.
+    Quarantined(FailReason),
+    /// A disk operation for this request failed.
     #[error("disk: {0}")]
     Storage(disk::Error),
-    /// The store is still starting, or too much is waiting.
+    /// The store is still starting, or the replica's queue is full.
     #[error("overloaded")]
     Overloaded,
 }
@@ -343,89 +310,50 @@ pub enum Error {
 /// What the driver must do for the store.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Run a job; hand its completion to `Store::complete`.
+    /// Run a job and pass its completion to `Store::complete`.
     Disk(Job),
-    /// Answer a request.
+    /// Deliver the reply to a request.
     Reply(RequestId, Reply),
-    /// The store has read what the directory holds and takes requests.
+    /// Startup is complete and the store accepts requests.
     Started {
-        /// Every copy it can vouch for.
-        copies: usize,
-        /// Names in the directory that no `copy.meta` explains; left alone.
+        /// Number of replicas found.
+        replicas: usize,
+        /// Directories without a matching `copy.meta`, which are left untouched.
         foreign: Vec<String>,
     },
     /// The directory could not be read.
     StartFailed(disk::Error),
-    /// Something an operator would ask about.
-    Notice(Notice),
+    /// Log an event for the operator.
+    LogEvent(LogEvent),
 }
 
-/// Changes of state an operator would ask about.
+/// State changes that should be logged for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum LogEvent {
     /// Recovery dropped a tail that was never acknowledged.
     TornTail {
-        /// Which copy.
         segment: SegmentId,
         /// Where the log ends now.
         position: u64,
         /// Bytes dropped.
         bytes: u64,
     },
-    /// A write failed: the copy takes no more appends until the next start or, after a full volume, the next fence.
-    Stopped {
-        /// Which copy.
-        segment: SegmentId,
-        /// Why.
-        reason: FailReason,
-        /// The cause, for people.
-        detail: String,
-    },
-    /// A copy could not be opened; the next request tries again.
-    OpenFailed {
-        /// Which copy.
-        segment: SegmentId,
-        /// Why.
-        reason: FailReason,
-        /// The cause, for people.
-        detail: String,
-    },
-    /// A copy went out of service.
-    Latched {
-        /// Which copy.
-        segment: SegmentId,
-        /// Why.
-        reason: FailReason,
-        /// The cause, for people.
-        detail: String,
-    },
-    /// A directory bears the name of a copy, but its `copy.meta` is damaged or of a later format, or cannot be
-    /// read: the copy is out of service and its bytes are left alone. Only in the last case is it read again.
-    MetaUnreadable {
-        /// Which copy.
-        segment: SegmentId,
-        /// What is wrong, for people.
-        detail: String,
-    },
-    /// A `copy.meta` that could not be read before has been read: the copy is back.
-    MetaRead {
-        /// Which copy.
-        segment: SegmentId,
-    },
-    /// A verification found a `copy.meta` damaged or gone, and it was written anew from memory. No record was affected.
-    MetaRewritten {
-        /// Which copy.
-        segment: SegmentId,
-    },
-    /// The start removed directories that creations or removals had left half-made. Nobody was ever told of the
-    /// copies they were for, or their removal was asked for.
-    HalfMadeRemoved {
-        /// How many.
-        directories: usize,
-    },
+    /// A write failed. The replica rejects appends until the next startup or, after `ENOSPC`, the next fence.
+    Stopped { segment: SegmentId, reason: FailReason, detail: String },
+    /// A replica could not be opened. The next request retries.
+    OpenFailed { segment: SegmentId, reason: FailReason, detail: String },
+    /// A replica was taken out of service.
+    Quarantined { segment: SegmentId, reason: FailReason, detail: String },
+    /// A replica's `copy.meta` is corrupt, is of a newer format, or could not be read. The replica is out of
+    /// service and its data is left untouched. Only a failed read is retried.
+    MetaUnreadable { segment: SegmentId, detail: String },
+    /// A retried `copy.meta` read succeeded, and the replica is back in service.
+    MetaRecovered { segment: SegmentId },
+    /// Verification found `copy.meta` corrupt or missing and rewrote it from memory. No record was affected.
+    MetaRewritten { segment: SegmentId },
+    /// Startup removed directories left by interrupted creations or deletions. Those replicas were either
+    /// never acknowledged or already being deleted.
+    LeftoversRemoved { directories: usize },
     /// An index file was not usable and is rebuilt from the log.
-    IndexRebuilt {
-        /// Which copy.
-        segment: SegmentId,
-    },
+    IndexRebuilt { segment: SegmentId },
 }

@@ -1,29 +1,29 @@
-//! What administrators ask about the cluster: its nodes and its ring.
+//! Field types and codecs for cluster administration requests.
 
 use bytes::{BufMut, BytesMut};
 use types::NodeId;
 use types::codec::{Error, Reader, Writer};
 
-/// What becomes of a node's place in the cluster.
+/// A change to a node's cluster membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeChange {
-    /// It gets nothing new, and what it has moves elsewhere.
+    /// Stop placing replicas on the node and move its existing ones elsewhere.
     Drain,
-    /// That is taken back.
+    /// Cancel a drain.
     Undrain,
-    /// It leaves for good, when nothing is on it.
+    /// Permanently remove a node that holds no replicas.
     Remove,
-    /// It leaves for good, whatever is on it: it is gone and does not come back.
+    /// Permanently remove a dead node, even if it holds replicas.
     ForceRemove,
 }
 
 impl NodeChange {
-    /// Every one, by number.
+    /// All variants, indexed by wire number.
     pub const ALL: [Self; 4] = [Self::Drain, Self::Undrain, Self::Remove, Self::ForceRemove];
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let number = usize::from(reader.u8()?);
-        Self::ALL.get(number).copied().ok_or(Error::Invalid("a change of a node"))
+        Self::ALL.get(number).copied().ok_or(Error::Invalid("a node change"))
     }
 
     pub(super) fn number(self) -> u8 {

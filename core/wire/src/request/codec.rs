@@ -1,18 +1,19 @@
-//! The payload of every request, from bytes and to bytes.
+//! Encoding and decoding of request payloads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Reader, Writer};
 
 use super::cluster::{node, opt_node, put_opt_node};
 use super::{
-    Acl, Commit, Depth, Fetch, MoveGroup, NodeChange, Produce, ProduceBatch, ProduceOnce, Request, StreamAck,
-    Subject, Subscribe, decode_strings, put_strings,
+    Acl, Commit, Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Request, ResetGroup,
+    StreamAck, Subject, Subscribe, decode_strings, put_strings,
 };
 use crate::frame::PREFIX_BYTES;
 use crate::{ApiKey, Malformed};
 
 impl Request {
-    /// Decodes one operation's payload, all of it. The lists of users and `mtls_auth` ignore theirs.
+    /// Decodes an operation's payload and rejects trailing bytes. `list_users`, `list_users_v2`,
+    /// `list_policies` and `mtls_auth` ignore their payload.
     pub fn decode(api_key: ApiKey, payload: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(payload);
         let r = &mut reader;
@@ -62,7 +63,7 @@ impl Request {
             ApiKey::MergeRanges => Self::MergeRanges { topic: r.opt_blob()?, a: r.u64()?, b: r.u64()? },
             ApiKey::ProduceBatch => Self::ProduceBatch(ProduceBatch::decode(r)?),
             ApiKey::FetchBatches => Self::FetchBatches(Fetch::decode(r)?),
-            ApiKey::FetchPacked => Self::FetchPacked(Fetch::decode(r)?),
+            ApiKey::FetchCompressed => Self::FetchCompressed(Fetch::decode(r)?),
             ApiKey::OpenStream => Self::OpenStream(Subscribe::decode(r)?),
             ApiKey::AckStream => Self::AckStream { stream: r.u32()?, cursor: r.opt_blob()?, count: r.u32()? },
             ApiKey::CloseStream => Self::CloseStream { stream: r.u32()? },
@@ -77,7 +78,7 @@ impl Request {
                 from_range: r.u64()?,
                 max: r.u32()?,
             },
-            ApiKey::MoveGroup => Self::MoveGroup(MoveGroup::decode(r)?),
+            ApiKey::ResetGroup => Self::ResetGroup(ResetGroup::decode(r)?),
             ApiKey::DeleteGroup => {
                 Self::DeleteGroup { topic: r.opt_blob()?, group: r.opt_blob()?, force: r.bool()? }
             }
@@ -102,8 +103,8 @@ impl Request {
             ApiKey::Explain => Self::Explain(Subject::decode(r)?),
             ApiKey::NewProducer => Self::NewProducer { topic: r.opt_blob()? },
             ApiKey::Routes => Self::Routes { topic: r.opt_blob()? },
-            ApiKey::ProduceOnce => Self::ProduceOnce(ProduceOnce::decode(r, false)?),
-            ApiKey::ProduceAfter => Self::ProduceOnce(ProduceOnce::decode(r, true)?),
+            ApiKey::ProduceIdempotent => Self::ProduceIdempotent(ProduceIdempotent::decode(r, false)?),
+            ApiKey::ProduceAfter => Self::ProduceIdempotent(ProduceIdempotent::decode(r, true)?),
         };
         reader.finish()?;
         Ok(request)
@@ -129,7 +130,9 @@ impl Request {
             }
             Self::Produce(produce) => produce.encode(out),
             Self::ProduceBatch(batch) => batch.encode(out),
-            Self::Fetch(fetch) | Self::FetchBatches(fetch) | Self::FetchPacked(fetch) => fetch.encode(out),
+            Self::Fetch(fetch) | Self::FetchBatches(fetch) | Self::FetchCompressed(fetch) => {
+                fetch.encode(out)
+            }
             Self::Commit(commit) => commit.encode(out),
             Self::Subscribe(subscribe) | Self::OpenStream(subscribe) => subscribe.encode(out),
             Self::AckStream { stream, cursor, count } => {
@@ -197,7 +200,7 @@ impl Request {
                 out.put_u64(*from_range);
                 out.put_u32(*max);
             }
-            Self::MoveGroup(moves) => moves.encode(out),
+            Self::ResetGroup(reset) => reset.encode(out),
             Self::DeleteGroup { topic, group, force } => {
                 put_strings(out, [topic, group]);
                 out.put_bool(*force);
@@ -238,7 +241,7 @@ impl Request {
                 out.put_u8(depth.number());
             }
             Self::Explain(subject) => subject.encode(out),
-            Self::ProduceOnce(once) => once.encode(out),
+            Self::ProduceIdempotent(produce) => produce.encode(out),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reading, by request or by push: where to start, how much, and what has been read.
+//! Consumer requests: fetch, commit, subscribe, acknowledge and position reset.
 
 use bytes::{BufMut, BytesMut};
 use types::codec::{Error, Reader, Writer};
@@ -7,84 +7,75 @@ use types::limits;
 use super::put_strings;
 use crate::Str;
 
-/// Where to read and how much.
+/// A request to read records from a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetch {
-    /// The topic.
     pub topic: Str,
-    /// Where to go on; see the operation for what wins over what.
+    /// Where to resume. Takes precedence over the group's committed positions, but not over a member's
+    /// assignment.
     pub cursor: Str,
-    /// Whose committed positions to start from.
+    /// The consumer group whose committed positions to start from.
     pub group: Str,
-    /// Whose share of the group to read.
+    /// The group member whose assignment to read.
     pub member: Str,
-    /// Records wanted; as sent, see [`max_effective`](Self::max_effective).
+    /// Requested record limit. See [`max_effective`](Self::max_effective).
     pub max: u32,
-    /// Milliseconds to wait when there is nothing; as sent, see [`wait_ms_effective`](Self::wait_ms_effective).
+    /// Requested long-poll timeout. See [`wait_ms_effective`](Self::wait_ms_effective).
     pub wait_ms: u32,
 }
 
-/// A group's positions.
+/// A request to commit a consumer group's positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// The topic.
     pub topic: Str,
-    /// The group.
     pub group: Str,
-    /// The positions; null changes nothing.
+    /// Positions to commit; null commits nothing.
     pub cursor: Str,
 }
 
-/// Where a group is to stand: where a cursor does, or where another group of the topic does.
+/// A request to reset a consumer group to a cursor, or to the positions of another group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MoveGroup {
-    /// The topic.
+pub struct ResetGroup {
     pub topic: Str,
-    /// The group.
     pub group: Str,
-    /// Issued for the topic and not to a member; null when `like` is not.
+    /// A cursor for the whole topic, not one issued to a member. Null if `source_group` is set.
     pub cursor: Str,
-    /// Another group of the topic; null when `cursor` is not.
-    pub like: Str,
-    /// Also while the group has members, who go on where it is put.
+    /// Another group on the topic to copy positions from. Null if `cursor` is set.
+    pub source_group: Str,
+    /// Reset even if the group has active members. They resume from the new positions.
     pub force: bool,
-    /// Nothing is changed, and what would be is told.
+    /// Report the outcome without changing anything.
     pub dry_run: bool,
 }
 
-/// A push stream to open.
+/// A request to open a push stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscribe {
-    /// The topic.
     pub topic: Str,
-    /// The group.
     pub group: Str,
-    /// Whose share of the group to read.
+    /// The group member whose assignment to read.
     pub member: Str,
-    /// Records that may be on their way unacknowledged; as sent, see
-    /// [`window_effective`](Self::window_effective).
+    /// Requested limit on unacknowledged records. See [`window_effective`](Self::window_effective).
     pub window: u32,
-    /// Records in one push; as sent, see [`max_effective`](Self::max_effective).
+    /// Requested record limit per push. See [`max_effective`](Self::max_effective).
     pub max: u32,
 }
 
-/// Credit and positions of a push stream.
+/// Commits positions and returns credit on a push stream. `topic`, `group` and `member` repeat those of the
+/// subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamAck {
-    /// That of the subscription.
     pub topic: Str,
-    /// That of the subscription.
     pub group: Str,
-    /// That of the subscription.
     pub member: Str,
-    /// The positions; null commits nothing.
+    /// Positions to commit; null commits nothing.
     pub cursor: Str,
-    /// Credit returned.
+    /// Credit returned, in records.
     pub count: u32,
 }
 
 impl Fetch {
-    /// Most records to answer with.
+    /// The record limit, after applying the default (for 0) and the cap.
     #[must_use]
     pub fn max_effective(&self) -> u32 {
         match self.max {
@@ -93,7 +84,7 @@ impl Fetch {
         }
     }
 
-    /// Longest wait, milliseconds; 0 answers at once.
+    /// The long-poll timeout in milliseconds, after applying the cap. 0 means no wait.
     #[must_use]
     pub fn wait_ms_effective(&self) -> u32 {
         self.wait_ms.min(limits::FETCH_WAIT_MS_MAX)
@@ -128,7 +119,7 @@ impl Commit {
 }
 
 impl Subscribe {
-    /// Records that may be on their way unacknowledged.
+    /// The limit on unacknowledged records, after applying the default (for 0) and the cap.
     #[must_use]
     pub fn window_effective(&self) -> u32 {
         match self.window {
@@ -137,7 +128,7 @@ impl Subscribe {
         }
     }
 
-    /// Most records of one push.
+    /// The record limit per push, after applying the default (for 0) and the cap.
     #[must_use]
     pub fn max_effective(&self) -> u32 {
         match self.max {
@@ -180,20 +171,20 @@ impl StreamAck {
     }
 }
 
-impl MoveGroup {
+impl ResetGroup {
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
             topic: reader.opt_blob()?,
             group: reader.opt_blob()?,
             cursor: reader.opt_blob()?,
-            like: reader.opt_blob()?,
+            source_group: reader.opt_blob()?,
             force: reader.bool()?,
             dry_run: reader.bool()?,
         })
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_strings(out, [&self.topic, &self.group, &self.cursor, &self.like]);
+        put_strings(out, [&self.topic, &self.group, &self.cursor, &self.source_group]);
         out.put_bool(self.force);
         out.put_bool(self.dry_run);
     }

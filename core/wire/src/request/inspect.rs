@@ -1,4 +1,4 @@
-//! What administrators ask when something does not move: about the copies of segments, and why.
+//! Field types for the diagnostic requests `list_segments` and `explain`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::NodeId;
@@ -7,20 +7,20 @@ use types::codec::{Error, Reader, Writer};
 use super::node;
 use crate::{Malformed, Str};
 
-/// How closely the copies of segments are looked at.
+/// How thoroughly `list_segments` inspects replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Depth {
-    /// Only what the tables say.
-    Tables,
-    /// Each node that has a copy is asked where it stands.
-    Copies,
-    /// Each is asked to read its copy through.
+    /// Report only what the metadata records.
+    Metadata,
+    /// Query each replica's node for its status.
+    Replicas,
+    /// Have each node read and verify its whole replica.
     Verify,
 }
 
 impl Depth {
-    /// Every one, by number.
-    pub const ALL: [Self; 3] = [Self::Tables, Self::Copies, Self::Verify];
+    /// All variants, indexed by wire number.
+    pub const ALL: [Self; 3] = [Self::Metadata, Self::Replicas, Self::Verify];
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let number = usize::from(reader.u8()?);
@@ -29,39 +29,26 @@ impl Depth {
 
     pub(super) fn number(self) -> u8 {
         match self {
-            Self::Tables => 0,
-            Self::Copies => 1,
+            Self::Metadata => 0,
+            Self::Replicas => 1,
             Self::Verify => 2,
         }
     }
 }
 
-/// What is to be explained.
+/// The target of an `explain` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// Why a range does or does not take records.
-    Range {
-        /// The topic.
-        topic: Str,
-        /// Number of the range.
-        range: u64,
-    },
-    /// How a node is.
-    Node {
-        /// Which one.
-        node: NodeId,
-    },
-    /// Why a group does or does not get on.
-    Group {
-        /// The topic.
-        topic: Str,
-        /// The group.
-        group: Str,
-    },
+    /// Whether a range accepts writes, and if not, why.
+    Range { topic: Str, range: u64 },
+    /// A node's health.
+    Node { node: NodeId },
+    /// Whether a consumer group is making progress, and if not, why.
+    Group { topic: Str, group: Str },
 }
 
 impl Subject {
-    /// For a place that is no frame.
+    /// Encodes the subject without a frame, for forwarding to another node.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -69,7 +56,7 @@ impl Subject {
         out.freeze()
     }
 
-    /// The other way, all of it.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes) and rejects trailing bytes.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let subject = Self::decode(&mut reader)?;
@@ -82,7 +69,7 @@ impl Subject {
             0 => Ok(Self::Range { topic: r.opt_blob()?, range: r.u64()? }),
             1 => Ok(Self::Node { node: node(r)? }),
             2 => Ok(Self::Group { topic: r.opt_blob()?, group: r.opt_blob()? }),
-            _ => Err(Error::Invalid("something to explain")),
+            _ => Err(Error::Invalid("an explain subject")),
         }
     }
 

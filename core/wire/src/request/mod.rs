@@ -1,12 +1,12 @@
-//! What clients ask, one variant for each operation.
+//! Client requests, with one variant per operation.
 //!
 //! ```text
 //! request body = api_key:u16 correlation_id:u32 payload
 //! ```
 //!
-//! Decoding has two steps because the broker checks between them: the envelope says which operation it is
-//! and whom to answer even when the payload turns out to be garbage. Does not judge values: a null topic or
-//! an impossible name decodes, and is then simply a topic that does not exist.
+//! Decoding has two steps, and the broker runs its checks between them. The envelope yields the operation and
+//! correlation id even if the payload is malformed. Values are not validated here: a null or invalid topic
+//! name decodes, and is later treated as a topic that does not exist.
 
 mod cluster;
 mod codec;
@@ -20,29 +20,29 @@ use types::{NodeId, limits};
 
 pub use cluster::NodeChange;
 pub(crate) use cluster::{node, opt_node, put_opt_node};
-pub use consume::{Commit, Fetch, MoveGroup, StreamAck, Subscribe};
+pub use consume::{Commit, Fetch, ResetGroup, StreamAck, Subscribe};
 pub use inspect::{Depth, Subject};
-pub use produce::{Produce, ProduceBatch, ProduceOnce, checksum};
+pub use produce::{Produce, ProduceBatch, ProduceIdempotent, checksum};
 
 use crate::{ApiKey, Str};
 
-/// Bytes in front of every payload.
+/// Size of the envelope that precedes every payload.
 pub const ENVELOPE_BYTES: usize = 6;
 
-/// Most permissions in one list; there are three to name.
+/// Maximum length of a permission list. Only three distinct permissions exist.
 const PERMISSIONS_MAX: usize = 256;
 
-/// What stands in front of every payload.
+/// The request header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Number of the operation; not necessarily one there is, see [`ApiKey::from_number`].
+    /// The operation number, which may be unknown. See [`ApiKey::from_number`].
     pub api_key: u16,
-    /// Chosen by the client and echoed; any value.
+    /// An arbitrary value chosen by the client and echoed in the response.
     pub correlation_id: u32,
 }
 
 impl Envelope {
-    /// Takes the envelope off a frame's body and leaves the payload; `None` when the body is too short.
+    /// Splits a frame body into envelope and payload. Returns `None` if the body is too short.
     #[must_use]
     pub fn split(mut body: Bytes) -> Option<(Self, Bytes)> {
         if body.len() < ENVELOPE_BYTES {
@@ -53,61 +53,42 @@ impl Envelope {
     }
 }
 
-/// A request. Byte strings are as they came: [`Str`] where null is possible, unchecked bytes inside.
+/// A decoded request. Byte strings are unvalidated, and nullable ones are [`Str`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Password authentication.
-    Auth {
-        /// Null is refused like a wrong one.
-        username: Str,
-        /// Null is refused like a wrong one.
-        password: Str,
-    },
-    /// Makes a topic.
+    /// Password authentication. A null username or password counts as invalid credentials.
+    Auth { username: Str, password: Str },
+    /// Creates a topic.
     CreateTopic {
-        /// Its name.
         topic: Str,
-        /// Width of its keyspace; 0 asks for the default.
+        /// Keyspace width in bits; 0 selects the default.
         keyspace_bits: u8,
     },
     /// Appends records.
     Produce(Produce),
     /// Reads records.
     Fetch(Fetch),
-    /// Stores a group's positions.
+    /// Commits a consumer group's positions.
     Commit(Commit),
     /// Opens a push stream.
     Subscribe(Subscribe),
     /// Commits and returns credit on a push stream.
     StreamAck(StreamAck),
-    /// Takes a member out of its group.
-    LeaveGroup {
-        /// The topic.
-        topic: Str,
-        /// The group.
-        group: Str,
-        /// The member.
-        member: Str,
-    },
-    /// Makes a user.
+    /// Removes a member from its consumer group.
+    LeaveGroup { topic: Str, group: Str, member: Str },
+    /// Creates a user.
     CreateUser {
-        /// The name.
         username: Str,
-        /// In clear.
+        /// Plaintext.
         password: Str,
-        /// What it may do.
         permissions: Vec<Str>,
     },
     /// Removes a user.
-    DeleteUser {
-        /// The name.
-        username: Str,
-    },
+    DeleteUser { username: Str },
     /// Sets a user's password.
     ChangePassword {
-        /// The name.
         username: Str,
-        /// In clear.
+        /// Plaintext.
         new_password: Str,
     },
     /// Lists users.
@@ -115,273 +96,222 @@ pub enum Request {
     /// Authentication by the connection's client certificate.
     MtlsAuth,
     /// Authentication by token.
-    TokenAuth {
-        /// The token.
-        jwt: Str,
-    },
-    /// Gives a right.
+    TokenAuth { jwt: Str },
+    /// Grants an ACL entry.
     GrantAcl(Acl),
-    /// Takes a right away.
+    /// Revokes an ACL entry.
     RevokeAcl(Acl),
-    /// Lists a user's rights.
-    ListAcls {
-        /// The user.
-        username: Str,
-    },
-    /// Says what the client is and asks what the broker is.
+    /// Lists a user's ACL entries.
+    ListAcls { username: Str },
+    /// Exchanges versions, feature bits and broker limits.
     Hello {
         /// Name and version, for logs.
         client: Str,
-        /// What it understands, see [`crate::features`]; unknown bits are ignored.
+        /// The client's [`crate::features`] bits. Unknown bits are ignored.
         features: u64,
     },
-    /// Gives a user its role in the console.
+    /// Sets a user's operator role.
     SetRole {
-        /// The user.
         username: Str,
-        /// The role; null takes it away.
+        /// Null clears the role.
         role: Str,
     },
     /// Lists users with their roles.
     ListUsersV2,
-    /// Defines a storage policy, or puts another in its place.
+    /// Creates or replaces a storage policy.
     DefinePolicy {
-        /// Its name.
         name: Str,
-        /// What it says, as JSON text. Not judged here.
+        /// The policy as JSON text, not validated here.
         json: Bytes,
     },
     /// Removes a storage policy.
     DeletePolicy {
-        /// Its name.
         name: Str,
-        /// Although topics point at it.
+        /// Delete the policy even if topics are bound to it.
         force: bool,
     },
-    /// Points a topic at a storage policy.
+    /// Binds a topic to a storage policy.
     BindTopicPolicy {
-        /// The topic.
         topic: Str,
-        /// The policy; null is none.
+        /// The policy name; null unbinds the topic.
         name: Str,
     },
-    /// What holds for a topic, and where it comes from.
-    GetPolicy {
-        /// The topic.
-        topic: Str,
-    },
+    /// Returns a topic's effective settings and the source of each.
+    GetPolicy { topic: Str },
     /// Lists storage policies.
     ListPolicies,
-    /// Lists topics in order of their names.
+    /// Lists topics, sorted by name.
     ListTopics {
-        /// Only names that begin with it; null for all.
+        /// Name prefix filter; null matches all.
         prefix: Str,
-        /// Only names after it, so that a list goes on; null for all.
+        /// Start after this name; null for the first page.
         after: Str,
-        /// Topics wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Describes a topic and its ranges in order of their numbers.
+    /// Describes a topic and its ranges, sorted by range number.
     DescribeTopic {
-        /// The topic.
         topic: Str,
-        /// First range number wanted, inclusive: 0, then one more than the last that came.
+        /// First range number, inclusive: 0 for the first page, then the last one returned plus 1.
         from_range: u64,
-        /// Ranges wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Ends a topic for writers.
-    SealTopic {
-        /// The topic.
-        topic: Str,
-    },
+    /// Makes a topic permanently read-only.
+    SealTopic { topic: Str },
     /// Removes a topic and all its records.
-    DeleteTopic {
-        /// The topic.
-        topic: Str,
-    },
-    /// Replaces a range by its two halves.
-    SplitRange {
-        /// The topic.
-        topic: Str,
-        /// Number of the range.
-        range: u64,
-    },
-    /// Replaces two buddies by one range.
-    MergeRanges {
-        /// The topic.
-        topic: Str,
-        /// Number of one.
-        a: u64,
-        /// Number of the other.
-        b: u64,
-    },
+    DeleteTopic { topic: Str },
+    /// Splits a range into two halves.
+    SplitRange { topic: Str, range: u64 },
+    /// Merges the buddy ranges numbered `a` and `b` into one.
+    MergeRanges { topic: Str, a: u64, b: u64 },
     /// Appends records that carry their own checksum.
     ProduceBatch(ProduceBatch),
-    /// Reads records with the checksum of each run of them; fields as in [`Request::Fetch`].
+    /// Reads records as checksummed, uncompressed batches.
     FetchBatches(Fetch),
-    /// The same for whoever unpacks: batches come as they are stored.
-    FetchPacked(Fetch),
-    /// Opens a push stream that shares its connection, and is named by this request's correlation id.
+    /// Reads batches as stored, for clients that can decompress them.
+    FetchCompressed(Fetch),
+    /// Opens a multiplexed push stream. The request's correlation id becomes the stream id.
     OpenStream(Subscribe),
-    /// Commits and returns credit on such a stream.
+    /// Commits and returns credit on a multiplexed stream.
     AckStream {
-        /// Which one.
+        /// Correlation id of the request that opened the stream.
         stream: u32,
-        /// The positions; null commits nothing.
+        /// Positions to commit; null commits nothing.
         cursor: Str,
-        /// Credit returned, records.
+        /// Credit returned, in records.
         count: u32,
     },
-    /// Ends such a stream.
+    /// Closes a multiplexed stream.
     CloseStream {
-        /// Which one.
+        /// Correlation id of the request that opened the stream.
         stream: u32,
     },
-    /// Asks for the cursor of a point in time.
+    /// Returns the cursor for a timestamp.
     SeekTime {
-        /// The topic.
         topic: Str,
-        /// Append time, milliseconds since 1970: 0 is the beginning, `u64::MAX` the end.
+        /// Append time in Unix milliseconds. 0 seeks to the earliest position and `u64::MAX` to the latest.
         at_ms: u64,
     },
-    /// Lists a topic's groups in order of their names.
+    /// Lists a topic's consumer groups, sorted by name.
     ListGroups {
-        /// The topic.
         topic: Str,
-        /// Only names after it; null for all.
+        /// Start after this name; null for the first page.
         after: Str,
-        /// Groups wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Describes a group of a topic: its members and how far it is behind.
-    DescribeGroup {
-        /// The topic.
-        topic: Str,
-        /// The group.
-        group: Str,
-    },
-    /// What a group of a topic has not read, range by range in their order.
+    /// Returns a consumer group's members and total lag.
+    DescribeGroup { topic: Str, group: Str },
+    /// Returns a consumer group's lag per range, sorted by range number.
     GroupLag {
-        /// The topic.
         topic: Str,
-        /// The group.
         group: Str,
-        /// Only ranges from this one on, inclusive.
+        /// First range number, inclusive.
         from_range: u64,
-        /// Ranges wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Puts a group of a topic somewhere else.
-    MoveGroup(MoveGroup),
-    /// Forgets a group of a topic and where it stands.
+    /// Resets a consumer group's committed positions.
+    ResetGroup(ResetGroup),
+    /// Deletes a consumer group and its committed positions.
     DeleteGroup {
-        /// The topic.
         topic: Str,
-        /// The group.
         group: Str,
-        /// Also while it has members.
+        /// Delete the group even if it has active members.
         force: bool,
     },
-    /// Ends a user's lockouts.
+    /// Clears a user's login lockouts.
     UnlockUser {
-        /// The user; does not have to exist.
+        /// The user need not exist.
         username: Str,
-        /// Only of logins from there; null for all.
+        /// Clear only the lockout for this client address; null clears all.
         address: Str,
     },
-    /// Lists users with their roles, in order of their names.
+    /// Lists one page of users with their roles, sorted by name.
     ListUsersPage {
-        /// Only names after it; null for all.
+        /// Start after this name; null for the first page.
         after: Str,
-        /// Users wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// How the cluster is, and its nodes in the order of their ids.
+    /// Returns the cluster's status and one page of nodes, sorted by id.
     ClusterStatus {
-        /// Only nodes after it; null for all.
+        /// Start after this node; null for the first page.
         after: Option<NodeId>,
-        /// Nodes wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Changes how far a node belongs to the cluster.
+    /// Drains, undrains or removes a node.
     ChangeNode {
-        /// Which node.
         node: NodeId,
-        /// What becomes of it.
         change: NodeChange,
-        /// Only say what would come of it.
+        /// Report the outcome without applying the change.
         dry_run: bool,
     },
-    /// Lists the vnodes of the ring in the order of their tokens.
+    /// Lists the ring's vnodes, sorted by token.
     DescribeRing {
-        /// First token wanted, inclusive: 0, then one more than the last that came.
+        /// First token, inclusive: 0 for the first page, then the last one returned plus 1.
         from_token: u32,
-        /// Vnodes wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
     },
-    /// Gives the ring another number of vnodes.
+    /// Changes the number of vnodes.
     Reshard {
-        /// How many.
+        /// Target vnode count.
         to: u32,
-        /// Only say what it takes.
+        /// Return the plan without executing it.
         dry_run: bool,
     },
-    /// Brings the members of vnodes to where they would be placed now.
+    /// Moves the Raft replicas of vnodes to their preferred nodes.
     Rebalance {
-        /// Only say what it takes.
+        /// Return the plan without executing it.
         dry_run: bool,
     },
-    /// Lists the switches of the cluster.
+    /// Lists the cluster's feature flags.
     ListFlags,
-    /// Puts a switch of the cluster on, for good.
+    /// Enables a feature flag permanently.
     EnableFlag {
-        /// Its name.
         flag: Str,
-        /// Only say whether it would be.
+        /// Only check whether the flag can be enabled.
         dry_run: bool,
     },
-    /// Lists a topic's segments in the order of their ranges and numbers, with their copies.
+    /// Lists a topic's segments and their replicas, sorted by range and segment number.
     ListSegments {
-        /// The topic.
         topic: Str,
-        /// First range number wanted, inclusive.
+        /// First range number, inclusive.
         from_range: u64,
-        /// First segment number wanted of that range, inclusive.
+        /// First segment number within `from_range`, inclusive.
         from_segment: u64,
-        /// Segments wanted; as sent, see [`list_max_effective`].
+        /// Requested page size. See [`list_max_effective`].
         max: u32,
-        /// How closely their copies are looked at.
+        /// How thoroughly to inspect the replicas.
         depth: Depth,
     },
-    /// Asks why something does or does not move.
+    /// Diagnoses a range, node or consumer group.
     Explain(Subject),
-    /// Asks for a producer's name and the time, to stamp requests with.
+    /// Returns a new producer id and the broker's time, for use in idempotent produce requests.
     NewProducer {
-        /// The topic it is going to produce to.
+        /// The topic the producer will write to.
         topic: Str,
     },
-    /// Appends records, unless a request with the same stamp has appended them.
-    ProduceOnce(ProduceOnce),
-    /// Asks which brokers take the records of a topic, to send them there.
-    Routes {
-        /// The topic.
-        topic: Str,
-    },
+    /// Appends records unless a request with the same producer sequence already did.
+    ProduceIdempotent(ProduceIdempotent),
+    /// Returns a topic's primary brokers, so that the client can produce to them directly.
+    Routes { topic: Str },
 }
 
-/// A right of a user on the topics a pattern names.
+/// An ACL entry: allows a user one operation on the topics that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acl {
-    /// The user.
     pub username: Str,
-    /// The right.
+    /// `produce` or `consume`.
     pub operation: Str,
-    /// The topics.
+    /// The topic pattern.
     pub pattern: Str,
 }
 
-/// Items to answer a list operation with.
+/// The page size for a list operation: the default if `max` is 0, otherwise `max` capped at the limit.
 #[must_use]
 pub fn list_max_effective(max: u32) -> u32 {
     match max {
@@ -397,7 +327,6 @@ impl Acl {
 }
 
 impl Request {
-    /// Which operation it is.
     #[must_use]
     pub fn api_key(&self) -> ApiKey {
         match self {
@@ -434,7 +363,7 @@ impl Request {
             Self::MergeRanges { .. } => ApiKey::MergeRanges,
             Self::ProduceBatch(_) => ApiKey::ProduceBatch,
             Self::FetchBatches(_) => ApiKey::FetchBatches,
-            Self::FetchPacked(_) => ApiKey::FetchPacked,
+            Self::FetchCompressed(_) => ApiKey::FetchCompressed,
             Self::OpenStream(_) => ApiKey::OpenStream,
             Self::AckStream { .. } => ApiKey::AckStream,
             Self::CloseStream { .. } => ApiKey::CloseStream,
@@ -442,7 +371,7 @@ impl Request {
             Self::ListGroups { .. } => ApiKey::ListGroups,
             Self::DescribeGroup { .. } => ApiKey::DescribeGroup,
             Self::GroupLag { .. } => ApiKey::GroupLag,
-            Self::MoveGroup(_) => ApiKey::MoveGroup,
+            Self::ResetGroup(_) => ApiKey::ResetGroup,
             Self::DeleteGroup { .. } => ApiKey::DeleteGroup,
             Self::UnlockUser { .. } => ApiKey::UnlockUser,
             Self::ListUsersPage { .. } => ApiKey::ListUsersPage,
@@ -457,8 +386,8 @@ impl Request {
             Self::Explain(_) => ApiKey::Explain,
             Self::NewProducer { .. } => ApiKey::NewProducer,
             Self::Routes { .. } => ApiKey::Routes,
-            Self::ProduceOnce(once) if once.stamp.after.is_some() => ApiKey::ProduceAfter,
-            Self::ProduceOnce(_) => ApiKey::ProduceOnce,
+            Self::ProduceIdempotent(produce) if produce.sequence.after.is_some() => ApiKey::ProduceAfter,
+            Self::ProduceIdempotent(_) => ApiKey::ProduceIdempotent,
         }
     }
 }
@@ -469,10 +398,11 @@ fn put_strings<'a>(out: &mut BytesMut, strings: impl IntoIterator<Item = &'a Str
     }
 }
 
-/// `list<str>` of a user's permissions.
+/// Decodes a user's permissions, encoded as `list<str>`.
 pub(crate) fn decode_strings(reader: &mut Reader) -> Result<Vec<Str>, Error> {
     let count = reader.count(1)?;
-    // A counted byte becomes an item 32 times its size, so the count alone does not bound memory.
+    // A 1-byte null decodes to a 32-byte item, so checking the count against the input is too loose a memory
+    // bound.
     if count > PERMISSIONS_MAX {
         return Err(Error::Invalid("a count"));
     }

@@ -1,57 +1,54 @@
-//! Records on their way in: one slice, walked once and stored as it is.
+//! Produce requests. Their records stay in one slice that is validated once and stored verbatim.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
-use types::record::{Record, Walk};
-use types::{ProducerEpoch, ProducerId, Stamp, WallTime, limits};
+use types::record::{Record, RecordScanner};
+use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
 
 use crate::Str;
 
-/// Records for a topic, as one slice that is stored as it is.
+/// A request to append records to a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Produce {
-    /// The topic.
     pub topic: Str,
     /// Well-formed records in wire encoding, back to back.
     pub records: Bytes,
-    /// How many there are.
+    /// Number of records.
     pub count: u32,
 }
 
-/// Records for a topic with the checksum their sender took, so that damage on the way is seen before
-/// anything is stored. The checksum is not judged here: whoever takes it to store it compares.
+/// A produce request with a client-computed checksum, so that corruption in transit is detected before
+/// anything is stored. The decoder does not verify the checksum; the caller must.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProduceBatch {
-    /// The topic.
     pub topic: Str,
-    /// How the records are packed, by [`types::Compression::id`]. 0 is plain; `records` is then well-formed and
-    /// holds `count` records. Under any other value both are as they came, unchecked.
+    /// The compression codec, as a [`types::Compression::id`]. If 0 (uncompressed), `records` holds `count`
+    /// well-formed records. Otherwise neither field has been validated.
     pub flags: u8,
-    /// What the sender says [`checksum`] gives for `records`.
+    /// The client's [`checksum`] of `records`.
     pub crc: u32,
-    /// The records.
     pub records: Bytes,
-    /// How many there are.
+    /// Number of records.
     pub count: u32,
 }
 
-/// Records for a topic that are stored once, however often the request is sent. Like the checksum, the stamp is judged
-/// by whoever stores.
+/// A produce request whose records are stored once however often it is retried. The broker does the
+/// deduplication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProduceOnce {
-    /// Who sends it, and which of its requests it is; possible for so many records.
-    pub stamp: Stamp,
-    /// The rest, `flags` included, as there.
+pub struct ProduceIdempotent {
+    /// Identifies the producer and the request. The decoder checks that it is valid for the batch's record
+    /// count.
+    pub sequence: ProducerSequence,
     pub batch: ProduceBatch,
 }
 
 impl Produce {
-    /// The request for `records`. Panics above `u32::MAX` of them, which no frame holds.
+    /// Encodes `records` into a request. Panics on more than `u32::MAX` records, which no frame can hold.
     #[must_use]
-    pub fn of(topic: &[u8], records: &[Record]) -> Self {
+    pub fn new(topic: &[u8], records: &[Record]) -> Self {
         let mut bytes = BytesMut::with_capacity(records.iter().map(Record::encoded_len).sum());
         records.iter().for_each(|record| record.encode(&mut bytes));
-        let count = u32::try_from(records.len()).expect("a frame holds fewer records than 2^32");
+        let count = u32::try_from(records.len()).expect("a frame holds fewer than 2^32 records");
         Self { topic: Some(Bytes::copy_from_slice(topic)), records: bytes.freeze(), count }
     }
 
@@ -69,9 +66,9 @@ impl Produce {
 }
 
 impl ProduceBatch {
-    /// The request for the records of `produce`, with their checksum.
+    /// Wraps the records of `produce` and computes their checksum.
     #[must_use]
-    pub fn of(produce: Produce) -> Self {
+    pub fn from_produce(produce: Produce) -> Self {
         let Produce { topic, records, count } = produce;
         let crc = checksum(&records);
         Self { topic, flags: 0, crc, records, count }
@@ -97,33 +94,33 @@ impl ProduceBatch {
     }
 }
 
-impl ProduceOnce {
-    pub(super) fn decode(reader: &mut Reader, follows: bool) -> Result<Self, Error> {
-        let stamp = Stamp {
-            after: follows.then(|| reader.u32()).transpose()?,
+impl ProduceIdempotent {
+    pub(super) fn decode(reader: &mut Reader, has_predecessor: bool) -> Result<Self, Error> {
+        let sequence = ProducerSequence {
+            after: has_predecessor.then(|| reader.u32()).transpose()?,
             producer: ProducerId(reader.u64()?),
             epoch: ProducerEpoch(reader.u32()?),
             first: reader.u32()?,
-            settled: reader.u32()?,
-            born: WallTime(reader.u64()?),
+            resolved_below: reader.u32()?,
+            first_sent_at: WallTime(reader.u64()?),
         };
         let batch = ProduceBatch::decode(reader)?;
-        if !stamp.fits(batch.count) {
-            return Err(Error::Invalid("a stamp"));
+        if !sequence.is_valid_for(batch.count) {
+            return Err(Error::Invalid("a producer sequence"));
         }
-        Ok(Self { stamp, batch })
+        Ok(Self { sequence, batch })
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let Stamp { producer, epoch, first, settled, born, after } = self.stamp;
+        let ProducerSequence { producer, epoch, first, resolved_below, first_sent_at, after } = self.sequence;
         if let Some(after) = after {
             out.put_u32(after);
         }
         out.put_u64(producer.0);
         out.put_u32(epoch.0);
         out.put_u32(first);
-        out.put_u32(settled);
-        out.put_u64(born.0);
+        out.put_u32(resolved_below);
+        out.put_u64(first_sent_at.0);
         self.batch.encode(out);
     }
 }
@@ -134,17 +131,17 @@ pub fn checksum(records: &[u8]) -> u32 {
     crc32fast::hash(records)
 }
 
-/// A count and so many whole records, up to the end of the input.
+/// Decodes a count followed by exactly that many records, which must fill the rest of the input.
 fn decode_records(reader: &mut Reader) -> Result<(Bytes, u32), Error> {
     let count = reader.count(limits::RECORD_BYTES_MIN)?;
     let records = reader.take(reader.remaining())?;
-    let mut walked = 0;
-    for span in Walk::new(&records) {
+    let mut actual_count = 0;
+    for span in RecordScanner::new(&records) {
         span?;
-        walked += 1;
+        actual_count += 1;
     }
-    if walked != count {
+    if actual_count != count {
         return Err(Error::Invalid("the number of records"));
     }
-    Ok((records, u32::try_from(count).expect("it was read from 32 bits")))
+    Ok((records, u32::try_from(count).expect("count was decoded from a u32")))
 }

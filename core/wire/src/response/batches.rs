@@ -1,4 +1,4 @@
-//! Records on their way out in runs, each with its append time and checksum.
+//! Fetch responses made of batches, each with its append time and checksum.
 //!
 //! ```text
 //! payload = list<batch> next_cursor:str [lost:u64]
@@ -7,104 +7,112 @@
 
 use bytes::{BufMut, Bytes};
 use types::codec::{Error, Reader, Writer};
-use types::record::{Record, Walk};
+use types::record::{Record, RecordScanner};
 use types::{Compression, limits};
 
-use super::envelope;
+use super::put_envelope;
 use crate::request::checksum;
-use crate::{Gather, Malformed};
+use crate::{Malformed, VectoredBuf};
 
-/// Bytes of a batch in front of its records.
-const BATCH_HEAD_BYTES: usize = 8 + 4 + 4 + 4;
+/// Size of a batch header, excluding the optional flags byte.
+const BATCH_HEADER_BYTES: usize = 8 + 4 + 4 + 4;
 
-/// Whether batches say how they are packed; the operation decides.
+/// Whether each batch starts with a compression flags byte. The API key determines this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     Plain,
-    Packed,
+    Compressed,
 }
 
-/// Records read, in order, and where to go on.
+/// A page of fetched batches and the cursor to resume from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchPage {
-    /// In order of each range; none is empty.
+    /// Non-empty batches, in offset order within each range.
     pub batches: Vec<Batch>,
-    /// Where to go on; never null.
+    /// Where to resume; never null.
     pub next_cursor: Bytes,
-    /// See [`Page::lost`](super::Page::lost). Sent only beside batches that may be packed, and only when it is not 0.
+    /// See [`Page::lost`](super::Page::lost). Encoded only in the compressed layout, and only if nonzero.
     pub lost: u64,
 }
 
-/// Some neighbouring records of one append.
+/// Consecutive records from one append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// When the broker took them, milliseconds since 1970; never decreases within a range.
+    /// When the broker accepted the records, in Unix milliseconds. Never decreases within a range.
     pub append_time: u64,
-    /// How many there are, at least 1.
+    /// Number of records, at least 1.
     pub count: u32,
-    /// What the broker says [`checksum`] gives for `records`; see [`is_intact`](Self::is_intact).
+    /// The broker's [`checksum`] of `records`. See [`has_valid_checksum`](Self::has_valid_checksum).
     pub crc: u32,
-    /// Whole records in wire encoding, back to back; or those packed, which decoding does not look into.
+    /// Concatenated wire-encoded records, possibly compressed. The decoder does not validate compressed data.
     pub records: Bytes,
-    /// How they are packed.
+    /// The codec that `records` is compressed with.
     pub compression: Compression,
 }
 
 impl BatchPage {
-    /// How many records there are.
+    /// Total number of records in all batches.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.batches.iter().map(|batch| u64::from(batch.count)).sum()
     }
 
     pub(super) fn decode(reader: &mut Reader, layout: Layout) -> Result<Self, Error> {
-        let count = reader.count(BATCH_HEAD_BYTES)?;
+        let count = reader.count(BATCH_HEADER_BYTES)?;
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
             batches.push(Batch::decode(reader, layout)?);
         }
         let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
         let mut lost = 0;
-        if layout == Layout::Packed && reader.remaining() > 0 {
-            lost = Some(reader.u64()?).filter(|lost| *lost > 0).ok_or(Error::Invalid("a loss of nothing"))?;
+        if layout == Layout::Compressed && reader.remaining() > 0 {
+            lost = Some(reader.u64()?)
+                .filter(|lost| *lost > 0)
+                .ok_or(Error::Invalid("a lost-record count of zero"))?;
         }
         Ok(Self { batches, next_cursor, lost })
     }
 
-    pub(super) fn encode(&self, correlation_id: u32, layout: Layout, out: &mut Gather) {
-        let head = BATCH_HEAD_BYTES + usize::from(layout == Layout::Packed);
-        let batches: usize = self.batches.iter().map(|batch| head + batch.records.len()).sum();
-        let tells = layout == Layout::Packed && self.lost > 0;
-        envelope(out, correlation_id, 4 + batches + 5 + self.next_cursor.len() + 8 * usize::from(tells));
+    pub(super) fn encode(&self, correlation_id: u32, layout: Layout, out: &mut VectoredBuf) {
+        let header_bytes = BATCH_HEADER_BYTES + usize::from(layout == Layout::Compressed);
+        let batches: usize = self.batches.iter().map(|batch| header_bytes + batch.records.len()).sum();
+        let reports_loss = layout == Layout::Compressed && self.lost > 0;
+        put_envelope(
+            out,
+            correlation_id,
+            4 + batches + 5 + self.next_cursor.len() + 8 * usize::from(reports_loss),
+        );
         out.fields().put_count(self.batches.len());
         for batch in &self.batches {
             let fields = out.fields();
             match layout {
-                Layout::Packed => fields.put_u8(batch.compression.id()),
-                Layout::Plain => assert!(batch.compression.is_none(), "records are unpacked for who cannot"),
+                Layout::Compressed => fields.put_u8(batch.compression.id()),
+                Layout::Plain => {
+                    assert!(batch.compression.is_none(), "the plain layout requires uncompressed batches")
+                }
             }
             fields.put_u64(batch.append_time);
             fields.put_u32(batch.count);
             fields.put_u32(batch.crc);
             fields.put_count(batch.records.len());
-            out.link(batch.records.clone());
+            out.push_shared(batch.records.clone());
         }
         out.fields().put_opt_blob(Some(&self.next_cursor));
-        if tells {
+        if reports_loss {
             out.fields().put_u64(self.lost);
         }
     }
 }
 
 impl Batch {
-    /// Whether the records are the ones the checksum was taken of. Decoding does not ask: it costs a pass
-    /// over the bytes, which the reader may rather make elsewhere.
+    /// Verifies the checksum. The decoder skips this pass over the data so that the caller can choose where
+    /// to run it.
     #[must_use]
-    pub fn is_intact(&self) -> bool {
+    pub fn has_valid_checksum(&self) -> bool {
         checksum(&self.records) == self.crc
     }
 
-    /// Decodes records that are not packed, sharing the batch's bytes.
+    /// Decodes the records of an uncompressed batch without copying them.
     pub fn decode_records(&self) -> Result<Vec<Record>, Malformed> {
         let mut records = Vec::with_capacity(self.records.len() / limits::RECORD_BYTES_MIN);
         let mut reader = Reader::new(self.records.clone());
@@ -117,12 +125,15 @@ impl Batch {
     fn decode(reader: &mut Reader, layout: Layout) -> Result<Self, Error> {
         let compression = match layout {
             Layout::Plain => Compression::None,
-            Layout::Packed => Compression::from_id(reader.u8()?).ok_or(Error::Invalid("a compression"))?,
+            Layout::Compressed => {
+                Compression::from_id(reader.u8()?).ok_or(Error::Invalid("a compression codec"))?
+            }
         };
         let (append_time, count, crc) = (reader.u64()?, reader.u32()?, reader.u32()?);
         let records = reader.blob()?;
-        let walked = || Walk::new(&records).try_fold(0_u32, |walked, span| span.map(|_| walked + 1));
-        if count == 0 || (compression.is_none() && walked()? != count) {
+        let scanned =
+            || RecordScanner::new(&records).try_fold(0_u32, |scanned, span| span.map(|_| scanned + 1));
+        if count == 0 || (compression.is_none() && scanned()? != count) {
             return Err(Error::Invalid("the number of records"));
         }
         Ok(Self { append_time, count, crc, records, compression })

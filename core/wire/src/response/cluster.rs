@@ -1,186 +1,186 @@
-//! The cluster as administrators are told of it: its nodes, its ring, and what a change would come to.
+//! Cluster administration responses: node status, the ring, and the results of changes to them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 use types::{NodeId, VnodeId};
 
-use super::standing::GroupState;
+use super::raft_status::RaftGroupStatus;
 use crate::Str;
 use crate::request::{node, opt_node, put_opt_node};
 
-/// Smallest node: an empty name and address, no other address, no attributes.
+/// Minimum encoded node: empty name and peer address, no client address, no attributes.
 const NODE_BYTES_MIN: usize = 16 + 5 + 5 + 1 + 1 + 8 + 1 + 1 + 4 + 4;
-/// Smallest attribute: an empty key and value.
+/// Minimum encoded attribute: empty key and value.
 const ATTRIBUTE_BYTES_MIN: usize = 4 + 4;
-/// Smallest vnode: no members, no leader, nobody who tells of its group.
+/// Minimum encoded vnode: no members, no leader, no Raft status.
 const VNODE_BYTES_MIN: usize = 8 + 4 + 8 + 4 + 1 + 4 + 1 + 8 + 4;
-/// Smallest step: a merge.
+/// Minimum encoded step: a merge.
 const STEP_BYTES_MIN: usize = 1 + 8 + 8;
 
-/// The cluster as the node that was asked knows it, and some of its nodes.
+/// The responding node's view of the cluster, with one page of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// The node that answers.
-    pub asked: NodeId,
-    /// Term of the cluster group as that node knows it; 0 when it has no replica of it.
+    /// The node that produced this response.
+    pub responder: NodeId,
+    /// Term of the cluster Raft group; 0 if the responder has no replica of it.
     pub term: u64,
-    /// Who leads the cluster group, as far as that node knows.
+    /// Leader of the cluster Raft group, if the responder knows one.
     pub leader: Option<NodeId>,
-    /// How the members of the cluster group stand.
-    pub group: GroupState,
-    /// Grows with every change of the ring.
+    /// Replication status of the cluster Raft group.
+    pub group: RaftGroupStatus,
+    /// Increases with every ring change.
     pub ring_version: u64,
-    /// Vnodes on the ring; 0 before there is one.
+    /// Number of vnodes; 0 before the ring is created.
     pub vnodes: u32,
-    /// The change of the ring under way.
+    /// The ring change in progress.
     pub pending: Option<RingStep>,
-    /// Who may change the ring, as recorded last.
+    /// The last recorded holder of the lease for ring changes.
     pub lease: Option<NodeId>,
-    /// Groups, the cluster's among them, whose leader that node does not know.
+    /// Number of Raft groups with no known leader, including the cluster Raft group.
     pub leaderless: u32,
-    /// Nodes it is connected to and that the cluster does not list, the first of them: new, removed, or of a name that
-    /// another node has.
+    /// Connected peers that are not registered in the cluster because they are new, removed, or have a
+    /// duplicate name. May be truncated.
     pub unlisted: Vec<NodeId>,
-    /// Nodes of the cluster.
+    /// Total number of nodes.
     pub node_count: u32,
-    /// Some of them, in the order of their ids.
+    /// One page of nodes, sorted by id.
     pub nodes: Vec<ClusterNode>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterNode {
-    /// Of its data; never used again.
+    /// Identifies the node's data directory. Never reused.
     pub node: NodeId,
-    /// For people; unique in the cluster; never null.
+    /// Human-readable name, unique in the cluster; never null.
     pub name: Bytes,
-    /// Where other nodes reach it, as `host:port`; never null.
+    /// Peer address, as `host:port`; never null.
     pub peer: Bytes,
-    /// Where clients do; null until it said so.
+    /// Client address; null until the node has registered one.
     pub client: Str,
-    /// How far it belongs.
+    /// Membership state.
     pub state: NodeState,
-    /// Grows with every start of it; 0 before it has said a word.
+    /// Increases with every restart; 0 until the node first registers.
     pub incarnation: u64,
-    /// Whether the node that was asked is connected to it, or is it.
+    /// Whether the responder is connected to this node. True for the responder itself.
     pub connected: bool,
-    /// How it is, as far as the node that was asked can tell.
+    /// Liveness, according to the responder.
     pub health: NodeHealth,
-    /// Vnodes that have it for a member, as far as the node that was asked knows.
+    /// Number of vnodes with a Raft replica on this node, according to the responder.
     pub vnodes: u32,
-    /// What it says about where and what it is: key and value, by key.
+    /// Placement attributes such as the rack, as key-value pairs sorted by key.
     pub attributes: Vec<(Bytes, Bytes)>,
 }
 
-/// How far a node belongs.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
-    /// Listed; it has not said a word yet.
+    /// Listed in the metadata, but the node has not registered itself yet.
     Joining,
     /// A full member.
     Active,
-    /// On its way out: it gets nothing new, and what it has moves elsewhere.
+    /// Receives no new replicas, and its existing ones are being moved elsewhere.
     Draining,
 }
 
-/// How a node is, as far as another can tell.
+/// A node's liveness, according to another node's failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeHealth {
-    /// It was heard of, and nobody doubts it.
+    /// Seen and not suspected.
     Alive,
-    /// It does not answer somebody, and has not been given up.
+    /// Failed to respond to some node, but not yet declared dead.
     Suspect,
-    /// It was given up, and there is no connection to it.
+    /// Declared dead and not connected.
     Dead,
-    /// Nothing was heard of it since the process that answers began.
+    /// Not seen since the responder started.
     Unknown,
 }
 
-/// A change of the ring, by one vnode.
+/// A ring change that adds or removes one vnode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingStep {
-    /// A new vnode takes a part of another's arc.
+    /// A new vnode takes over part of another's token range.
     Split {
-        /// The new one.
+        /// The new vnode.
         vnode: VnodeId,
-        /// Whose arc.
+        /// The vnode whose token range is split.
         source: VnodeId,
-        /// The new one's token.
+        /// The new vnode's token.
         token: u32,
     },
-    /// A vnode gives its arc away and is no more.
+    /// A vnode hands over its token range and is removed.
     Merge {
-        /// The one that goes.
+        /// The vnode to remove.
         vnode: VnodeId,
-        /// The one that takes over.
+        /// The vnode that takes over the token range.
         into: VnodeId,
     },
 }
 
-/// Some vnodes of the ring, in the order of their tokens.
+/// One page of the ring's vnodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RingPage {
-    /// Grows with every change of the ring.
+    /// Increases with every ring change.
     pub version: u64,
-    /// In the order of their tokens.
+    /// Sorted by token.
     pub vnodes: Vec<VnodeInfo>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// A vnode of the ring.
+/// A vnode (metadata shard) on the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VnodeInfo {
-    /// Its id; never used again.
+    /// Never reused.
     pub vnode: VnodeId,
-    /// Its token: the last place of its arc.
+    /// The inclusive end of the vnode's token range.
     pub token: u32,
-    /// Places of its arc, of 2^32.
-    pub places: u64,
-    /// Its members as placed, the one to lead first.
+    /// Size of the token range, out of 2^32.
+    pub hash_slots: u64,
+    /// Assigned members, preferred leader first.
     pub members: Vec<NodeId>,
-    /// Who leads it, as far as the node that was asked knows.
+    /// The current leader, if the responder knows one.
     pub leader: Option<NodeId>,
-    /// Topics it has.
+    /// Number of topics.
     pub topics: u32,
-    /// How the members of its group stand.
-    pub group: GroupState,
+    /// Replication status of the vnode's Raft group.
+    pub group: RaftGroupStatus,
 }
 
-/// What a change of a node's place came to, or would come to.
+/// The result of a node change or its dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeChanged {
-    /// Why it would be refused; null when it would not. Always null when it was done.
+    /// In a dry run, why the change would be refused. Otherwise null.
     pub refusal: Str,
-    /// Vnodes that have the node for a member, as far as the node that was asked knows.
+    /// Number of vnodes with a Raft replica on the node, according to the responder.
     pub vnode_count: u32,
-    /// The first of them, in the order of ids.
+    /// The vnodes counted by `vnode_count`, sorted by id. May be truncated.
     pub vnodes: Vec<VnodeId>,
-    /// Whether it is a member of the cluster group, as far as the node that was asked knows.
+    /// Whether the node is a member of the cluster Raft group, according to the responder.
     pub in_cluster_group: bool,
-    /// Segments that have a copy on it.
+    /// Number of segments with a replica on the node.
     pub segments: u64,
 }
 
-/// What getting another number of vnodes takes.
+/// The plan for changing the vnode count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resharding {
-    /// Vnodes there are, without the change under way.
+    /// Current vnode count, excluding any change in progress.
     pub from: u32,
-    /// Vnodes there will be.
+    /// Target vnode count.
     pub to: u32,
-    /// Steps from one to the other.
+    /// Total number of steps.
     pub step_count: u32,
-    /// The first of them, in order.
+    /// The steps in execution order. May be truncated.
     pub steps: Vec<RingStep>,
-    /// Why it would be refused; null when it would not. Always null when it was begun.
+    /// In a dry run, why the request would be refused. Otherwise null.
     pub refusal: Str,
 }
 
 impl NodeHealth {
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -212,7 +212,7 @@ impl NodeHealth {
 }
 
 impl NodeState {
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -249,7 +249,7 @@ pub(super) fn list<T>(
     (0..count).map(|_| item(reader)).collect()
 }
 
-fn present(reader: &mut Reader) -> Result<Bytes, Error> {
+fn non_null(reader: &mut Reader) -> Result<Bytes, Error> {
     reader.opt_blob()?.ok_or(Error::Invalid("a null name"))
 }
 
@@ -260,10 +260,10 @@ fn vnode(reader: &mut Reader) -> Result<VnodeId, Error> {
 impl ClusterStatus {
     pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
-            asked: node(r)?,
+            responder: node(r)?,
             term: r.u64()?,
             leader: opt_node(r)?,
-            group: GroupState::decode(r)?,
+            group: RaftGroupStatus::decode(r)?,
             ring_version: r.u64()?,
             vnodes: r.u32()?,
             pending: if r.bool()? { Some(RingStep::decode(r)?) } else { None },
@@ -277,7 +277,7 @@ impl ClusterStatus {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u128(self.asked.0);
+        out.put_u128(self.responder.0);
         out.put_u64(self.term);
         put_opt_node(out, self.leader);
         self.group.encode(out);
@@ -299,7 +299,6 @@ impl ClusterStatus {
 }
 
 impl ClusterNode {
-    /// Bytes it takes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let client = self.client.as_ref().map_or(0, |client| 4 + client.len());
@@ -311,8 +310,8 @@ impl ClusterNode {
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
             node: node(r)?,
-            name: present(r)?,
-            peer: present(r)?,
+            name: non_null(r)?,
+            peer: non_null(r)?,
             client: r.opt_blob()?,
             state: NodeState::decode(r)?,
             incarnation: r.u64()?,
@@ -342,14 +341,14 @@ impl ClusterNode {
 }
 
 impl RingStep {
-    /// Most bytes it takes.
+    /// Maximum encoded size.
     pub const BYTES_MAX: usize = STEP_BYTES_MIN + 4;
 
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         match r.u8()? {
             0 => Ok(Self::Split { vnode: vnode(r)?, source: vnode(r)?, token: r.u32()? }),
             1 => Ok(Self::Merge { vnode: vnode(r)?, into: vnode(r)? }),
-            _ => Err(Error::Invalid("a change of the ring")),
+            _ => Err(Error::Invalid("a ring change")),
         }
     }
 
@@ -386,29 +385,29 @@ impl RingPage {
 }
 
 impl VnodeInfo {
-    /// Most bytes it takes, whatever is told of its group.
+    /// Upper bound on the encoded size, for any Raft group status.
     #[must_use]
-    pub fn bytes_at_most(&self) -> usize {
+    pub fn max_encoded_len(&self) -> usize {
         let nodes = self.members.len() + usize::from(self.leader.is_some());
-        VNODE_BYTES_MIN + 16 * nodes + GroupState::BYTES_MAX
+        VNODE_BYTES_MIN + 16 * nodes + RaftGroupStatus::BYTES_MAX
     }
 
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
             vnode: vnode(r)?,
             token: r.u32()?,
-            places: r.u64()?,
+            hash_slots: r.u64()?,
             members: list(r, 16, node)?,
             leader: opt_node(r)?,
             topics: r.u32()?,
-            group: GroupState::decode(r)?,
+            group: RaftGroupStatus::decode(r)?,
         })
     }
 
     fn encode(&self, out: &mut BytesMut) {
         out.put_u64(self.vnode.0);
         out.put_u32(self.token);
-        out.put_u64(self.places);
+        out.put_u64(self.hash_slots);
         out.put_count(self.members.len());
         self.members.iter().for_each(|member| out.put_u128(member.0));
         put_opt_node(out, self.leader);

@@ -1,74 +1,75 @@
-//! Consumer groups, as listed and described.
+//! Responses that list and describe consumer groups.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
 use super::inspect::{opt_u64, put_opt_u64};
 
-/// Smallest item of a list of names: present and empty.
+/// Minimum encoded name: non-null and empty.
 const NAME_BYTES_MIN: usize = 1 + 4;
-/// Smallest member: an empty name.
+/// Minimum encoded member: an empty name.
 const MEMBER_BYTES_MIN: usize = NAME_BYTES_MIN + 4 + 8;
-/// Smallest range: nothing is known of its records' age.
+/// Minimum encoded range lag: no optional fields.
 const RANGE_BYTES_MIN: usize = 8 + 8 + 1 + 1 + 1;
 
-/// Names of groups that committed or have members, in order.
+/// One page of the consumer groups that have members or committed positions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupNames {
-    /// In order of their bytes; never null.
+    /// Sorted bytewise; never null.
     pub names: Vec<Bytes>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// A group of a topic.
+/// A consumer group's members and total lag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupInfo {
-    /// Of the assignment of ranges to members; 0 while there is none.
+    /// Generation of the current assignment; 0 if there is none.
     pub generation: u64,
-    /// In order of their names.
+    /// Sorted by name.
     pub members: Vec<MemberInfo>,
     /// Records stored and not yet committed by the group.
     pub lag: u64,
-    /// Whether `lag` is exact; else it is the most it can be.
+    /// If false, `lag` is an upper bound.
     pub lag_exact: bool,
 }
 
-/// A member of a group.
+/// A member of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its name; never null.
+    /// Never null.
     pub name: Bytes,
-    /// Ranges it has to read.
+    /// Number of assigned ranges.
     pub ranges: u32,
-    /// Time since its last sign of life, milliseconds.
+    /// Milliseconds since the member's last heartbeat.
     pub idle_ms: u64,
 }
 
-/// What a group has not read of a topic.
+/// A consumer group's lag on a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLag {
     /// Records stored and not committed by the group, over all ranges.
     pub records: u64,
-    /// Whether `records` is exact; else it is the most it can be.
+    /// If false, `records` is an upper bound.
     pub exact: bool,
-    /// Since the oldest of them was appended, milliseconds; `None` without any, or when none of them could be read now.
+    /// Age of the oldest uncommitted record, in milliseconds. `None` if there is no lag or no such record
+    /// could be read.
     pub oldest_ms: Option<u64>,
-    /// Thousandths of a record that the group has committed in a second lately; `None` while that is not known.
-    pub pace: Option<u64>,
-    /// Until retention removes records that the group has not committed, if it goes on like this; milliseconds. `None`
-    /// when that is not in sight.
-    pub loses_in_ms: Option<u64>,
-    /// Ranges that it stands in or will come to, in their order.
+    /// Recent commit rate, in thousandths of a record per second. `None` if not yet known.
+    pub commit_rate: Option<u64>,
+    /// Estimated milliseconds until retention deletes uncommitted records, at current rates. `None` if no
+    /// loss is expected.
+    pub retention_headroom_ms: Option<u64>,
+    /// One page of the ranges the group is reading or has yet to reach, sorted by number.
     pub ranges: Vec<RangeLag>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// The same of one range.
+/// A consumer group's lag on one range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RangeLag {
-    /// Its number.
+    /// The range number.
     pub range: u64,
     /// See [`GroupLag::records`].
     pub records: u64,
@@ -76,8 +77,8 @@ pub struct RangeLag {
     pub exact: bool,
     /// See [`GroupLag::oldest_ms`].
     pub oldest_ms: Option<u64>,
-    /// See [`GroupLag::loses_in_ms`].
-    pub loses_in_ms: Option<u64>,
+    /// See [`GroupLag::retention_headroom_ms`].
+    pub retention_headroom_ms: Option<u64>,
 }
 
 fn name(reader: &mut Reader) -> Result<Bytes, Error> {
@@ -126,20 +127,20 @@ impl GroupInfo {
 impl GroupLag {
     pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
         let (records, exact) = (r.u64()?, r.bool()?);
-        let (oldest_ms, pace, loses_in_ms) = (opt_u64(r)?, opt_u64(r)?, opt_u64(r)?);
+        let (oldest_ms, commit_rate, retention_headroom_ms) = (opt_u64(r)?, opt_u64(r)?, opt_u64(r)?);
         let mut ranges = Vec::new();
         for _ in 0..r.count(RANGE_BYTES_MIN)? {
             ranges.push(RangeLag::decode(r)?);
         }
-        Ok(Self { records, exact, oldest_ms, pace, loses_in_ms, ranges, more: r.bool()? })
+        Ok(Self { records, exact, oldest_ms, commit_rate, retention_headroom_ms, ranges, more: r.bool()? })
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_u64(self.records);
         out.put_bool(self.exact);
         put_opt_u64(out, self.oldest_ms);
-        put_opt_u64(out, self.pace);
-        put_opt_u64(out, self.loses_in_ms);
+        put_opt_u64(out, self.commit_rate);
+        put_opt_u64(out, self.retention_headroom_ms);
         out.put_count(self.ranges.len());
         self.ranges.iter().for_each(|range| range.encode(out));
         out.put_bool(self.more);
@@ -149,7 +150,7 @@ impl GroupLag {
 impl RangeLag {
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         let (range, records, exact) = (r.u64()?, r.u64()?, r.bool()?);
-        Ok(Self { range, records, exact, oldest_ms: opt_u64(r)?, loses_in_ms: opt_u64(r)? })
+        Ok(Self { range, records, exact, oldest_ms: opt_u64(r)?, retention_headroom_ms: opt_u64(r)? })
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -157,6 +158,6 @@ impl RangeLag {
         out.put_u64(self.records);
         out.put_bool(self.exact);
         put_opt_u64(out, self.oldest_ms);
-        put_opt_u64(out, self.loses_in_ms);
+        put_opt_u64(out, self.retention_headroom_ms);
     }
 }

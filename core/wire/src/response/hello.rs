@@ -1,22 +1,22 @@
-//! What a broker says of itself, so that a client guesses nothing.
+//! The `hello` response.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
-/// What the broker is and what it takes. Every maximum is inclusive.
+/// The broker's version, features and limits. All limits are inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// Name and version, for logs; never null.
     pub server: Bytes,
-    /// What it understands, see [`crate::features`]; unknown bits are ignored.
+    /// The broker's [`crate::features`] bits. Unknown bits are ignored.
     pub features: u64,
-    /// Largest body of a request, bytes. Answers stay below it as well.
+    /// Maximum request body, in bytes. Responses stay within this limit too.
     pub frame_bytes_max: u32,
-    /// Most records of one page or push.
+    /// Maximum records per page or push.
     pub fetch_records_max: u32,
-    /// Longest long poll, milliseconds.
+    /// Maximum long-poll timeout, in milliseconds.
     pub fetch_wait_ms_max: u32,
-    /// Largest window of a push stream, records.
+    /// Maximum push stream window, in records.
     pub stream_window_max: u32,
 }
 

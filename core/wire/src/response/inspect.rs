@@ -1,4 +1,4 @@
-//! Segments and their copies, as administrators are told of them, and why something does or does not move.
+//! Diagnostic responses: segment and replica listings, and `explain` results.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::NodeId;
@@ -7,163 +7,160 @@ use types::codec::{Error, Reader, Writer};
 use crate::Malformed;
 use crate::request::node;
 
-/// Smallest segment: active, without copies.
+/// Minimum encoded segment: active, with no replicas.
 const SEGMENT_BYTES_MIN: usize = 8 + 8 + 8 + 1 + 8 + 4;
-/// Smallest copy: of no known end, nothing to add.
-const COPY_BYTES_MIN: usize = 16 + 1 + 1 + 8 + 4;
-/// Smallest fact: nothing about nothing.
+/// Minimum encoded replica: unknown end and empty detail.
+const REPLICA_BYTES_MIN: usize = 16 + 1 + 1 + 8 + 4;
+/// Minimum encoded fact: empty name and value.
 const FACT_BYTES_MIN: usize = 4 + 4;
 
-/// Some segments of a topic, in the order of their ranges and numbers.
+/// One page of a topic's segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentPage {
-    /// In that order.
+    /// Sorted by range and segment number.
     pub segments: Vec<SegmentInfo>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// A segment.
+/// A segment and the status of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Number of its range.
+    /// The range number.
     pub range: u64,
-    /// Its number in the range.
+    /// The segment number within the range.
     pub segment: u64,
     /// Offset of its first record.
     pub start: u64,
-    /// Exclusive end; `None` while it takes records.
+    /// Exclusive end offset; `None` while the segment is active.
     pub end: Option<u64>,
-    /// Bytes of its records as they are stored; 0 while it takes records.
+    /// Stored size of the records; 0 while the segment is active.
     pub bytes: u64,
-    /// Its copies, the primary's first while it takes records.
-    pub copies: Vec<CopyInfo>,
+    /// For an active segment, the primary comes first.
+    pub replicas: Vec<ReplicaInfo>,
 }
 
-/// One copy of a segment.
+/// One replica of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyInfo {
-    /// Whose it is.
+pub struct ReplicaInfo {
     pub node: NodeId,
-    /// How it is.
-    pub health: CopyHealth,
-    /// Exclusive end of what it durably holds, as it says itself.
+    pub health: ReplicaHealth,
+    /// Exclusive end offset of the durable records, as reported by the replica.
     pub end: Option<u64>,
-    /// Bytes of that.
+    /// Size of the durable records.
     pub bytes: u64,
-    /// What else there is to say, for people; may be empty.
+    /// Human-readable detail; may be empty.
     pub detail: Bytes,
 }
 
-/// How a copy is.
+/// The health of a segment replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CopyHealth {
-    /// Its node was not asked.
-    Unasked,
-    /// Ended where the segment did, with everything.
-    Settled,
-    /// It holds everything, and is not ended yet.
-    Intact,
-    /// It holds less than it should.
-    Short,
-    /// It is made anew, and is no answer to anybody yet.
+pub enum ReplicaHealth {
+    /// The replica's node was not queried.
+    NotChecked,
+    /// Sealed at the segment's end, with all records.
+    Complete,
+    /// Has all records, but is not sealed yet.
+    InSync,
+    /// Is missing records at the end.
+    Lagging,
+    /// Is being rebuilt and cannot serve requests yet.
     Rebuilding,
-    /// A write failed: it takes no more records, and what it holds can be read.
+    /// A write failed. The replica rejects appends but is still readable.
     Stopped,
-    /// Out of service for good.
-    Latched,
-    /// Bytes in it are not what was written.
+    /// Permanently out of service.
+    Quarantined,
+    /// Contains corrupt data.
     Damaged,
-    /// Its node has none.
+    /// The node has no such replica.
     Missing,
-    /// Its node cannot be reached, or did not answer.
+    /// The node is unreachable or did not respond.
     Unreachable,
 }
 
-/// Why something does or does not move.
+/// The diagnosis of a range, node or consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// The node whose memory this is from.
-    pub told_by: NodeId,
-    /// How serious it is.
+    /// The node whose in-memory state the diagnosis is based on.
+    pub reported_by: NodeId,
     pub verdict: Verdict,
-    /// A word for scripts; never renamed.
+    /// A stable, machine-readable cause code.
     pub cause: Bytes,
-    /// The same as a sentence, with what it is about.
+    /// A human-readable description of the cause.
     pub text: Bytes,
-    /// Since when, milliseconds, where that is known.
+    /// How long the condition has lasted, in milliseconds, if known.
     pub since_ms: Option<u64>,
-    /// What happens next by itself, or what a person can do.
+    /// What will happen automatically, or what an operator can do.
     pub next: Bytes,
-    /// What else is known: name and value, in the order in which they are shown.
+    /// Supporting details as name-value pairs, in display order.
     pub facts: Vec<(Bytes, Bytes)>,
-    /// The segment that it is about.
+    /// The segment involved, if any.
     pub segment: Option<SegmentInfo>,
 }
 
-/// How serious it is.
+/// The severity of a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// It moves, or would.
-    Moves,
-    /// It waits for something that comes by itself.
-    Waits,
-    /// It stands still until something outside changes.
-    Stands,
+    /// Making progress, or idle and able to.
+    Progressing,
+    /// Waiting for a condition that resolves without intervention.
+    Waiting,
+    /// Blocked until something external changes.
+    Stalled,
 }
 
-impl CopyHealth {
-    /// Every one, by number.
+impl ReplicaHealth {
+    /// All variants, indexed by wire number.
     pub const ALL: [Self; 10] = [
-        Self::Unasked,
-        Self::Settled,
-        Self::Intact,
-        Self::Short,
+        Self::NotChecked,
+        Self::Complete,
+        Self::InSync,
+        Self::Lagging,
         Self::Rebuilding,
         Self::Stopped,
-        Self::Latched,
+        Self::Quarantined,
         Self::Damaged,
         Self::Missing,
         Self::Unreachable,
     ];
 
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Unasked => "unasked",
-            Self::Settled => "settled",
-            Self::Intact => "intact",
-            Self::Short => "short",
+            Self::NotChecked => "not_checked",
+            Self::Complete => "complete",
+            Self::InSync => "in_sync",
+            Self::Lagging => "lagging",
             Self::Rebuilding => "rebuilding",
             Self::Stopped => "stopped",
-            Self::Latched => "latched",
+            Self::Quarantined => "quarantined",
             Self::Damaged => "damaged",
             Self::Missing => "missing",
             Self::Unreachable => "unreachable",
         }
     }
 
-    /// Whether everything that it should hold can be read from it.
+    /// Whether the replica can serve every record it should have.
     #[must_use]
-    pub fn is_whole(self) -> bool {
-        matches!(self, Self::Settled | Self::Intact)
+    pub fn is_healthy(self) -> bool {
+        matches!(self, Self::Complete | Self::InSync)
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let number = usize::from(reader.u8()?);
-        Self::ALL.get(number).copied().ok_or(Error::Invalid("a copy's health"))
+        Self::ALL.get(number).copied().ok_or(Error::Invalid("a replica's health"))
     }
 
     fn number(self) -> u8 {
         match self {
-            Self::Unasked => 0,
-            Self::Settled => 1,
-            Self::Intact => 2,
-            Self::Short => 3,
+            Self::NotChecked => 0,
+            Self::Complete => 1,
+            Self::InSync => 2,
+            Self::Lagging => 3,
             Self::Rebuilding => 4,
             Self::Stopped => 5,
-            Self::Latched => 6,
+            Self::Quarantined => 6,
             Self::Damaged => 7,
             Self::Missing => 8,
             Self::Unreachable => 9,
@@ -172,30 +169,30 @@ impl CopyHealth {
 }
 
 impl Verdict {
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Moves => "moves",
-            Self::Waits => "waits",
-            Self::Stands => "stands",
+            Self::Progressing => "progressing",
+            Self::Waiting => "waiting",
+            Self::Stalled => "stalled",
         }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Error> {
         match reader.u8()? {
-            0 => Ok(Self::Moves),
-            1 => Ok(Self::Waits),
-            2 => Ok(Self::Stands),
+            0 => Ok(Self::Progressing),
+            1 => Ok(Self::Waiting),
+            2 => Ok(Self::Stalled),
             _ => Err(Error::Invalid("a verdict")),
         }
     }
 
     fn number(self) -> u8 {
         match self {
-            Self::Moves => 0,
-            Self::Waits => 1,
-            Self::Stands => 2,
+            Self::Progressing => 0,
+            Self::Waiting => 1,
+            Self::Stalled => 2,
         }
     }
 }
@@ -226,20 +223,21 @@ impl SegmentPage {
 }
 
 impl SegmentInfo {
-    /// Bytes it takes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let copy = |copy: &CopyInfo| COPY_BYTES_MIN + 8 * usize::from(copy.end.is_some()) + copy.detail.len();
-        let copies: usize = self.copies.iter().map(copy).sum();
-        SEGMENT_BYTES_MIN + 8 * usize::from(self.end.is_some()) + copies
+        let replica = |replica: &ReplicaInfo| {
+            REPLICA_BYTES_MIN + 8 * usize::from(replica.end.is_some()) + replica.detail.len()
+        };
+        let replicas: usize = self.replicas.iter().map(replica).sum();
+        SEGMENT_BYTES_MIN + 8 * usize::from(self.end.is_some()) + replicas
     }
 
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         let (range, segment, start) = (r.u64()?, r.u64()?, r.u64()?);
         let (end, bytes) = (opt_u64(r)?, r.u64()?);
-        let count = r.count(COPY_BYTES_MIN)?;
-        let copies = (0..count).map(|_| CopyInfo::decode(r)).collect::<Result<_, _>>()?;
-        Ok(Self { range, segment, start, end, bytes, copies })
+        let count = r.count(REPLICA_BYTES_MIN)?;
+        let replicas = (0..count).map(|_| ReplicaInfo::decode(r)).collect::<Result<_, _>>()?;
+        Ok(Self { range, segment, start, end, bytes, replicas })
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -248,22 +246,22 @@ impl SegmentInfo {
         out.put_u64(self.start);
         put_opt_u64(out, self.end);
         out.put_u64(self.bytes);
-        out.put_count(self.copies.len());
-        for copy in &self.copies {
-            out.put_u128(copy.node.0);
-            out.put_u8(copy.health.number());
-            put_opt_u64(out, copy.end);
-            out.put_u64(copy.bytes);
-            out.put_blob(&copy.detail);
+        out.put_count(self.replicas.len());
+        for replica in &self.replicas {
+            out.put_u128(replica.node.0);
+            out.put_u8(replica.health.number());
+            put_opt_u64(out, replica.end);
+            out.put_u64(replica.bytes);
+            out.put_blob(&replica.detail);
         }
     }
 }
 
-impl CopyInfo {
+impl ReplicaInfo {
     fn decode(r: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
             node: node(r)?,
-            health: CopyHealth::decode(r)?,
+            health: ReplicaHealth::decode(r)?,
             end: opt_u64(r)?,
             bytes: r.u64()?,
             detail: r.blob()?,
@@ -272,7 +270,7 @@ impl CopyInfo {
 }
 
 impl Explanation {
-    /// For a place that is no frame.
+    /// Encodes the explanation without a frame, for sending to another node.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -280,7 +278,7 @@ impl Explanation {
         out.freeze()
     }
 
-    /// The other way, all of it.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes) and rejects trailing bytes.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let explanation = Self::decode(&mut reader)?;
@@ -289,16 +287,16 @@ impl Explanation {
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        let (told_by, verdict) = (node(r)?, Verdict::decode(r)?);
+        let (reported_by, verdict) = (node(r)?, Verdict::decode(r)?);
         let (cause, text, since_ms, next) = (r.blob()?, r.blob()?, opt_u64(r)?, r.blob()?);
         let count = r.count(FACT_BYTES_MIN)?;
         let facts = (0..count).map(|_| Ok((r.blob()?, r.blob()?))).collect::<Result<_, Error>>()?;
         let segment = if r.bool()? { Some(SegmentInfo::decode(r)?) } else { None };
-        Ok(Self { told_by, verdict, cause, text, since_ms, next, facts, segment })
+        Ok(Self { reported_by, verdict, cause, text, since_ms, next, facts, segment })
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u128(self.told_by.0);
+        out.put_u128(self.reported_by.0);
         out.put_u8(self.verdict.number());
         out.put_blob(&self.cause);
         out.put_blob(&self.text);

@@ -1,11 +1,11 @@
-//! What clients are answered.
+//! Responses to client requests.
 //!
 //! ```text
 //! response body = correlation_id:u32 error_code:u16 payload        code 0 = ok, 1 = error
 //! error payload = reason:str
 //! ```
 //!
-//! A push on an open stream is the answer of a fetch, under the correlation id of the subscription.
+//! A push on an open stream is encoded as a fetch response with the subscription's correlation id.
 
 mod batches;
 mod cluster;
@@ -14,8 +14,8 @@ mod hello;
 mod inspect;
 mod page;
 mod placement;
+mod raft_status;
 mod routes;
-mod standing;
 mod topics;
 mod users;
 
@@ -28,133 +28,128 @@ pub use cluster::{
 };
 pub use groups::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
 pub use hello::Hello;
-pub use inspect::{CopyHealth, CopyInfo, Explanation, SegmentInfo, SegmentPage, Verdict};
+pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use page::Page;
 pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
+pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
 pub use routes::{Route, Routes};
-pub use standing::{GroupMember, GroupReport, GroupState, Reported, Standing};
 pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary};
 pub use users::{Grant, User, UserPage, UserV2};
 
 use self::batches::Layout;
 use crate::frame::PREFIX_BYTES;
-use crate::{ApiKey, Gather, Malformed, Reason};
+use crate::{ApiKey, Malformed, Reason, VectoredBuf};
 
-/// Bytes in front of every payload.
+/// Size of the envelope that precedes every payload.
 pub const ENVELOPE_BYTES: usize = 6;
-/// Longest token taken for a reason this build does not know.
+/// Maximum length of a reason token that this build does not know.
 const UNKNOWN_TOKEN_BYTES_MAX: usize = 64;
 
-/// The answer to one request.
+/// The response to one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// Done.
     Ok(Payload),
-    /// Refused or failed.
     Error(Reason),
-    /// The same, for a reason a later broker knows and this build does not: `[a-z0-9_]`, 1 to 64 bytes.
+    /// An error from a newer broker that this build does not know. The token is 1 to 64 bytes of `[a-z0-9_]`.
     UnknownError(Bytes),
 }
 
-/// What comes with success.
+/// The payload of a successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing.
     Empty,
     /// The session's token, after authentication.
     Token(Bytes),
-    /// Records stored.
+    /// The number of records stored.
     Stored(u32),
-    /// Records read, or pushed.
+    /// Fetched or pushed records.
     Page(Page),
     /// All users.
     Users(Vec<User>),
-    /// A user's rights.
+    /// A user's ACL entries.
     Grants(Vec<Grant>),
-    /// What the broker is.
+    /// The broker's version, features and limits.
     Hello(Hello),
     /// All users, with their roles.
     UsersV2(Vec<UserV2>),
-    /// Some topics.
+    /// One page of topics.
     Topics(TopicSummaries),
-    /// A topic and some of its ranges.
+    /// A topic and one page of its ranges.
     Topic(TopicInfo),
-    /// Numbers of the two ranges a split made.
+    /// The numbers of the two ranges created by a split.
     Split {
         /// The lower half.
         left: u64,
         /// The upper half.
         right: u64,
     },
-    /// Number of the range a merge made.
+    /// The number of the range created by a merge.
     Merged(u64),
-    /// A group was put somewhere else, or would be.
-    GroupMoved {
-        /// Records it had not committed where it was; the most it can be.
+    /// The result of a consumer group reset or its dry run.
+    GroupReset {
+        /// Upper bound on the lag before the reset, in records.
         lag_before: u64,
-        /// The same where it is now.
+        /// Upper bound on the lag after the reset, in records.
         lag_after: u64,
     },
-    /// Records read, in runs with checksums.
+    /// Checksummed, uncompressed batches.
     Batches(BatchPage),
-    /// The same, each batch packed as it is stored. A stream says that it is open by one without batches or cursor.
-    Packed(BatchPage),
-    /// A place in a topic; never null.
+    /// Batches as stored, possibly compressed. A page with no batches and an empty cursor confirms that a
+    /// stream is open.
+    CompressedBatches(BatchPage),
+    /// A position in a topic; never null.
     Cursor(Bytes),
-    /// Some groups of a topic.
+    /// One page of a topic's consumer groups.
     Groups(GroupNames),
-    /// A group.
     Group(GroupInfo),
-    /// What a group has not read.
+    /// A consumer group's lag per range.
     GroupLag(GroupLag),
-    /// Addresses a user was locked out at, or on the way to it, and is not any more.
+    /// The number of client addresses whose lockout or failed-login count was cleared.
     Unlocked(u32),
-    /// Some users, with their roles.
+    /// One page of users, with their roles.
     UserPage(UserPage),
-    /// JSON text about storage policies.
+    /// Storage policies, as JSON text.
     Policies(Bytes),
-    /// How the cluster is, and some of its nodes.
+    /// The cluster's status and one page of nodes.
     ClusterStatus(Box<ClusterStatus>),
-    /// What changing a node came to, or would come to.
+    /// The result of a node change or its dry run.
     NodeChanged(NodeChanged),
-    /// Some vnodes of the ring.
+    /// One page of the ring's vnodes.
     Ring(RingPage),
-    /// What another number of vnodes takes.
+    /// The plan for changing the vnode count.
     Resharding(Resharding),
-    /// What bringing the members of vnodes to their places takes.
+    /// The plan for a metadata rebalance.
     Rebalancing(Rebalancing),
-    /// Switches of the cluster.
+    /// The cluster's feature flags.
     Flags(Flags),
-    /// What came of putting one on.
+    /// The result of enabling a feature flag.
     FlagEnabled(FlagEnabled),
-    /// Some segments and their copies.
+    /// One page of segments and their replicas.
     Segments(SegmentPage),
-    /// Why something does or does not move.
+    /// The diagnosis of a range, node or consumer group.
     Explanation(Box<Explanation>),
-    /// Who a producer is.
+    /// A new idempotent producer.
     Producer {
-        /// Its name; not 0.
+        /// The producer id; never 0.
         id: u64,
-        /// What time it is where its requests go, milliseconds since 1970.
+        /// The broker's clock, in Unix milliseconds.
         now_ms: u64,
     },
-    /// Where the records of a topic go.
+    /// Routing hints for a topic.
     Routes(Routes),
 }
 
-/// A response whose payload has not been read yet: what it holds depends on what was asked.
+/// A response with an undecoded payload. The payload's layout depends on the request's API key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Which request it answers.
     pub correlation_id: u32,
     /// Whether the request succeeded.
     pub ok: bool,
-    /// The rest.
     pub payload: Bytes,
 }
 
 impl Reply {
-    /// Takes the envelope off a frame's body.
+    /// Splits a frame body into envelope and payload.
     pub fn split(body: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(body);
         let correlation_id = reader.u32()?;
@@ -167,7 +162,7 @@ impl Reply {
         Ok(Self { correlation_id, ok, payload })
     }
 
-    /// Decodes the payload as the answer to `api_key`, all of it.
+    /// Decodes the payload as a response to `api_key` and rejects trailing bytes.
     pub fn decode(self, api_key: ApiKey) -> Result<Response, Malformed> {
         if self.ok {
             Ok(Response::Ok(decode_payload(api_key, self.payload)?))
@@ -176,10 +171,10 @@ impl Reply {
         }
     }
 
-    /// The reason, when it is an error; what an unsolicited frame holds.
+    /// Decodes an unsolicited frame, which must be an error.
     pub fn decode_error(self) -> Result<Response, Malformed> {
         if self.ok {
-            return Err(Error::Invalid("an unasked success").into());
+            return Err(Error::Invalid("an unsolicited success response").into());
         }
         Ok(decode_error(self.payload)?)
     }
@@ -193,7 +188,7 @@ fn decode_error(payload: Bytes) -> Result<Response, Error> {
         return Ok(Response::Error(reason));
     }
     let allowed = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'_';
-    // Whoever logs or prints it must not have to think about what is inside.
+    // Restrict the token so that it is safe to log or print without escaping.
     if token.is_empty() || token.len() > UNKNOWN_TOKEN_BYTES_MAX || !token.iter().all(allowed) {
         return Err(Error::Invalid("a reason"));
     }
@@ -208,7 +203,7 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::Auth | ApiKey::MtlsAuth | ApiKey::TokenAuth => {
             Payload::Token(r.opt_blob()?.ok_or(Error::Invalid("a null token"))?)
         }
-        ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceOnce | ApiKey::ProduceAfter => {
+        ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
             Payload::Stored(r.u32()?)
         }
         ApiKey::NewProducer => Payload::Producer { id: r.u64()?, now_ms: r.u64()? },
@@ -222,9 +217,11 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::DescribeTopic => Payload::Topic(TopicInfo::decode(r)?),
         ApiKey::SplitRange => Payload::Split { left: r.u64()?, right: r.u64()? },
         ApiKey::MergeRanges => Payload::Merged(r.u64()?),
-        ApiKey::MoveGroup => Payload::GroupMoved { lag_before: r.u64()?, lag_after: r.u64()? },
+        ApiKey::ResetGroup => Payload::GroupReset { lag_before: r.u64()?, lag_after: r.u64()? },
         ApiKey::FetchBatches => Payload::Batches(BatchPage::decode(r, Layout::Plain)?),
-        ApiKey::FetchPacked | ApiKey::OpenStream => Payload::Packed(BatchPage::decode(r, Layout::Packed)?),
+        ApiKey::FetchCompressed | ApiKey::OpenStream => {
+            Payload::CompressedBatches(BatchPage::decode(r, Layout::Compressed)?)
+        }
         ApiKey::SeekTime => Payload::Cursor(r.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?),
         ApiKey::ListGroups => Payload::Groups(GroupNames::decode(r)?),
         ApiKey::DescribeGroup => Payload::Group(GroupInfo::decode(r)?),
@@ -240,7 +237,7 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::EnableFlag => Payload::FlagEnabled(FlagEnabled::decode(r)?),
         ApiKey::ListSegments => Payload::Segments(SegmentPage::decode(r)?),
         ApiKey::Explain => Payload::Explanation(Box::new(Explanation::decode(r)?)),
-        ApiKey::StreamAck => return Err(Error::Invalid("a success of an operation that has none")),
+        ApiKey::StreamAck => return Err(Error::Invalid("a success response to stream_ack")),
         ApiKey::CreateTopic
         | ApiKey::Commit
         | ApiKey::LeaveGroup
@@ -264,19 +261,22 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
 }
 
 impl Response {
-    /// Puts the whole frame at the end of `out`, length prefix included; a page's records are linked, not
-    /// copied.
-    pub fn encode(&self, correlation_id: u32, out: &mut Gather) {
+    /// Appends the frame to `out`, including its length prefix. A page's records are shared, not copied.
+    pub fn encode(&self, correlation_id: u32, out: &mut VectoredBuf) {
         match self {
             Self::Ok(Payload::Page(page)) => page.encode(correlation_id, out),
             Self::Ok(Payload::Batches(page)) => page.encode(correlation_id, Layout::Plain, out),
-            Self::Ok(Payload::Packed(page)) => page.encode(correlation_id, Layout::Packed, out),
-            Self::Ok(payload) => whole(out, correlation_id, 0, |fields| encode_payload(payload, fields)),
+            Self::Ok(Payload::CompressedBatches(page)) => {
+                page.encode(correlation_id, Layout::Compressed, out)
+            }
+            Self::Ok(payload) => put_frame(out, correlation_id, 0, |fields| encode_payload(payload, fields)),
             Self::Error(reason) => {
-                whole(out, correlation_id, 1, |fields| fields.put_opt_blob(Some(reason.as_str().as_bytes())));
+                put_frame(out, correlation_id, 1, |fields| {
+                    fields.put_opt_blob(Some(reason.as_str().as_bytes()))
+                });
             }
             Self::UnknownError(token) => {
-                whole(out, correlation_id, 1, |fields| fields.put_opt_blob(Some(token)));
+                put_frame(out, correlation_id, 1, |fields| fields.put_opt_blob(Some(token)));
             }
         }
     }
@@ -313,7 +313,7 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
             fields.put_u64(*now_ms);
         }
         Payload::Routes(routes) => routes.encode(fields),
-        Payload::GroupMoved { lag_before, lag_after } => {
+        Payload::GroupReset { lag_before, lag_after } => {
             fields.put_u64(*lag_before);
             fields.put_u64(*lag_after);
         }
@@ -321,22 +321,28 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
         Payload::Groups(groups) => groups.encode(fields),
         Payload::Group(group) => group.encode(fields),
         Payload::GroupLag(lag) => lag.encode(fields),
-        Payload::Page(_) | Payload::Batches(_) | Payload::Packed(_) => {
-            unreachable!("pages are linked, not written as fields")
+        Payload::Page(_) | Payload::Batches(_) | Payload::CompressedBatches(_) => {
+            unreachable!("record pages have their own encoders")
         }
     }
 }
 
-/// Envelope of a success whose payload takes `payload_bytes`; the payload is put after it.
-fn envelope(out: &mut Gather, correlation_id: u32, payload_bytes: usize) {
+/// Writes the length prefix and envelope of a success response. The caller then appends `payload_bytes` of
+/// payload.
+fn put_envelope(out: &mut VectoredBuf, correlation_id: u32, payload_bytes: usize) {
     let fields = out.fields();
     fields.put_count(ENVELOPE_BYTES + payload_bytes);
     fields.put_u32(correlation_id);
     fields.put_u16(0);
 }
 
-/// One frame without linked slices: its length is known once `payload` is written.
-fn whole(out: &mut Gather, correlation_id: u32, error_code: u16, payload: impl FnOnce(&mut BytesMut)) {
+/// Writes a frame that has no shared slices, and fills in the length prefix afterwards.
+fn put_frame(
+    out: &mut VectoredBuf,
+    correlation_id: u32,
+    error_code: u16,
+    payload: impl FnOnce(&mut BytesMut),
+) {
     let fields = out.fields();
     let start = fields.len();
     fields.put_u32(0);

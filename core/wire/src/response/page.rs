@@ -1,36 +1,37 @@
-//! Records on their way out, linked into the frame and not copied.
+//! The response to `fetch` and `subscribe`. Records are shared with the output buffer, not copied.
 
 use bytes::{BufMut, Bytes};
 use types::codec::{Error, Reader, Writer};
 use types::limits;
-use types::record::{Record, Walk};
+use types::record::{Record, RecordScanner};
 
-use super::envelope;
-use crate::{Gather, Malformed};
+use super::put_envelope;
+use crate::{Malformed, VectoredBuf};
 
-/// Records read and where to go on.
+/// A page of fetched records and the cursor to resume from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// How many records there are.
+    /// Number of records.
     pub count: u32,
-    /// The records in wire encoding, in order: cut anywhere, back to back when joined. A decoded page has
-    /// one slice, or none when it is empty.
+    /// Slices that concatenate to the wire-encoded records. A record may span slices. A decoded page has one
+    /// slice, or none if it is empty.
     pub records: Vec<Bytes>,
-    /// Where to go on; never null.
+    /// Where to resume; never null.
     pub next_cursor: Bytes,
-    /// At most so many records before `next_cursor` were passed over because no copy has them intact; nearly always 0.
-    /// What has expired does not count. `fetch` and `subscribe` have no room for it: see [`LOSSES`](crate::features::LOSSES).
+    /// Upper bound on the records skipped before `next_cursor` because no replica has them intact.
+    /// Normally 0. Expired records do not count. `fetch` and `subscribe` responses cannot carry this field;
+    /// see [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
     pub lost: u64,
 }
 
 impl Page {
-    /// Bytes of all records.
+    /// Total size of the records, in bytes.
     #[must_use]
     pub fn records_len(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
 
-    /// Decodes the records, sharing the page's bytes. For a page that was itself decoded.
+    /// Decodes the records without copying. No record may span slices, which holds for any decoded page.
     pub fn decode_records(&self) -> Result<Vec<Record>, Malformed> {
         let mut records = Vec::with_capacity(self.records_len() / limits::RECORD_BYTES_MIN);
         for slice in &self.records {
@@ -46,23 +47,23 @@ impl Page {
         let mut reader = Reader::new(payload.clone());
         let count = reader.count(limits::RECORD_BYTES_MIN)?;
         let rest = &payload[4..];
-        let mut walk = Walk::new(rest);
+        let mut spans = RecordScanner::new(rest);
         for _ in 0..count {
-            walk.next().ok_or(Error::Short)??;
+            spans.next().ok_or(Error::Truncated)??;
         }
-        let records = reader.take(walk.position())?;
+        let records = reader.take(spans.position())?;
         let next_cursor = reader.opt_blob()?.ok_or(Error::Invalid("a null cursor"))?;
         reader.finish()?;
-        let count = u32::try_from(count).expect("it was read from 32 bits");
+        let count = u32::try_from(count).expect("count was decoded from a u32");
         let records = if records.is_empty() { Vec::new() } else { vec![records] };
         Ok(Self { count, records, next_cursor, lost: 0 })
     }
 
-    pub(super) fn encode(&self, correlation_id: u32, out: &mut Gather) {
-        envelope(out, correlation_id, 4 + self.records_len() + 5 + self.next_cursor.len());
+    pub(super) fn encode(&self, correlation_id: u32, out: &mut VectoredBuf) {
+        put_envelope(out, correlation_id, 4 + self.records_len() + 5 + self.next_cursor.len());
         out.fields().put_u32(self.count);
         for slice in &self.records {
-            out.link(slice.clone());
+            out.push_shared(slice.clone());
         }
         out.fields().put_opt_blob(Some(&self.next_cursor));
     }

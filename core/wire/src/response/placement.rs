@@ -1,4 +1,4 @@
-//! Where members of vnodes would be placed now, and the switches of the cluster.
+//! Responses for metadata rebalancing and feature flags.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
@@ -8,60 +8,59 @@ use super::cluster::list;
 use crate::Str;
 use crate::request::node;
 
-/// Smallest move: nobody comes, nobody goes.
+/// Minimum encoded move: no members added or removed.
 const MOVE_BYTES_MIN: usize = 8 + 4 + 4;
-/// Smallest flag: an empty name, nobody that lacks it.
+/// Minimum encoded flag: empty name and node list.
 const FLAG_BYTES_MIN: usize = 4 + 1 + 1 + 4;
 
-/// What bringing the members of vnodes to where they would be placed now takes.
+/// The plan for moving the Raft replicas of vnodes to their preferred nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebalancing {
-    /// Vnodes whose members change.
+    /// Number of vnodes whose membership changes.
     pub move_count: u32,
-    /// The first of them, in the order of their tokens.
+    /// The moves, sorted by token. May be truncated.
     pub moves: Vec<VnodeMove>,
-    /// Why it would be refused; null when it would not. Always null when it was begun.
+    /// In a dry run, why the request would be refused. Otherwise null.
     pub refusal: Str,
 }
 
-/// Members of one vnode that come and go.
+/// The membership change for one vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VnodeMove {
-    /// Whose.
     pub vnode: VnodeId,
-    /// Who comes, the best first.
+    /// Members to add, most preferred first.
     pub add: Vec<NodeId>,
-    /// Who goes, once those that come have a vote.
+    /// Members to remove once the new ones are voters.
     pub remove: Vec<NodeId>,
 }
 
-/// Switches of the cluster: those that the node that was asked can honour, and those that are on.
+/// The feature flags that are enabled or that the responding node supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flags {
-    /// In the order of their names.
+    /// Sorted by name.
     pub flags: Vec<Flag>,
 }
 
-/// One switch.
+/// A cluster feature flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
-    /// Its name; never null.
+    /// Never null.
     pub name: Bytes,
-    /// Whether the build of the node that was asked can honour it.
+    /// Whether the responding node's build supports the flag.
     pub known: bool,
-    /// Whether it is on, for good.
+    /// Whether the flag is enabled. Enabling is permanent.
     pub enabled: bool,
-    /// Names of nodes that are not alive or cannot honour it.
-    pub lacking: Vec<Bytes>,
+    /// Names of the nodes that are down or do not support the flag.
+    pub unsupported_by: Vec<Bytes>,
 }
 
-/// A switch was put on, or would be.
+/// The result of enabling a feature flag, or of a dry run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagEnabled {
-    /// Why it is refused; null when it is not.
+    /// Why the request was refused; null on success.
     pub refusal: Str,
-    /// Names of nodes that are not alive or cannot honour it.
-    pub lacking: Vec<Bytes>,
+    /// Names of the nodes that are down or do not support the flag.
+    pub unsupported_by: Vec<Bytes>,
 }
 
 impl Rebalancing {
@@ -73,13 +72,12 @@ impl Rebalancing {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_u32(self.move_count);
         out.put_count(self.moves.len());
-        self.moves.iter().for_each(|moved| moved.encode(out));
+        self.moves.iter().for_each(|vnode_move| vnode_move.encode(out));
         out.put_opt_blob(self.refusal.as_deref());
     }
 }
 
 impl VnodeMove {
-    /// Bytes it takes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         MOVE_BYTES_MIN + 16 * (self.add.len() + self.remove.len())
@@ -105,35 +103,41 @@ impl Flags {
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_count(self.flags.len());
-        for Flag { name, known, enabled, lacking } in &self.flags {
+        for Flag { name, known, enabled, unsupported_by } in &self.flags {
             out.put_blob(name);
             out.put_bool(*known);
             out.put_bool(*enabled);
-            put_names(out, lacking);
+            put_names(out, unsupported_by);
         }
     }
 }
 
 impl Flag {
-    /// Bytes it takes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        FLAG_BYTES_MIN + self.name.len() + self.lacking.iter().map(|name| 4 + name.len()).sum::<usize>()
+        FLAG_BYTES_MIN
+            + self.name.len()
+            + self.unsupported_by.iter().map(|name| 4 + name.len()).sum::<usize>()
     }
 
     fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self { name: r.blob()?, known: r.bool()?, enabled: r.bool()?, lacking: list(r, 4, Reader::blob)? })
+        Ok(Self {
+            name: r.blob()?,
+            known: r.bool()?,
+            enabled: r.bool()?,
+            unsupported_by: list(r, 4, Reader::blob)?,
+        })
     }
 }
 
 impl FlagEnabled {
     pub(super) fn decode(r: &mut Reader) -> Result<Self, Error> {
-        Ok(Self { refusal: r.opt_blob()?, lacking: list(r, 4, Reader::blob)? })
+        Ok(Self { refusal: r.opt_blob()?, unsupported_by: list(r, 4, Reader::blob)? })
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_opt_blob(self.refusal.as_deref());
-        put_names(out, &self.lacking);
+        put_names(out, &self.unsupported_by);
     }
 }
 

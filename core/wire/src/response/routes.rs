@@ -1,35 +1,35 @@
-//! Where the records of a topic go, for a client that spares its broker passing them on.
+//! Routing hints that let a client produce directly to each range's primary and avoid a forwarding hop.
 //!
-//! A hint and nothing more: any broker takes any record, and who takes which may have changed before the answer
-//! arrives. What is not covered goes to the broker that was asked.
+//! Routes are only hints: any broker accepts any record, and a route may be stale on arrival. Keys that no
+//! route covers go to the responding broker.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
-/// Says that no broker is better than the one that was asked.
+/// Broker index that means "use the responding broker".
 const NO_BROKER: u16 = u16::MAX;
-/// An end and a broker.
+/// Encoded size of a route: key end and broker index.
 const ROUTE_BYTES: usize = 8 + 2;
 
-/// Where the records of a topic go, by the position of their keys.
+/// A topic's routing table, by key position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
-    /// The topic has 2 to this power key positions.
+    /// The topic has `2^keyspace_bits` key positions.
     pub keyspace_bits: u8,
-    /// Identifier of the hash that gives a key its position.
+    /// Identifies the hash function that maps a key to its position.
     pub key_hash: u8,
-    /// `host:port` of brokers, other than the one that was asked, that routes lead to.
+    /// `host:port` of each broker that a route refers to, excluding the responding broker.
     pub brokers: Vec<Bytes>,
-    /// By the positions they cover: each begins where the one before ends, the first at 0.
+    /// Contiguous routes in key order, starting at position 0.
     pub routes: Vec<Route>,
 }
 
-/// Where the records of some key positions go.
+/// The preferred broker for a span of key positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// One past the last position; above the end of the route before.
+    /// Exclusive end position. Greater than the previous route's end.
     pub key_end: u64,
-    /// Index of the broker; `None` when none is better than the one that was asked.
+    /// Index into [`Routes::brokers`]; `None` to use the responding broker.
     pub broker: Option<u16>,
 }
 
@@ -40,14 +40,14 @@ impl Routes {
         for _ in 0..reader.count(4)? {
             brokers.push(reader.blob()?);
         }
-        let (mut routes, mut begin) = (Vec::new(), 0);
+        let (mut routes, mut previous_end) = (Vec::new(), 0);
         for _ in 0..reader.count(ROUTE_BYTES)? {
             let (key_end, broker) = (reader.u64()?, reader.u16()?);
             let broker = (broker != NO_BROKER).then_some(broker);
-            if key_end <= begin || broker.is_some_and(|broker| usize::from(broker) >= brokers.len()) {
+            if key_end <= previous_end || broker.is_some_and(|broker| usize::from(broker) >= brokers.len()) {
                 return Err(Error::Invalid("a route"));
             }
-            begin = key_end;
+            previous_end = key_end;
             routes.push(Route { key_end, broker });
         }
         Ok(Self { keyspace_bits, key_hash, brokers, routes })
@@ -71,14 +71,14 @@ impl Routes {
 mod tests {
     use super::*;
 
-    fn decoded(routes: &Routes) -> Result<Routes, Error> {
+    fn round_trip(routes: &Routes) -> Result<Routes, Error> {
         let mut out = BytesMut::new();
         routes.encode(&mut out);
         Routes::decode(&mut Reader::new(out.freeze()))
     }
 
     #[test]
-    fn routes_lie_one_behind_the_other_and_lead_to_brokers_that_are_named() {
+    fn routes_must_ascend_and_reference_listed_brokers() {
         let route = |key_end, broker| Route { key_end, broker };
         let routes = |routes: &[Route]| Routes {
             keyspace_bits: 4,
@@ -87,9 +87,9 @@ mod tests {
             routes: routes.to_vec(),
         };
         let good = routes(&[route(4, Some(0)), route(8, None), route(16, Some(0))]);
-        assert_eq!(decoded(&good), Ok(good));
+        assert_eq!(round_trip(&good), Ok(good));
         for bad in [&[route(0, None)][..], &[route(4, None), route(4, Some(0))], &[route(4, Some(1))]] {
-            assert!(decoded(&routes(bad)).is_err(), "{bad:?}");
+            assert!(round_trip(&routes(bad)).is_err(), "{bad:?}");
         }
     }
 }

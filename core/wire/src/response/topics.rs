@@ -1,60 +1,57 @@
-//! Topics and their ranges, as listed and described.
+//! Responses that list and describe topics and their ranges.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
-/// Smallest summary: an empty name.
+/// Minimum encoded summary: an empty name.
 const SUMMARY_BYTES_MIN: usize = 5 + 1 + 1 + 4 + 4 + 4 + 8 + 4;
-/// Smallest range: no parents.
+/// Minimum encoded range: no parents.
 const RANGE_BYTES_MIN: usize = 8 + 1 + 8 + 8 + 4 + 4 + 8 + 8;
 
-/// Topics in order of their names.
+/// One page of topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicSummaries {
-    /// In order of their names.
+    /// Sorted by name.
     pub topics: Vec<TopicSummary>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// A topic in a few numbers.
+/// A topic's state and totals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSummary {
-    /// Its name; never null.
+    /// Never null.
     pub name: Bytes,
-    /// Whether it takes records.
     pub state: TopicState,
-    /// It has 2 to this power key positions.
+    /// The topic has `2^keyspace_bits` key positions.
     pub keyspace_bits: u8,
-    /// Ranges it ever had.
+    /// Number of ranges, including split and merged ones.
     pub ranges: u32,
-    /// Ranges that take records; 0 once it is sealed.
+    /// Number of writable ranges; 0 once the topic is sealed.
     pub active_ranges: u32,
-    /// Segments stored.
+    /// Number of stored segments.
     pub segments: u32,
-    /// Bytes of its sealed segments.
+    /// Total size of the sealed segments.
     pub bytes: u64,
-    /// Groups that committed.
+    /// Number of consumer groups with committed positions.
     pub groups: u32,
 }
 
-/// A topic and some of its ranges.
+/// A topic and one page of its ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInfo {
-    /// The topic.
     pub summary: TopicSummary,
-    /// In order of their numbers.
+    /// Sorted by range number.
     pub ranges: Vec<RangeInfo>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
 /// A range of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeInfo {
-    /// Its number in the topic.
+    /// The range number, unique within the topic.
     pub range: u64,
-    /// What it is good for.
     pub state: RangeState,
     /// First key position.
     pub key_start: u64,
@@ -63,36 +60,36 @@ pub struct RangeInfo {
     /// The ranges it replaced, by key position: none for a topic's first range, one after a split, two after
     /// a merge.
     pub parents: Vec<u64>,
-    /// Segments stored.
+    /// Number of stored segments.
     pub segments: u32,
-    /// Records stored.
+    /// Number of stored records.
     pub records: u64,
-    /// Bytes of its sealed segments.
+    /// Total size of the sealed segments.
     pub bytes: u64,
 }
 
-/// Whether a topic takes records.
+/// Whether a topic accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicState {
-    /// It does.
+    /// Accepts writes.
     Active,
-    /// It does not, and will not; what it holds can be read.
+    /// Permanently read-only.
     Sealed,
 }
 
-/// What a range is good for.
+/// A range's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeState {
-    /// It takes records.
+    /// Accepts writes.
     Active,
-    /// Its topic is sealed.
+    /// Read-only because the topic is sealed.
     Sealed,
-    /// Others took its place in a split or merge; they are read after it.
+    /// Split or merged. Consumers read its children after it.
     Replaced,
 }
 
 impl TopicState {
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -118,7 +115,7 @@ impl TopicState {
 }
 
 impl RangeState {
-    /// The word for people and scripts.
+    /// The name used in CLI and JSON output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

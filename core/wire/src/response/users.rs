@@ -1,4 +1,4 @@
-//! Users and their rights, as listed.
+//! Responses that list users and ACL entries.
 
 use bytes::BytesMut;
 use types::codec::{Error, Reader, Writer};
@@ -6,39 +6,35 @@ use types::codec::{Error, Reader, Writer};
 use crate::Str;
 use crate::request::decode_strings;
 
-/// Smallest item of a list of users: a null name and an empty list.
+/// Minimum encoded user: a null name and no permissions.
 const USER_BYTES_MIN: usize = 1 + 4;
-/// The same with a null role.
+/// Minimum encoded `UserV2`, which adds a null role.
 const USER_V2_BYTES_MIN: usize = USER_BYTES_MIN + 1;
-/// Smallest item of a list of rights: two nulls.
+/// Minimum encoded ACL entry: two nulls.
 const GRANT_BYTES_MIN: usize = 2;
 
-/// A user as listed.
+/// An entry of a `list_users` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name.
     pub username: Str,
-    /// What it may do.
     pub permissions: Vec<Str>,
 }
 
-/// A user as listed with its role.
+/// An entry of a `list_users_v2` or `list_users_page` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserV2 {
-    /// The name.
     pub username: Str,
-    /// Its role in the console; null when it has none.
+    /// The operator role; null if the user has none.
     pub role: Str,
-    /// What it may do.
     pub permissions: Vec<Str>,
 }
 
-/// Some users, in order of their names.
+/// One page of users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserPage {
-    /// In order of their bytes.
+    /// Sorted bytewise by name.
     pub users: Vec<UserV2>,
-    /// Whether others come after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
@@ -53,12 +49,12 @@ impl UserPage {
     }
 }
 
-/// A right as listed.
+/// An entry of a `list_acls` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The right.
+    /// `produce` or `consume`.
     pub operation: Str,
-    /// The topics it holds for.
+    /// The topic pattern.
     pub pattern: Str,
 }
 

@@ -1,18 +1,18 @@
-//! Nodes, vnodes, changes of the ring, and how members of groups stand.
+//! Proptest strategies for nodes, vnodes, ring changes and Raft group status.
 
 use proptest::prelude::*;
 use proptest::sample::select;
 use types::{NodeId, VnodeId};
 use wire::response::{
-    ClusterNode, GroupMember, GroupState, NodeHealth, NodeState, RingStep, Standing, VnodeInfo,
+    ClusterNode, NodeHealth, NodeState, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RingStep, VnodeInfo,
 };
 
 use super::{bytes, string};
 
 pub(crate) fn step() -> impl Strategy<Value = RingStep> {
-    any::<(bool, [u64; 2], u32)>().prop_map(|(splits, [vnode, other], token)| {
+    any::<(bool, [u64; 2], u32)>().prop_map(|(is_split, [vnode, other], token)| {
         let (vnode, other) = (VnodeId(vnode), VnodeId(other));
-        if splits {
+        if is_split {
             RingStep::Split { vnode, source: other, token }
         } else {
             RingStep::Merge { vnode, into: other }
@@ -35,23 +35,23 @@ prop_compose! {
 }
 
 prop_compose! {
-    pub(crate) fn group_state()(
-        told_by in any::<Option<u128>>(), commit in any::<u64>(),
-        members in prop::collection::vec((any::<(u128, bool, u64)>(), select(Standing::ALL.to_vec())), 0..4),
-    ) -> GroupState {
-        let member = |((node, votes, held), standing)| GroupMember { node: NodeId(node), votes, standing, held };
+    pub(crate) fn raft_group_status()(
+        reported_by in any::<Option<u128>>(), commit in any::<u64>(),
+        members in prop::collection::vec((any::<(u128, bool, u64)>(), select(RaftMemberState::ALL.to_vec())), 0..4),
+    ) -> RaftGroupStatus {
+        let member = |((node, voter, match_index), state)| RaftMemberInfo { node: NodeId(node), voter, state, match_index };
         let members = members.into_iter().map(member).collect();
-        GroupState { told_by: told_by.map(NodeId), commit, members }
+        RaftGroupStatus { reported_by: reported_by.map(NodeId), commit, members }
     }
 }
 
 prop_compose! {
     pub(crate) fn vnode()(
         ids in any::<(u64, u32, u64, u32)>(), members in prop::collection::vec(any::<u128>(), 0..4),
-        leader in any::<Option<u128>>(), group in group_state(),
+        leader in any::<Option<u128>>(), group in raft_group_status(),
     ) -> VnodeInfo {
-        let (vnode, token, places, topics) = ids;
+        let (vnode, token, hash_slots, topics) = ids;
         let members = members.into_iter().map(NodeId).collect();
-        VnodeInfo { vnode: VnodeId(vnode), token, places, members, leader: leader.map(NodeId), topics, group }
+        VnodeInfo { vnode: VnodeId(vnode), token, hash_slots, members, leader: leader.map(NodeId), topics, group }
     }
 }

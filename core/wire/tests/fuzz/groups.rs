@@ -1,4 +1,4 @@
-//! What a broker may say of groups.
+//! Proptest strategies for consumer group responses.
 
 use proptest::prelude::*;
 use wire::response::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
@@ -22,22 +22,22 @@ pub(crate) fn info() -> impl Strategy<Value = GroupInfo> {
 
 pub(crate) fn lag() -> impl Strategy<Value = GroupLag> {
     let range = (any::<[u64; 2]>(), any::<bool>(), any::<[Option<u64>; 2]>()).prop_map(
-        |([range, records], exact, [oldest_ms, loses_in_ms])| RangeLag {
+        |([range, records], exact, [oldest_ms, retention_headroom_ms])| RangeLag {
             range,
             records,
             exact,
             oldest_ms,
-            loses_in_ms,
+            retention_headroom_ms,
         },
     );
     let numbers = (any::<u64>(), any::<[bool; 2]>(), any::<[Option<u64>; 3]>());
     (numbers, prop::collection::vec(range, 0..4)).prop_map(
-        |((records, [exact, more], [oldest_ms, pace, loses_in_ms]), ranges)| GroupLag {
+        |((records, [exact, more], [oldest_ms, commit_rate, retention_headroom_ms]), ranges)| GroupLag {
             records,
             exact,
             oldest_ms,
-            pace,
-            loses_in_ms,
+            commit_rate,
+            retention_headroom_ms,
             ranges,
             more,
         },

@@ -1,49 +1,49 @@
-//! `malachi acl`: what a user may do with which topics.
+//! `malachi acl`: manages per-topic permissions.
 
 use std::process::ExitCode;
 
 use client::Grant;
 use serde_json::{Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
 use crate::print;
 
-/// What to do with rights.
+/// Subcommands of `acl`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List a user's rights
+    /// List a user's ACL entries
     List(List),
-    /// Give a user a right on topics
-    Grant(Right),
-    /// Take it away
-    Revoke(Right),
+    /// Allow a user to produce to or consume from matching topics
+    Grant(AclEntry),
+    /// Remove an ACL entry from a user
+    Revoke(AclEntry),
 }
 
-/// Whose rights.
+/// Arguments of `acl list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// User
+    /// User name
     #[arg(value_name = "USER")]
     name: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A right.
+/// Arguments of `acl grant` and `acl revoke`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Right {
-    /// User; it need not exist yet
+pub(crate) struct AclEntry {
+    /// User name (the user does not have to exist yet)
     #[arg(value_name = "USER")]
     name: String,
-    /// produce or consume
+    /// Operation: produce or consume
     operation: String,
-    /// Topics: a name, or a pattern such as 'orders.*'; put it in quotes, or the shell expands it
+    /// Topic name or prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
     pattern: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -57,38 +57,36 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let grants = client.list_acls(&args.name).await.map_err(|error| args.connect.explain(error))?;
-    let text = |string: client::Str| print::name(&string.unwrap_or_default());
+    let grants = client.list_acls(&args.name).await?;
+    let text = |string: client::Str| print::lossy(&string.unwrap_or_default());
     let pair = |Grant { operation, pattern }| (text(operation), text(pattern));
-    let mut rights: Vec<(String, String)> = grants.into_iter().map(pair).collect();
-    rights.sort();
+    let mut entries: Vec<(String, String)> = grants.into_iter().map(pair).collect();
+    entries.sort();
     if args.json {
-        let right = |(operation, pattern)| json!({ "operation": operation, "pattern": pattern });
-        return Ok(print::line(&rights.into_iter().map(right).collect::<Value>())?);
+        let to_json = |(operation, pattern)| json!({ "operation": operation, "pattern": pattern });
+        return Ok(print::line(&entries.into_iter().map(to_json).collect::<Value>())?);
     }
-    if rights.is_empty() {
-        return print::nothing("(no acls)");
+    if entries.is_empty() {
+        return print::empty_placeholder("(no acls)");
     }
     let separator = print::separator();
-    for (operation, pattern) in &rights {
+    for (operation, pattern) in &entries {
         let (operation, pattern) = (print::printable(operation), print::printable(pattern));
         print::line(&format_args!("{operation}{separator}{pattern}"))?;
     }
     Ok(())
 }
 
-async fn grant(args: Right) -> anyhow::Result<()> {
+async fn grant(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let granted = client.grant_acl(&args.name, &args.operation, &args.pattern).await;
-    granted.map_err(|error| args.connect.explain(error))?;
-    let Right { name, operation, pattern, .. } = &args;
+    client.grant_acl(&args.name, &args.operation, &args.pattern).await?;
+    let AclEntry { name, operation, pattern, .. } = &args;
     Ok(print::line(&format_args!("granted {operation} on \"{pattern}\" to \"{name}\""))?)
 }
 
-async fn revoke(args: Right) -> anyhow::Result<()> {
+async fn revoke(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let revoked = client.revoke_acl(&args.name, &args.operation, &args.pattern).await;
-    revoked.map_err(|error| args.connect.explain(error))?;
-    let Right { name, operation, pattern, .. } = &args;
+    client.revoke_acl(&args.name, &args.operation, &args.pattern).await?;
+    let AclEntry { name, operation, pattern, .. } = &args;
     Ok(print::line(&format_args!("revoked {operation} on \"{pattern}\" from \"{name}\""))?)
 }

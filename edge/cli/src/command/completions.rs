@@ -1,4 +1,4 @@
-//! `malachi completions`: a script that completes commands and flags.
+//! `malachi completions`: generates shell completion scripts.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -8,12 +8,10 @@ use clap_complete::Shell;
 
 use crate::{Cli, print};
 
-/// For which shell.
+/// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
-#[command(long_about = "Print a script that completes commands in a shell, for example:\n\n    \
-                  malachi completions bash > ~/.local/share/bash-completion/completions/malachi")]
 pub(crate) struct Args {
-    /// Shell
+    /// Shell to generate completions for
     #[arg(value_enum)]
     shell: Shell,
 }
@@ -21,6 +19,6 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "malachi", &mut script);
-    print::quiet_when_closed(std::io::stdout().lock().write_all(&script))?;
+    print::ignore_broken_pipe(std::io::stdout().lock().write_all(&script))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,26 +1,26 @@
-//! `malachi config`: a broker's settings as it would take them, without starting one.
+//! `malachi config`: validates and shows the broker configuration without starting a broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// What to do with the settings.
+/// Subcommands of `config`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Check the settings as at a start and print every problem
+    /// Validate the configuration as at startup and print all problems
     Check(File),
-    /// Print every setting, its value and where it comes from
+    /// Print every setting with its value and source
     Show(Show),
 }
 
-/// Where settings come from besides the environment.
+/// The configuration file flag.
 #[derive(Debug, clap::Args)]
 pub(crate) struct File {
-    /// Settings file; the environment wins over it
+    /// Configuration file (environment variables take precedence)
     #[arg(long = "config", value_name = "FILE")]
     config_file: Option<PathBuf>,
 }
 
-/// How they are shown.
+/// Arguments of `config show`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Show {
     #[command(flatten)]
@@ -32,12 +32,12 @@ pub(crate) struct Show {
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
-    let ended = match command {
+    let result = match command {
         Command::Check(file) => server::config::check(file.config_file.as_deref(), &mut out),
         Command::Show(show) => server::config::show(show.file.config_file.as_deref(), show.json, &mut out),
     };
-    match ended {
-        // A reader that has enough closes the pipe.
+    match result {
+        // Readers such as `head` close the pipe early.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
         other => Ok(other?),
     }

@@ -1,7 +1,7 @@
-//! `malachi consume`: reads records and writes them out.
+//! `malachi consume`: polls a topic and prints its records.
 //!
-//! A position is committed only after every record before it was written out and flushed, so whatever is
-//! killed when, a group never skips a record: at worst it gets some again.
+//! A position is committed only after all records before it have been written and flushed, so delivery is
+//! at-least-once even if the process is killed.
 
 use std::io;
 use std::process::ExitCode;
@@ -10,60 +10,62 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use client::backoff::Backoff;
-use client::{Client, Error, Fetch, Options, Page, Trouble};
+use client::{Client, Error, Fetch, Options, Page, RetryState};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::output::{self, Output};
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, RetryLog};
 use crate::interrupt::Interrupt;
 use crate::print;
 
-/// One long poll of `--follow`.
+/// Long-poll timeout with `--follow`.
 const WAIT_MS: u32 = 5000;
-/// While records keep coming, positions are committed this often: each commit is a durable write.
-const COMMIT_EVERY: Duration = Duration::from_millis(200);
-/// A member that leaves does not wait longer for the answer.
-const LEAVE_WAIT: Duration = Duration::from_secs(1);
+/// Minimum time between commits while records keep arriving. Each commit is a durable write.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for leaving the consumer group on exit.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What to read.
+/// Arguments of `consume`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Topic
+    /// Topic to consume from
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
-    /// Resume where this group is, and commit what was written out
+    /// Consumer group: resume from its committed position and commit printed records
     #[arg(long)]
     group: Option<String>,
-    /// Consume this member's share of the group
+    /// Join --group under this unique name and share the topic's ranges with the other members (without it,
+    /// this consumer reads every range)
     #[arg(long)]
     member: Option<String>,
-    /// Wait for more records until interrupted
+    /// Keep waiting for new records until interrupted
     #[arg(long)]
     follow: bool,
-    /// Records in one fetch, 1 to 1000
+    /// Maximum records per fetch (1 to 1000)
     #[arg(long, default_value_t = types::limits::FETCH_RECORDS_MAX)]
     max: u32,
-    /// Stop after so many records
+    /// Exit after this many records
     #[arg(long)]
     limit: Option<u64>,
-    /// Start with the first record there is; the default without a group
+    /// Start at the earliest record (the default without --group)
     #[arg(long, conflicts_with_all = ["group", "member"])]
     from_beginning: bool,
-    /// Start with the first record appended at this time or later, milliseconds since 1970
+    /// Start at the first record appended at or after this Unix time in milliseconds
     #[arg(long, value_name = "MS", conflicts_with_all = ["member", "from_beginning"])]
     from_time: Option<u64>,
-    /// Skip what is there and start with what comes
+    /// Start after the latest record and consume only new ones
     #[arg(long, conflicts_with_all = ["member", "from_beginning", "from_time"])]
     from_end: bool,
     #[command(flatten)]
-    output: output::Choice,
+    output: output::FormatArgs,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 impl Args {
-    /// The time to start at, when one is named.
+    /// The timestamp to seek to before the first fetch, if any.
     fn start_ms(&self) -> Option<u64> {
         if self.from_end { Some(u64::MAX) } else { self.from_time }
     }
@@ -71,7 +73,7 @@ impl Args {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if args.member.is_some() && args.group.is_none() {
-        anyhow::bail!("--member requires --group (a member belongs to a consumer group)");
+        anyhow::bail!(failure::usage("--member requires --group (a member belongs to a consumer group)"));
     }
     let format = args.output.format();
     let options = args.connect.options(connect::CONSUMER)?;
@@ -87,36 +89,36 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     reader.leave(options).await;
     match result {
-        Ok(End::Done) => output.end(&format_args!("Done. consumed={}", output.written()))?,
-        Ok(End::Interrupted) => output.end(&format_args!("Stopped. consumed={}", output.written()))?,
+        Ok(Outcome::Done) => output.footer(&format_args!("Done. consumed={}", output.written()))?,
+        Ok(Outcome::Interrupted) => output.footer(&format_args!("Stopped. consumed={}", output.written()))?,
         Err(error) if output::is_closed_pipe(&error) => {}
         Err(error) => return Err(error),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// How reading ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum Outcome {
     Done,
     Interrupted,
 }
 
-/// Where the reader of a topic is.
+/// State of the fetch and commit loop.
 struct Reader<'a> {
     args: &'a Args,
     client: Client,
     interrupt: Interrupt,
     cursor: Option<Bytes>,
-    /// The position after what was written out, until it is committed.
+    /// The cursor after the last printed record, until it is committed.
     uncommitted: Option<Bytes>,
     committed_at: Instant,
-    /// The next page, asked for while the last one is written out.
-    ahead: Option<JoinHandle<Result<Page, Error>>>,
+    /// The fetch of the next page, which runs while the current page is printed.
+    prefetched: Option<JoinHandle<Result<Page, Error>>>,
     backoff: Backoff,
-    trouble: Trouble,
-    /// How long a broker that is gone, or a failover, is waited for.
-    patience: Duration,
+    retry: RetryState,
+    retry_log: RetryLog,
+    /// How long to retry during a connection loss or failover.
+    reconnect_timeout: Duration,
 }
 
 impl<'a> Reader<'a> {
@@ -129,16 +131,17 @@ impl<'a> Reader<'a> {
             cursor: None,
             uncommitted: None,
             committed_at,
-            ahead: None,
+            prefetched: None,
             backoff: Backoff::new(options.seed),
-            trouble: Trouble::default(),
-            patience: if args.follow { options.reconnect_for } else { Duration::ZERO },
+            retry: RetryState::default(),
+            retry_log: RetryLog::default(),
+            reconnect_timeout: if args.follow { options.reconnect_timeout } else { Duration::ZERO },
         }
     }
 
-    async fn run(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<End> {
+    async fn run(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<Outcome> {
         let read = self.read(output).await;
-        // What was read before a failure is still written out, and still counts as read.
+        // Flush and commit the records read so far, even after a failure.
         let flushed = output.flush().map_err(anyhow::Error::from);
         let committed = match flushed {
             Ok(()) => self.commit().await,
@@ -147,30 +150,29 @@ impl<'a> Reader<'a> {
         read.and_then(|end| committed.map(|()| end))
     }
 
-    async fn read(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<End> {
-        let (mut wait_ms, mut waited) = (0, false);
+    async fn read(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<Outcome> {
+        let (mut wait_ms, mut checked_topic) = (0, false);
         if let Some(at_ms) = self.args.start_ms() {
-            let sought = self.client.seek_time(&self.args.topic, at_ms).await;
-            self.cursor = Some(sought.map_err(|error| self.args.connect.explain(error))?);
+            self.cursor = Some(self.client.seek_time(&self.args.topic, at_ms).await?);
         }
         loop {
-            let Some(max) = self.wanted(output.written()) else { return Ok(End::Done) };
-            let Some(page) = self.next(max, wait_ms).await? else { return Ok(End::Interrupted) };
-            print::loss(&self.args.topic, page.lost);
-            // A page may be empty and still move on, past records that belong to other ranges.
-            let moved = self.args.member.is_none() && self.cursor.as_ref() != Some(&page.next_cursor);
+            let Some(max) = self.next_fetch_size(output.written()) else { return Ok(Outcome::Done) };
+            let Some(page) = self.next(max, wait_ms).await? else { return Ok(Outcome::Interrupted) };
+            print::data_loss_warning(&self.args.topic, page.lost);
+            // An empty page can still advance the cursor past records that belong to other ranges.
+            let advanced = self.args.member.is_none() && self.cursor.as_ref() != Some(&page.next_cursor);
             self.cursor = Some(page.next_cursor.clone());
             if page.count == 0 {
                 output.flush()?;
                 self.commit().await?;
-                if !moved && !std::mem::replace(&mut waited, true) && output.written() == 0 {
-                    self.args.connect.note_missing(&self.client, &self.args.topic).await;
+                if !advanced && !std::mem::replace(&mut checked_topic, true) && output.written() == 0 {
+                    self.args.connect.warn_if_topic_missing(&self.client, &self.args.topic).await;
                 }
-                if !moved && !self.args.follow {
-                    return Ok(End::Done);
+                if !advanced && !self.args.follow {
+                    return Ok(Outcome::Done);
                 }
-                if !moved {
-                    // Only now, with nothing left to commit, may a long poll hold the connection.
+                if !advanced {
+                    // A long poll blocks the connection, so start one only when nothing is left to commit.
                     wait_ms = WAIT_MS;
                     output.idle()?;
                 }
@@ -178,42 +180,42 @@ impl<'a> Reader<'a> {
             }
             wait_ms = 0;
             self.read_ahead(output.written() + u64::from(page.count));
-            output.page(&page)?;
+            output.write_page(&page)?;
             self.uncommitted = self.args.group.is_some().then_some(page.next_cursor);
             if self.commit_is_due() {
                 output.flush()?;
                 self.commit().await?;
             }
             if self.interrupt.is_set() {
-                return Ok(End::Interrupted);
+                return Ok(Outcome::Interrupted);
             }
         }
     }
 
-    /// Records to ask for; `None` when the limit is reached.
-    fn wanted(&self, written: u64) -> Option<u32> {
+    /// The number of records to request, or `None` once `--limit` is reached.
+    fn next_fetch_size(&self, written: u64) -> Option<u32> {
         let max = self.args.max.clamp(1, types::limits::FETCH_RECORDS_MAX);
         match self.args.limit {
             None => Some(max),
             Some(limit) => match limit.saturating_sub(written) {
                 0 => None,
-                left => Some(u32::try_from(left).unwrap_or(max).min(max)),
+                remaining => Some(u32::try_from(remaining).unwrap_or(max).min(max)),
             },
         }
     }
 
-    /// A member reads from where its group committed, so what was written out has to be committed first.
+    /// A member fetches from the group's committed position, so it must commit after every page.
     fn commit_is_due(&self) -> bool {
-        self.args.member.is_some() || self.committed_at.elapsed() >= COMMIT_EVERY
+        self.args.member.is_some() || self.committed_at.elapsed() >= COMMIT_INTERVAL
     }
 
     fn read_ahead(&mut self, written: u64) {
         if self.args.member.is_some() {
             return;
         }
-        if let Some(max) = self.wanted(written) {
+        if let Some(max) = self.next_fetch_size(written) {
             let (client, fetch) = (self.client.clone(), self.fetch(max, 0));
-            self.ahead = Some(tokio::spawn(async move { client.read(fetch).await }));
+            self.prefetched = Some(tokio::spawn(async move { client.read(fetch).await }));
         }
     }
 
@@ -229,33 +231,33 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next page; `None` when the user asked to stop.
+    /// Fetches the next page. Returns `None` on Ctrl-C.
     async fn next(&mut self, max: u32, wait_ms: u32) -> anyhow::Result<Option<Page>> {
         loop {
-            let ahead = self.ahead.take();
-            let asked = async {
-                match ahead {
+            let prefetched = self.prefetched.take();
+            let fetching = async {
+                match prefetched {
                     Some(page) => page.await.unwrap_or(Err(Error::Closed)),
                     None => self.client.read(self.fetch(max, wait_ms)).await,
                 }
             };
             let mut interrupt = self.interrupt.clone();
             let page = tokio::select! {
-                page = asked => page,
+                page = fetching => page,
                 () = interrupt.wait() => return Ok(None),
             };
             match page {
                 Ok(page) => {
                     self.backoff.reset();
-                    self.trouble.over();
+                    self.retry.reset();
                     return Ok(Some(page));
                 }
-                Err(error) => self.pause(error).await?,
+                Err(error) => self.wait_before_retry(error).await?,
             }
         }
     }
 
-    /// Commits the position after what was written out. Flush first.
+    /// Commits the printed records. The caller must flush the output first.
     async fn commit(&mut self) -> anyhow::Result<()> {
         let args = self.args;
         let (Some(cursor), Some(group)) = (self.uncommitted.clone(), &args.group) else { return Ok(()) };
@@ -263,7 +265,7 @@ impl<'a> Reader<'a> {
             match self.client.commit(&self.args.topic, group.as_bytes(), cursor.clone()).await {
                 Ok(()) => break,
                 Err(error) => {
-                    if let Err(error) = self.pause(error).await {
+                    if let Err(error) = self.wait_before_retry(error).await {
                         self.uncommitted = None;
                         return Err(error).context("cannot commit");
                     }
@@ -271,33 +273,32 @@ impl<'a> Reader<'a> {
             }
         }
         self.backoff.reset();
-        self.trouble.over();
+        self.retry.reset();
         self.uncommitted = None;
         self.committed_at = Instant::now();
         Ok(())
     }
 
-    /// Waits before another try of what passes by itself; everything else comes back as people see it.
-    async fn pause(&mut self, error: Error) -> anyhow::Result<()> {
-        let patience = if self.interrupt.is_set() { Duration::ZERO } else { self.patience };
-        let Some(pause) = self.trouble.pause_after(&error, patience, &mut self.backoff) else {
-            return Err(self.args.connect.explain(error));
+    /// Sleeps before retrying a transient error. Returns any other error.
+    async fn wait_before_retry(&mut self, error: Error) -> anyhow::Result<()> {
+        let reconnect_timeout = if self.interrupt.is_set() { Duration::ZERO } else { self.reconnect_timeout };
+        let Some(delay) = self.retry.retry_delay(&error, reconnect_timeout, &mut self.backoff) else {
+            return Err(error.into());
         };
-        print::note(&"~");
-        sleep(pause).await;
+        self.retry_log.record(&error);
+        sleep(delay).await;
         Ok(())
     }
 
-    /// Takes the member out of its group, if there is one; a failure only means that the group waits for
-    /// the member to time out.
+    /// Leaves the consumer group when running as a member. On failure, the membership times out instead.
     async fn leave(self, options: Options) {
         let (Some(group), Some(member)) = (&self.args.group, &self.args.member) else { return };
-        // On a connection of its own: a long poll may still hold the other one.
+        // Use a new connection, because a long poll may still be blocking the existing one.
         drop(self.client);
         let leave = async {
             let client = Client::connect_with(options).await.ok()?;
             client.leave_group(&self.args.topic, group.as_bytes(), member.as_bytes()).await.ok()
         };
-        let _ = timeout(LEAVE_WAIT, leave).await;
+        let _ = timeout(LEAVE_TIMEOUT, leave).await;
     }
 }

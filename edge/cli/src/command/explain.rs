@@ -1,162 +1,164 @@
-//! `malachi explain`: why something does or does not move, in the words of whoever would move it.
+//! `malachi explain`: prints the responsible node's diagnosis of a range, node or consumer group.
 
 use std::process::ExitCode;
 
 use client::{Client, ClusterStatus, Depth, Explanation, SegmentInfo};
 use serde_json::{Value, json};
 
-use super::cluster::{Names, find};
+use super::cluster::{NodeNames, find_node};
 use super::segment;
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 
-/// Segments of a range whose copies are asked how they are, and those of them that are named.
-const LOOKED_AT_MAX: u32 = 256;
-const NAMED_MAX: usize = 16;
+/// Maximum number of a range's segments whose replicas are queried.
+const SEGMENTS_CHECKED_MAX: u32 = 256;
+const SEGMENTS_REPORTED_MAX: usize = 16;
 
-/// What to explain.
+/// Subcommands of `explain`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Why a range does or does not take records
+    /// Show whether a range accepts writes, and if not, why
     Range(Range),
-    /// How a node is
+    /// Diagnose a node's health
     Node(Node),
-    /// Why a group does or does not get on
+    /// Show whether a consumer group is making progress, and if not, why
     Group(Group),
 }
 
-/// A range.
+/// Arguments of `explain range`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Range {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Number of the range
+    /// Range ID, as shown by `malachi range list`
     range: u64,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A node.
+/// Arguments of `explain node`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Node {
-    /// Name or id of the node, as `malachi cluster status` shows them
+    /// Node name or ID, as shown by `malachi cluster status`
     node: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A group.
+/// Arguments of `explain group`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Group {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Group
+    /// Consumer group name
     group: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Range(Range { topic, range, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
-            let status = client.cluster().await.map_err(|error| connect.explain(error))?;
-            let mut told =
-                client.explain_range(&topic, range).await.map_err(|error| connect.explain(error))?;
-            let ended = ended_segments(&client, &topic, range, &Names::of(&status)).await;
-            told.facts.extend(ended.into_iter().map(|text| ("not_whole".into(), text.into())));
-            show(&told, &status, json)
+            let status = client.cluster().await?;
+            let mut explanation = client.explain_range(&topic, range).await?;
+            let degraded = degraded_segments(&client, &topic, range, &NodeNames::from_status(&status)).await;
+            explanation.facts.extend(degraded.into_iter().map(|text| ("degraded".into(), text.into())));
+            show(&explanation, &status, json)
         }
         Command::Node(Node { node, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
-            let status = client.cluster().await.map_err(|error| connect.explain(error))?;
-            let id = find(&status, &node)?.node;
-            let told = client.explain_node(id).await.map_err(|error| connect.explain(error))?;
-            show(&told, &status, json)
+            let status = client.cluster().await?;
+            let id = find_node(&status, &node)?.node;
+            let explanation = client.explain_node(id).await?;
+            show(&explanation, &status, json)
         }
         Command::Group(Group { topic, group, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
-            let status = client.cluster().await.map_err(|error| connect.explain(error))?;
-            let told = client.explain_group(&topic, group.as_bytes()).await;
-            show(&told.map_err(|error| connect.explain(error))?, &status, json)
+            let status = client.cluster().await?;
+            show(&client.explain_group(&topic, group.as_bytes()).await?, &status, json)
         }
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A line for each of the first ended segments of a range that have a copy which is not whole.
-async fn ended_segments(client: &Client, topic: &str, range: u64, names: &Names) -> Vec<String> {
-    let page = match client.list_segments(topic, (range, 0), LOOKED_AT_MAX, Depth::Copies).await {
+/// Describes the range's oldest sealed segments that have an unhealthy replica, one per line.
+async fn degraded_segments(client: &Client, topic: &str, range: u64, names: &NodeNames) -> Vec<String> {
+    let page = match client.list_segments(topic, (range, 0), SEGMENTS_CHECKED_MAX, Depth::Replicas).await {
         Ok(page) => page,
-        Err(error) => return vec![format!("not known of ended segments: {error}")],
+        Err(error) => return vec![format!("cannot check sealed segments: {error}")],
     };
     let line = |info: &SegmentInfo| {
-        let broken = info.copies.iter().filter(|copy| !copy.health.is_whole());
-        let broken: Vec<String> =
-            broken.map(|copy| format!("{} at {}", copy.health.name(), names.of_node(copy.node))).collect();
-        (!broken.is_empty()).then(|| format!("segment {}: {}", info.segment, broken.join(", ")))
+        let unhealthy = info.replicas.iter().filter(|replica| !replica.health.is_healthy());
+        let unhealthy: Vec<String> = unhealthy
+            .map(|replica| format!("{} on {}", replica.health.name(), names.name_of(replica.node)))
+            .collect();
+        (!unhealthy.is_empty()).then(|| format!("segment {}: {}", info.segment, unhealthy.join(", ")))
     };
-    let ended = page.segments.iter().filter(|info| info.range == range && info.end.is_some());
-    let mut lines: Vec<String> = ended.filter_map(line).take(NAMED_MAX).collect();
-    let goes_on = page.more && page.segments.last().is_some_and(|last| last.range == range);
-    if goes_on || lines.len() == NAMED_MAX {
-        lines.push("later segments are not told: see `malachi segment ls`".to_owned());
+    let sealed = page.segments.iter().filter(|info| info.range == range && info.end.is_some());
+    let mut lines: Vec<String> = sealed.filter_map(line).take(SEGMENTS_REPORTED_MAX).collect();
+    let truncated = page.more && page.segments.last().is_some_and(|last| last.range == range);
+    if truncated || lines.len() == SEGMENTS_REPORTED_MAX {
+        lines.push("later segments omitted; see `malachi segment ls`".to_owned());
     }
     lines
 }
 
-fn show(told: &Explanation, status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
-    let names = Names::of(status);
+fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
+    let names = NodeNames::from_status(status);
     if as_json {
-        return Ok(print::line(&value(told, &names))?);
+        return Ok(print::line(&to_json(explanation, &names))?);
     }
     let field = |name: &str, text: &str| {
         print::line(&format_args!("{name}{}{}", print::separator(), print::printable(text)))
     };
-    field("verdict", told.verdict.name())?;
-    field("cause", &print::name(&told.cause))?;
-    field("because", &print::name(&told.text))?;
-    if let Some(since) = told.since_ms {
-        field("for_ms", &since.to_string())?;
+    field("verdict", explanation.verdict.name())?;
+    field("cause", &print::lossy(&explanation.cause))?;
+    field("detail", &print::lossy(&explanation.text))?;
+    if let Some(since) = explanation.since_ms {
+        field("duration_ms", &since.to_string())?;
     }
-    field("next", &print::name(&told.next))?;
-    field("told_by", &names.of_node(told.told_by))?;
-    for (name, text) in &told.facts {
-        field(&print::printable(&print::name(name)), &print::name(text))?;
+    field("next", &print::lossy(&explanation.next))?;
+    field("reported_by", &names.name_of(explanation.reported_by))?;
+    for (name, text) in &explanation.facts {
+        field(&print::printable(&print::lossy(name)), &print::lossy(text))?;
     }
-    let Some(segment) = &told.segment else { return Ok(()) };
-    let mut table = Table::new(&["NODE", "COPY", "END", "DETAIL"]);
-    for copy in &segment.copies {
+    let Some(segment) = &explanation.segment else { return Ok(()) };
+    let mut table = Table::new(&["NODE", "HEALTH", "END", "DETAIL"]);
+    for replica in &segment.replicas {
         table.row(vec![
-            names.of_node(copy.node),
-            copy.health.name().to_owned(),
-            copy.end.map(|end| end.to_string()).unwrap_or_default(),
-            print::name(&copy.detail),
+            names.name_of(replica.node),
+            replica.health.name().to_owned(),
+            replica.end.map(|end| end.to_string()).unwrap_or_default(),
+            print::lossy(&replica.detail),
         ]);
     }
-    Ok(table.print("(no copies)")?)
+    Ok(table.print("(no replicas)")?)
 }
 
-fn value(told: &Explanation, names: &Names) -> Value {
-    let facts: Vec<Value> =
-        told.facts.iter().map(|(name, text)| json!([print::name(name), print::name(text)])).collect();
+fn to_json(explanation: &Explanation, names: &NodeNames) -> Value {
+    let facts: Vec<Value> = explanation
+        .facts
+        .iter()
+        .map(|(name, text)| json!([print::lossy(name), print::lossy(text)]))
+        .collect();
     json!({
-        "verdict": told.verdict.name(),
-        "cause": print::name(&told.cause),
-        "because": print::name(&told.text),
-        "for_ms": told.since_ms,
-        "next": print::name(&told.next),
-        "told_by": names.of_node(told.told_by),
+        "verdict": explanation.verdict.name(),
+        "cause": print::lossy(&explanation.cause),
+        "detail": print::lossy(&explanation.text),
+        "duration_ms": explanation.since_ms,
+        "next": print::lossy(&explanation.next),
+        "reported_by": names.name_of(explanation.reported_by),
         "facts": facts,
-        "segment": told.segment.as_ref().map(|info| segment::value(info, names)),
+        "segment": explanation.segment.as_ref().map(|info| segment::to_json(info, names)),
     })
 }

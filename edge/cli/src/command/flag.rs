@@ -1,45 +1,46 @@
-//! `malachi flag`: switches of the whole cluster. They go on, and never off.
+//! `malachi flag`: cluster-wide feature flags. An enabled flag cannot be disabled.
 
 use std::process::ExitCode;
 
 use client::{Client, Reason};
 use serde_json::{Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure;
 use crate::print::{self, Table};
 
-/// What to do.
+/// Subcommands of `flag`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Those that the node asked can honour, and those that are on
+    /// List the feature flags that the broker supports or that are enabled
     List(List),
-    /// Put one on, for good; every node has to be alive and able to honour it
+    /// Permanently enable a feature flag (every node must be alive and support it)
     Enable(Enable),
 }
 
-/// How to show them.
+/// Arguments of `flag list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Which.
+/// Arguments of `flag enable`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Enable {
-    /// The flag's name
+    /// Feature flag name
     flag: String,
-    /// Change nothing; exit status 1 when it would be refused
+    /// Only check whether the flag can be enabled; exit with status 1 if not
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -51,72 +52,74 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let flags = client.list_flags().await.map_err(|error| args.connect.explain(error))?;
+    let flags = client.list_flags().await?;
     if args.json {
         let flags: Vec<Value> = flags
             .flags
             .iter()
             .map(|flag| {
                 json!({
-                    "name": print::name(&flag.name),
-                    "known": flag.known,
+                    "name": print::lossy(&flag.name),
+                    "supported": flag.known,
                     "enabled": flag.enabled,
-                    "lacking": names(&flag.lacking),
+                    "unsupported_by": names(&flag.unsupported_by),
                 })
             })
             .collect();
         print::line(&json!({ "flags": flags }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut table = Table::new(&["FLAG", "ON", "KNOWN HERE", "NOT AT"]);
+    let mut table = Table::new(&["FLAG", "ENABLED", "SUPPORTED", "UNSUPPORTED BY"]);
     let yes_or_no = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
     for flag in &flags.flags {
-        let lacking = names(&flag.lacking).join(",");
-        table.row(vec![print::name(&flag.name), yes_or_no(flag.enabled), yes_or_no(flag.known), lacking]);
+        let unsupported_by = names(&flag.unsupported_by).join(",");
+        table.row(vec![
+            print::lossy(&flag.name),
+            yes_or_no(flag.enabled),
+            yes_or_no(flag.known),
+            unsupported_by,
+        ]);
     }
-    table.print("(this build has no flags, and none is on)")?;
+    table.print("(no feature flags)")?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
-    let explain = |error| args.connect.explain(error);
     let client = args.connect.open(connect::ADMIN).await?;
-    let found = client.enable_flag(&args.flag, true).await.map_err(explain)?;
+    let check = client.enable_flag(&args.flag, true).await?;
     if args.json {
         print::line(&json!({
             "flag": args.flag,
             "dry_run": args.dry_run,
-            "refusal": found.refusal.as_ref().map(|reason| print::name(reason)),
-            "lacking": names(&found.lacking),
+            "refusal": check.refusal.as_ref().map(|reason| print::lossy(reason)),
+            "unsupported_by": names(&check.unsupported_by),
         }))?;
     }
-    if found.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes()) {
-        anyhow::bail!(
-            "these nodes are not alive or do not support that flag: {}. Upgrade them, or take them out of the \
-             cluster (malachi cluster remove), then run this again",
-            names(&found.lacking).join(", ")
-        );
+    if check.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes()) {
+        let nodes = names(&check.unsupported_by).join(", ");
+        let cause = format!("these nodes are not alive or do not support that flag: {nodes}.");
+        return Err(failure::error(Reason::FlagUnsupported, cause));
     }
-    if let Some(token) = found.refusal {
-        anyhow::bail!("refused: {}", print::name(&token));
+    if let Some(token) = check.refusal {
+        return Err(failure::refusal(&token));
     }
     if args.dry_run {
         if !args.json {
-            print::line(&format_args!("{} would be put on, for good", args.flag))?;
+            print::line(&format_args!("would permanently enable flag {}", args.flag))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
-    put_on(&client, &args).await.map_err(explain)?;
+    enable_flag(&client, &args).await?;
     if !args.json {
-        print::line(&format_args!("{} is on, for good", args.flag))?;
+        print::line(&format_args!("permanently enabled flag {}", args.flag))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn put_on(client: &Client, args: &Enable) -> Result<(), client::Error> {
+async fn enable_flag(client: &Client, args: &Enable) -> Result<(), client::Error> {
     client.enable_flag(&args.flag, false).await.map(drop)
 }
 
 fn names(names: &[bytes::Bytes]) -> Vec<String> {
-    names.iter().map(|name| print::name(name)).collect()
+    names.iter().map(|name| print::lossy(name)).collect()
 }

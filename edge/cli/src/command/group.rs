@@ -1,97 +1,99 @@
-//! `malachi group`: who reads a topic, how far behind, and from where it goes on.
+//! `malachi group`: inspects consumer groups and manages their committed positions.
 
 use std::process::ExitCode;
 
-use client::{Error, GroupLag, GroupMove, GroupTarget, RangeLag, Reason};
+use client::{Error, GroupLag, GroupReset, RangeLag, Reason, ResetTarget};
 use serde_json::json;
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure;
 use crate::print::{self, Table};
 
-/// What to look at.
+/// Subcommands of `group`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List the groups of a topic
+    /// List a topic's consumer groups
     List(List),
-    /// Show a group's members and how far it is behind
+    /// Show a consumer group's members and lag
     Describe(Describe),
-    /// Put a group at the start, the end, a time, or where another group is
+    /// Reset a consumer group's committed position to the start, the end, a timestamp or another group's
+    /// position
     Reset(Reset),
-    /// Forget a group and where it stands
+    /// Delete a consumer group and its committed position
     Delete(Delete),
 }
 
-/// Whose groups.
+/// Arguments of `group list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Topic
+    /// Topic name
     topic: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// One group.
+/// Arguments of `group describe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Describe {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Group
+    /// Consumer group name
     group: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Where a group is put.
+/// Arguments of `group reset`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("to").required(true).multiple(false))]
 pub(crate) struct Reset {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Group
+    /// Consumer group name
     group: String,
-    /// Before the first record that is stored
+    /// Reset to the earliest retained record
     #[arg(long, group = "to")]
     to_start: bool,
-    /// Behind the last record
+    /// Reset to after the latest record
     #[arg(long, group = "to")]
     to_end: bool,
-    /// Before the first record appended at this time or later, milliseconds since 1970
+    /// Reset to the first record appended at or after this Unix time in milliseconds
     #[arg(long, group = "to", value_name = "MS")]
     to_time: Option<u64>,
-    /// Where this other group of the topic is
+    /// Reset to the position of another consumer group on this topic
     #[arg(long, group = "to", value_name = "GROUP")]
-    like: Option<String>,
-    /// Also while the group has members
+    to_group: Option<String>,
+    /// Reset even if the group has active members
     #[arg(long)]
     force: bool,
-    /// Change nothing, and tell what would be
+    /// Show the resulting lag without changing the position
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Which group is forgotten.
+/// Arguments of `group delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Group
+    /// Consumer group name
     group: String,
-    /// Also while it has members
+    /// Delete even if the group has active members
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -106,8 +108,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let names = client.groups(&args.topic).await.map_err(|error| args.connect.explain(error))?;
-    let names = names.iter().map(|name| print::name(name));
+    let names = client.groups(&args.topic).await?;
+    let names = names.iter().map(|name| print::lossy(name));
     if args.json {
         return Ok(print::line(&serde_json::Value::from(names.collect::<Vec<_>>()))?);
     }
@@ -118,27 +120,26 @@ async fn list(args: List) -> anyhow::Result<()> {
 
 async fn describe(args: Describe) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let described = client.describe_group(&args.topic, args.group.as_bytes()).await;
-    let group = described.map_err(|error| args.connect.explain(error))?;
+    let group = client.describe_group(&args.topic, args.group.as_bytes()).await?;
     let lag = match client.group_lag(&args.topic, args.group.as_bytes()).await {
-        // An older broker tells only how much.
+        // An older broker reports only the total lag.
         Err(Error::Refused(Reason::UnknownApiKey)) => {
             GroupLag { records: group.lag, exact: group.lag_exact, ..GroupLag::default() }
         }
-        lag => lag.map_err(|error| args.connect.explain(error))?,
+        lag => lag?,
     };
     if args.json {
-        let member = |member: &client::MemberInfo| json!({ "member": print::name(&member.name), "ranges": member.ranges, "idle_ms": member.idle_ms });
-        let range = |range: &RangeLag| json!({ "range": range.range, "lag": range.records, "lag_exact": range.exact, "oldest_ms": range.oldest_ms, "loses_in_ms": range.loses_in_ms });
+        let member = |member: &client::MemberInfo| json!({ "member": print::lossy(&member.name), "ranges": member.ranges, "idle_ms": member.idle_ms });
+        let range = |range: &RangeLag| json!({ "range": range.range, "lag": range.records, "lag_exact": range.exact, "oldest_age_ms": range.oldest_ms, "retention_headroom_ms": range.retention_headroom_ms });
         return Ok(print::line(&json!({
             "topic": args.topic,
             "group": args.group,
             "generation": group.generation,
             "lag": lag.records,
             "lag_exact": lag.exact,
-            "oldest_ms": lag.oldest_ms,
-            "commits_per_second": lag.pace.map(per_second),
-            "loses_in_ms": lag.loses_in_ms,
+            "oldest_age_ms": lag.oldest_ms,
+            "committed_records_per_s": lag.commit_rate.map(per_second),
+            "retention_headroom_ms": lag.retention_headroom_ms,
             "members": group.members.iter().map(member).collect::<Vec<_>>(),
             "ranges": lag.ranges.iter().map(range).collect::<Vec<_>>(),
         }))?);
@@ -146,57 +147,59 @@ async fn describe(args: Describe) -> anyhow::Result<()> {
     let bound = if lag.exact { "" } else { "at most " };
     print::line(&format_args!("lag\t{bound}{}", lag.records))?;
     if let Some(age) = lag.oldest_ms {
-        print::line(&format_args!("oldest_ms\t{age}"))?;
+        print::line(&format_args!("oldest_age_ms\t{age}"))?;
     }
-    if let Some(pace) = lag.pace {
-        print::line(&format_args!("commits_per_second\t{}", per_second(pace)))?;
+    if let Some(rate) = lag.commit_rate {
+        print::line(&format_args!("committed_records_per_s\t{}", per_second(rate)))?;
     }
-    if let Some(left) = lag.loses_in_ms {
-        print::line(&format_args!("loses_records_in_ms\t{left}"))?;
+    if let Some(headroom) = lag.retention_headroom_ms {
+        print::line(&format_args!("retention_headroom_ms\t{headroom}"))?;
     }
     print::line(&format_args!("generation\t{}", group.generation))?;
     let mut table = Table::new(&["MEMBER", "RANGES", "IDLE MS"]);
     for member in &group.members {
         let numbers = [u64::from(member.ranges), member.idle_ms].map(|number| number.to_string());
-        table.row([vec![print::name(&member.name)], numbers.to_vec()].concat());
+        table.row([vec![print::lossy(&member.name)], numbers.to_vec()].concat());
     }
     table.print("(no members)")?;
-    let unread: Vec<&RangeLag> = lag.ranges.iter().filter(|range| range.records > 0).collect();
-    if unread.is_empty() {
+    let lagging: Vec<&RangeLag> = lag.ranges.iter().filter(|range| range.records > 0).collect();
+    if lagging.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(&["RANGE", "LAG", "OLDEST MS", "REMOVED IN MS"]);
-    let known = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
-    for range in unread {
+    let mut table = Table::new(&["RANGE", "LAG", "OLDEST AGE MS", "RETENTION HEADROOM MS"]);
+    let or_dash = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
+    for range in lagging {
         let bound = if range.exact { "" } else { "at most " };
         let lag = format!("{bound}{}", range.records);
-        table.row(vec![range.range.to_string(), lag, known(range.oldest_ms), known(range.loses_in_ms)]);
+        table.row(vec![
+            range.range.to_string(),
+            lag,
+            or_dash(range.oldest_ms),
+            or_dash(range.retention_headroom_ms),
+        ]);
     }
     Ok(table.print("")?)
 }
 
-/// Thousandths of a record as records.
-fn per_second(pace: u64) -> f64 {
-    f64::from(u32::try_from(pace).unwrap_or(u32::MAX)) / 1000.0
+/// Converts the wire unit, thousandths of a record per second, to records per second.
+fn per_second(rate: u64) -> f64 {
+    f64::from(u32::try_from(rate).unwrap_or(u32::MAX)) / 1000.0
 }
 
 async fn reset(args: Reset) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let at_ms = args.to_time.unwrap_or(if args.to_end { u64::MAX } else { 0 });
-    let cursor = match &args.like {
+    let cursor = match &args.to_group {
         Some(_) => None,
-        None => {
-            Some(client.seek_time(&args.topic, at_ms).await.map_err(|error| args.connect.explain(error))?)
-        }
+        None => Some(client.seek_time(&args.topic, at_ms).await?),
     };
-    let to = match (&cursor, &args.like) {
-        (_, Some(like)) => GroupTarget::Like(like.as_bytes()),
-        (Some(cursor), None) => GroupTarget::Cursor(cursor),
-        (None, None) => anyhow::bail!("nowhere to put it"),
+    let to = match (&cursor, &args.to_group) {
+        (_, Some(source)) => ResetTarget::Group(source.as_bytes()),
+        (Some(cursor), None) => ResetTarget::Cursor(cursor),
+        (None, None) => anyhow::bail!(failure::usage("no reset target specified")),
     };
-    let moves = GroupMove { to, force: args.force, dry_run: args.dry_run };
-    let moved = client.move_group(&args.topic, args.group.as_bytes(), moves).await;
-    let (lag_before, lag_after) = moved.map_err(|error| args.connect.explain(error))?;
+    let request = GroupReset { to, force: args.force, dry_run: args.dry_run };
+    let (lag_before, lag_after) = client.reset_group(&args.topic, args.group.as_bytes(), request).await?;
     if args.json {
         return Ok(print::line(&json!({
             "topic": args.topic,
@@ -206,16 +209,15 @@ async fn reset(args: Reset) -> anyhow::Result<()> {
             "dry_run": args.dry_run,
         }))?);
     }
-    let verb = if args.dry_run { "would be reset" } else { "reset" };
+    let verb = if args.dry_run { "would reset" } else { "reset" };
     Ok(print::line(&format_args!(
-        "{verb}: group \"{}\" of \"{}\", lag {lag_before} before, {lag_after} after",
+        "{verb} group \"{}\" on topic \"{}\": lag {lag_before} before, {lag_after} after",
         args.group, args.topic
     ))?)
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let deleted = client.delete_group(&args.topic, args.group.as_bytes(), args.force).await;
-    deleted.map_err(|error| args.connect.explain(error))?;
-    Ok(print::line(&format_args!("deleted group \"{}\" of \"{}\"", args.group, args.topic))?)
+    client.delete_group(&args.topic, args.group.as_bytes(), args.force).await?;
+    Ok(print::line(&format_args!("deleted group \"{}\" on topic \"{}\"", args.group, args.topic))?)
 }

@@ -1,4 +1,4 @@
-//! One file for each command.
+//! Subcommand dispatch. Each subcommand has its own module.
 
 mod acl;
 mod cluster;
@@ -28,66 +28,107 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-/// What to do.
+use crate::failure;
+
+/// Top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a broker in the foreground
+    ///
+    /// Settings come from environment variables and --config. `malachi config show` lists them.
     #[cfg(feature = "server")]
     Server(server::Args),
-    /// Append records from a file, from standard input or made up
+    /// Produce records from a file or standard input, or generate sample records
+    ///
+    /// Reads one record per line from --file, or from standard input if it is piped and COUNT is omitted.
+    /// Otherwise generates COUNT sample records.
+    ///
+    /// The topic must exist, unless you use --create. A record is acknowledged once a majority of its
+    /// replicas has fsynced it. The producer is idempotent, so its automatic retries create no duplicates.
     Produce(produce::Args),
-    /// Read records
+    /// Consume records from a topic and print them
+    ///
+    /// Starts at the earliest record, or at the committed position of --group. Unlike kafka-console-consumer,
+    /// it exits at the end of the topic unless you use --follow. Delivery is at-least-once.
     Consume(consume::Args),
-    /// Have records pushed as they come
+    /// Stream records from a topic as they arrive
+    ///
+    /// The broker pushes records instead of being polled. A subscription always commits to a consumer group,
+    /// so a second run resumes where the first stopped. Delivery is at-least-once.
     Subscribe(subscribe::Args),
-    /// Manage topics
+    /// Create, list, describe, seal and delete topics
     #[command(subcommand)]
     Topic(topic::Command),
-    /// Look at, split and merge the ranges of a topic
+    /// List, split and merge a topic's key ranges (similar to Kafka partitions)
+    ///
+    /// A range is an ordered log for one interval of key hashes. Unlike partitions, ranges split and merge
+    /// while the topic is in use, and records with the same key stay in order.
     #[command(subcommand)]
     Range(range::Command),
-    /// Look at the segments of a topic and how their copies are
+    /// List and verify a topic's segments and their replicas
+    ///
+    /// A range is stored as a sequence of segments. Unlike in Kafka, each segment has its own replica set. A
+    /// sealed segment accepts no more records.
     #[command(subcommand)]
     Segment(segment::Command),
-    /// Say why something does or does not move, and what happens next
+    /// Diagnose a range, node or consumer group
     #[command(subcommand)]
     Explain(explain::Command),
-    /// Manage how long topics keep their records, and where their copies lie
+    /// Manage storage policies: retention, replica placement and automatic splitting
+    ///
+    /// A policy is a named set of settings, similar to Kafka's topic configs. Create one with `malachi policy
+    /// define`, then apply it to topics with `malachi policy bind`.
     #[command(subcommand)]
     Policy(policy::Command),
-    /// Look at consumer groups
+    /// List, describe, reset and delete consumer groups
+    ///
+    /// Unlike in Kafka, a consumer group belongs to one topic. Its committed position is the equivalent of
+    /// Kafka's committed offsets.
     #[command(subcommand)]
     Group(group::Command),
-    /// Manage users
+    /// Manage users, passwords and roles
     #[command(subcommand)]
     User(user::Command),
-    /// Manage what users may do with which topics
+    /// Manage per-topic access control lists
+    ///
+    /// ACL entries only allow access. A user with the produce or consume permission has that access to every
+    /// topic, unless the broker sets MALACHI_ACL_STRICT.
     #[command(subcommand)]
     Acl(acl::Command),
-    /// Look at the cluster, and let nodes come and go
+    /// Show cluster status, and add, drain or remove nodes
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Look at the shards of the metadata and who has them
+    /// List the metadata shards (vnodes) and their Raft members
+    ///
+    /// A vnode is a Raft group that stores the metadata of some of the topics, like one shard of Kafka's
+    /// controller quorum. It stores no records.
     Ring(ring::Args),
-    /// Give the metadata another number of shards
+    /// Change the number of metadata shards (does not move topic data)
+    ///
+    /// Moves metadata only, one shard (vnode) at a time, and waits until it is done. To give a topic more
+    /// parallelism, as adding partitions does in Kafka, use `malachi range split`.
     Reshard(reshard::Args),
-    /// Bring the shards of the metadata to the nodes that should have them now
+    /// Rebalance metadata shards across nodes (does not move topic data)
+    ///
+    /// Moves metadata only. This is neither a partition reassignment nor a consumer group rebalance. To move
+    /// records off a node, use `malachi cluster drain`.
     Rebalance(rebalance::Args),
-    /// Look at the switches of the cluster, and put one on
+    /// List and enable cluster-wide feature flags
     #[command(subcommand)]
     Flag(flag::Command),
-    /// Put load on a broker, and check that what it acknowledged is there
+    /// Benchmark a broker and verify that all acknowledged records were stored
     Loadtest(Box<loadtest::Args>),
-    /// Check and show a broker's settings
+    /// Validate and show broker configuration
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Config(config::Command),
-    /// Print a script that completes commands in a shell
+    /// Generate a shell completion script
+    ///
+    /// For example: `malachi completions bash > ~/.local/share/bash-completion/completions/malachi`.
     Completions(completions::Args),
 }
 
 impl Command {
-    /// Runs the command to its end.
     pub(crate) fn run(self) -> ExitCode {
         match self {
             #[cfg(feature = "server")]
@@ -108,7 +149,7 @@ impl Command {
             Self::Reshard(args) => client_command(reshard::run(args)),
             Self::Rebalance(args) => client_command(rebalance::run(args)),
             Self::Flag(command) => client_command(flag::run(command)),
-            Self::Loadtest(args) => on_threads(args.threads(), loadtest::run(*args)),
+            Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
             #[cfg(feature = "server")]
             Self::Config(command) => finish(config::run(command)),
             Self::Completions(args) => finish(completions::run(&args)),
@@ -117,10 +158,10 @@ impl Command {
 }
 
 fn client_command(command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
-    on_threads(2, command)
+    run_with_threads(2, command)
 }
 
-fn on_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+fn run_with_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
     let runtime = match threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         _ => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -133,7 +174,7 @@ fn on_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitC
 
 fn finish(result: anyhow::Result<ExitCode>) -> ExitCode {
     result.unwrap_or_else(|error| {
-        crate::print::error(&error);
+        failure::report(&error);
         ExitCode::FAILURE
     })
 }

@@ -1,13 +1,13 @@
-//! Records as text.
+//! Record output formats for `consume` and `subscribe`.
 //!
-//! `value` writes each value as it is and a newline, and nothing else: what was produced from the lines of a
-//! file becomes that file again.
+//! The `value` format writes each value verbatim with a newline, so consuming a produced text file reproduces
+//! that file.
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, BufWriter, IsTerminal, Write};
 
 use client::{Page, Record};
-use types::record::Walk;
+use types::record::RecordScanner;
 
 use crate::json;
 
@@ -16,26 +16,26 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// How to print a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// The value and a newline, nothing else
+    /// The raw value followed by a newline
     Value,
-    /// Number, key and value, for people
+    /// Record number, key and value, with control characters escaped
     Full,
-    /// A JSON object
+    /// One JSON object per line
     Json,
 }
 
 /// The flags that choose a format.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Choice {
-    /// How to print a record: full on a terminal, else value
+pub(crate) struct FormatArgs {
+    /// Output format (default: full on a terminal, otherwise value)
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// The same as --format json
+    /// Shorthand for --format json
     #[arg(long, conflicts_with = "format")]
     json: bool,
 }
 
-impl Choice {
+impl FormatArgs {
     pub(super) fn format(self) -> Format {
         match self.format {
             _ if self.json => Format::Json,
@@ -46,12 +46,12 @@ impl Choice {
     }
 }
 
-/// Whoever reads our output has enough; nothing is wrong.
+/// Whether the reader of standard output closed the pipe, which is not a failure.
 pub(super) fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// Where records are written to, and how many were.
+/// A buffered record writer that counts records.
 pub(super) struct Output<W: Write> {
     format: Format,
     out: BufWriter<W>,
@@ -63,12 +63,12 @@ impl<W: Write> Output<W> {
         Self { format, out: BufWriter::with_capacity(BUFFER_BYTES, out), written: 0 }
     }
 
-    /// Records written; all of them are out after a flush.
+    /// Records written so far, including those still buffered.
     pub(super) fn written(&self) -> u64 {
         self.written
     }
 
-    /// The first line, for people.
+    /// Prints a heading, in the `full` format only.
     pub(super) fn heading(&mut self, line: &dyn Display) -> io::Result<()> {
         if self.format == Format::Full {
             writeln!(self.out, "{line}")?;
@@ -77,16 +77,16 @@ impl<W: Write> Output<W> {
         Ok(())
     }
 
-    /// The last line, for people.
-    pub(super) fn end(&mut self, line: &dyn Display) -> io::Result<()> {
+    /// Prints a closing summary, in the `full` format only.
+    pub(super) fn footer(&mut self, line: &dyn Display) -> io::Result<()> {
         if self.format == Format::Full {
-            let ended = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
-            return crate::print::quiet_when_closed(ended);
+            let result = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
+            return crate::print::ignore_broken_pipe(result);
         }
         Ok(())
     }
 
-    /// A wait brought nothing.
+    /// Prints a dot for an empty poll, in the `full` format only.
     pub(super) fn idle(&mut self) -> io::Result<()> {
         if self.format == Format::Full {
             self.out.write_all(b".")?;
@@ -99,17 +99,17 @@ impl<W: Write> Output<W> {
         self.out.flush()
     }
 
-    pub(super) fn page(&mut self, page: &Page) -> anyhow::Result<()> {
+    pub(super) fn write_page(&mut self, page: &Page) -> anyhow::Result<()> {
         match self.format {
-            Format::Value => self.values(page),
-            Format::Full => self.each(page, |n, record| full(n, &record)),
-            Format::Json => self.each(page, |_, record| json::print(&record)),
+            Format::Value => self.write_values(page),
+            Format::Full => self.write_lines(page, |n, record| format_full(n, &record)),
+            Format::Json => self.write_lines(page, |_, record| json::encode(&record)),
         }
     }
 
-    fn values(&mut self, page: &Page) -> anyhow::Result<()> {
+    fn write_values(&mut self, page: &Page) -> anyhow::Result<()> {
         for slice in &page.records {
-            for span in Walk::new(slice) {
+            for span in RecordScanner::new(slice) {
                 let span = span?;
                 let value = span.start + span.key.map_or(1, |key| 5 + key.len()) + 4;
                 self.out.write_all(&slice[value..value + span.value_bytes])?;
@@ -120,7 +120,7 @@ impl<W: Write> Output<W> {
         Ok(())
     }
 
-    fn each(&mut self, page: &Page, print: impl Fn(u64, Record) -> String) -> anyhow::Result<()> {
+    fn write_lines(&mut self, page: &Page, print: impl Fn(u64, Record) -> String) -> anyhow::Result<()> {
         for record in page.decode_records()? {
             self.written += 1;
             let line = print(self.written, record);
@@ -131,7 +131,7 @@ impl<W: Write> Output<W> {
     }
 }
 
-fn full(n: u64, record: &Record) -> String {
+fn format_full(n: u64, record: &Record) -> String {
     let mut line = format!("[{n}] key=");
     let written = match &record.key {
         None => line.write_str("(no key)"),
@@ -139,11 +139,11 @@ fn full(n: u64, record: &Record) -> String {
     };
     let written =
         written.and_then(|()| line.write_str("  ")).and_then(|()| printable(&record.value, &mut line));
-    written.expect("a string takes everything");
+    written.expect("writing to a String cannot fail");
     line
 }
 
-/// Text as it is, except that nothing in it can act on the terminal.
+/// Appends `bytes` as text, escaping control characters other than tab.
 fn printable(bytes: &[u8], line: &mut String) -> fmt::Result {
     for c in String::from_utf8_lossy(bytes).chars() {
         if c.is_control() && c != '\t' {
@@ -175,7 +175,7 @@ mod tests {
             Page { count: produce.count, records: vec![produce.records], next_cursor: Bytes::new(), lost: 0 };
         let mut out = Vec::new();
         let mut output = Output::new(format, &mut out);
-        output.page(&page).unwrap();
+        output.write_page(&page).unwrap();
         assert_eq!(output.written(), records.len() as u64);
         output.flush().unwrap();
         drop(output);
@@ -183,22 +183,23 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_they_are() {
+    fn values_are_written_verbatim() {
         let records = [record(None, "a\r"), record(Some("key"), ""), record(Some(""), "\u{1b}[2Jc")];
         assert_eq!(printed(Format::Value, &records), "a\r\n\n\u{1b}[2Jc\n");
     }
 
     #[test]
-    fn people_see_keys_and_no_control_bytes() {
+    fn full_format_shows_keys_and_escapes_control_bytes() {
         let records = [record(None, "a"), record(Some("k"), "\u{1b}[2J")];
         assert_eq!(printed(Format::Full, &records), "[1] key=(no key)  a\n[2] key=k  \\u{1b}[2J\n");
     }
 
     #[test]
-    fn json_is_what_produce_takes() {
+    fn json_output_is_valid_produce_input() {
         let records = [record(Some("k"), "v"), record(None, "w")];
         let lines = printed(Format::Json, &records);
-        let back: Vec<Record> = lines.lines().map(|line| json::parse(line.as_bytes(), 0).unwrap()).collect();
-        assert_eq!(back, records);
+        let parsed: Vec<Record> =
+            lines.lines().map(|line| json::parse(line.as_bytes(), 0).unwrap()).collect();
+        assert_eq!(parsed, records);
     }
 }

@@ -1,108 +1,110 @@
-//! `malachi policy`: how long topics keep their records, and where their copies lie.
+//! `malachi policy`: manages retention, replica placement and automatic splitting per topic.
 
 use std::process::ExitCode;
 
 use serde_json::{Map, Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 
-/// What to do with storage policies.
+/// Subcommands of `policy`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show what holds for a topic, and where each setting comes from
+    /// Show a topic's effective settings and the source of each
     Get(Get),
-    /// List the policies
+    /// List storage policies
     List(List),
-    /// Define a policy, or put another in its place; what is not given is as the cluster has it
+    /// Create or replace a policy; omitted settings inherit the cluster defaults
     Define(Box<Define>),
-    /// Remove a policy; refused while a topic points at it
+    /// Delete a policy that no topic is bound to
     Delete(Delete),
-    /// Point a topic at a policy
+    /// Apply a policy to a topic
     Bind(Bind),
-    /// Let a topic do as the cluster does
+    /// Remove a topic's policy, so that it uses the cluster defaults
     Unbind(Unbind),
 }
 
-/// Whose settings.
+/// Arguments of `policy get`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// Topic
+    /// Topic name
     topic: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Which form.
+/// Arguments of `policy list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// What it says.
+/// Arguments of `policy define`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Define {
-    /// Name of the policy
+    /// Policy name
     name: String,
-    /// Ended segments older than this go, milliseconds; "off" keeps them
+    /// Delete sealed segments older than this, like retention.ms ("off" for no age limit)
     #[arg(long, value_name = "MS", value_parser = number)]
     max_age_ms: Option<Value>,
-    /// The oldest ended segments of a range go while it holds more than this; "off" keeps them
+    /// Delete a range's oldest sealed segments while it is larger than this, like retention.bytes ("off" for
+    /// no size limit)
     #[arg(long, value_name = "BYTES", value_parser = number)]
     max_bytes: Option<Value>,
-    /// Ended segments older than this go once every group has read them, milliseconds; needs --unread-max-age-ms
+    /// Delete sealed segments older than this once every consumer group has read them (requires
+    /// --unread-max-age-ms)
     #[arg(long, value_name = "MS", value_parser = number)]
     read_max_age_ms: Option<Value>,
-    /// Ended segments that some group has not read are kept up to this age instead of --max-age-ms, milliseconds
+    /// Age limit for sealed segments that a consumer group has not read yet (overrides --max-age-ms)
     #[arg(long, value_name = "MS", value_parser = number)]
     unread_max_age_ms: Option<Value>,
-    /// Attribute of nodes in which the copies of a segment should differ; "off" does not look at any
+    /// Node attribute, such as rack, to spread a segment's replicas across ("off" to disable)
     #[arg(long, value_name = "KEY", value_parser = key)]
     spread_by: Option<Value>,
-    /// Whether ranges are split and merged by what they take and hold, without anybody asking
+    /// Split and merge ranges automatically based on throughput and size
     #[arg(long, value_name = "on|off", value_parser = switch)]
     auto_split: Option<Value>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Which policy.
+/// Arguments of `policy delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// Name of the policy
+    /// Policy name
     name: String,
-    /// Although topics point at it: they keep everything then
+    /// Delete even if topics are bound to the policy; those topics then retain all records
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// What points at which.
+/// Arguments of `policy bind`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Bind {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Name of the policy
+    /// Policy name
     name: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// What points at none.
+/// Arguments of `policy unbind`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Unbind {
-    /// Topic
+    /// Topic name
     topic: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -121,7 +123,7 @@ fn number(text: &str) -> Result<Value, String> {
     if text == "off" {
         return Ok(Value::Null);
     }
-    text.parse::<u64>().map(Value::from).map_err(|_| "a whole number, or off".to_owned())
+    text.parse::<u64>().map(Value::from).map_err(|_| "expected a non-negative integer or \"off\"".to_owned())
 }
 
 fn key(text: &str) -> Result<Value, String> {
@@ -132,51 +134,52 @@ fn switch(text: &str) -> Result<Value, String> {
     match text {
         "on" => Ok(Value::Bool(true)),
         "off" => Ok(Value::Bool(false)),
-        _ => Err("on, or off".to_owned()),
+        _ => Err("expected \"on\" or \"off\"".to_owned()),
     }
 }
 
 async fn get(args: Get) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let told = client.topic_policy(&args.topic).await.map_err(|error| args.connect.explain(error))?;
-    let told: Value = serde_json::from_slice(&told)?;
+    let response = client.topic_policy(&args.topic).await?;
+    let response: Value = serde_json::from_slice(&response)?;
     if args.json {
-        return Ok(print::line(&told)?);
+        return Ok(print::line(&response)?);
     }
-    let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
-    for (name, setting) in told["settings"].as_object().into_iter().flatten() {
-        let from = match (setting["from"].as_str(), told["policy"].as_str()) {
+    let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
+    for (name, setting) in response["settings"].as_object().into_iter().flatten() {
+        let from = match (setting["from"].as_str(), response["policy"].as_str()) {
             (Some("policy"), Some(policy)) => format!("policy \"{}\"", print::printable(policy)),
             (Some("undefined"), Some(policy)) => {
-                format!("policy \"{}\", which is not defined", print::printable(policy))
+                format!("policy \"{}\" (undefined)", print::printable(policy))
             }
             (from, _) => print::printable(from.unwrap_or_default()),
         };
-        table.row(vec![print::printable(name), shown(&setting["value"]), from]);
+        table.row(vec![print::printable(name), display_value(&setting["value"]), from]);
     }
     Ok(table.print("(no settings)")?)
 }
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let told = client.list_policies().await.map_err(|error| args.connect.explain(error))?;
-    let told: Value = serde_json::from_slice(&told)?;
+    let response = client.list_policies().await?;
+    let response: Value = serde_json::from_slice(&response)?;
     if args.json {
-        return Ok(print::line(&told["policies"])?);
+        return Ok(print::line(&response["policies"])?);
     }
     let mut table = Table::new(&["POLICY", "SETTINGS"]);
-    for policy in told["policies"].as_array().into_iter().flatten() {
+    for policy in response["policies"].as_array().into_iter().flatten() {
         let settings = policy["settings"].as_object().into_iter().flatten();
-        let settings: Vec<String> =
-            settings.map(|(name, value)| format!("{}={}", print::printable(name), shown(value))).collect();
+        let settings: Vec<String> = settings
+            .map(|(name, value)| format!("{}={}", print::printable(name), display_value(value)))
+            .collect();
         let name = policy["name"].as_str().unwrap_or_default();
         table.row(vec![print::printable(name), settings.join(" ")]);
     }
     Ok(table.print("(no policies)")?)
 }
 
-/// A value for people.
-fn shown(value: &Value) -> String {
+/// Formats a setting for a table cell.
+fn display_value(value: &Value) -> String {
     match value {
         Value::Null => "off".to_owned(),
         Value::String(text) => print::printable(text),
@@ -187,7 +190,7 @@ fn shown(value: &Value) -> String {
 
 async fn define(args: Define) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let given = [
+    let flags = [
         ("retention.max_age_ms", args.max_age_ms),
         ("retention.max_bytes", args.max_bytes),
         ("retention.read_max_age_ms", args.read_max_age_ms),
@@ -196,29 +199,25 @@ async fn define(args: Define) -> anyhow::Result<()> {
         ("auto_split", args.auto_split),
     ];
     let settings: Map<String, Value> =
-        given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    let defined = client.define_policy(&args.name, &json!(settings).to_string()).await;
-    defined.map_err(|error| args.connect.explain(error))?;
+        flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    client.define_policy(&args.name, &json!(settings).to_string()).await?;
     Ok(print::line(&format_args!("Policy \"{}\" defined", args.name))?)
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let deleted = client.delete_policy(&args.name, args.force).await;
-    deleted.map_err(|error| args.connect.explain(error))?;
+    client.delete_policy(&args.name, args.force).await?;
     Ok(print::line(&format_args!("Policy \"{}\" deleted", args.name))?)
 }
 
 async fn bind(args: Bind) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let bound = client.bind_policy(&args.topic, Some(&args.name)).await;
-    bound.map_err(|error| args.connect.explain(error))?;
-    Ok(print::line(&format_args!("Topic \"{}\" follows policy \"{}\"", args.topic, args.name))?)
+    client.bind_policy(&args.topic, Some(&args.name)).await?;
+    Ok(print::line(&format_args!("Topic \"{}\" bound to policy \"{}\"", args.topic, args.name))?)
 }
 
 async fn unbind(args: Unbind) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let unbound = client.bind_policy(&args.topic, None).await;
-    unbound.map_err(|error| args.connect.explain(error))?;
-    Ok(print::line(&format_args!("Topic \"{}\" follows no policy", args.topic))?)
+    client.bind_policy(&args.topic, None).await?;
+    Ok(print::line(&format_args!("Topic \"{}\" now uses the cluster defaults", args.topic))?)
 }

@@ -1,6 +1,6 @@
-//! `malachi produce`: appends records from a file, from standard input, or made up.
+//! `malachi produce`: produces records from a file or standard input, or generates samples.
 //!
-//! Says at the end exactly how many records are stored, and after a failure which ones certainly are.
+//! The command always reports exactly how many records were acknowledged, including after a failure.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -13,64 +13,61 @@ use client::{Batch, Client, Error, Producer};
 use tokio::time::timeout;
 use types::limits;
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, RetryLog};
 use crate::input::batcher::{Batcher, Config, Format, now};
 use crate::input::{self, sample};
 use crate::interrupt::Interrupt;
 use crate::print;
 
-/// A batch that was begun is sent when no more input came for this long.
+/// A partial batch is sent after the input has been idle for this long.
 const LINGER: Duration = Duration::from_millis(5);
-/// Between two records of `--continuous`.
-const CONTINUOUS_PAUSE: Duration = Duration::from_secs(1);
-/// Bytes of a produce request beside its records and its topic's name: envelope, stamp, string head, flags,
-/// checksum, count.
+/// Time between records with `--continuous`.
+const CONTINUOUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Size of a produce request without its records and topic name: envelope, sequence header, string prefix,
+/// flags, checksum and count.
 const OVERHEAD_BYTES: usize = 6 + 28 + 5 + 1 + 4 + 4;
 
-/// What to append.
+/// Arguments of `produce`.
 #[derive(Debug, clap::Args)]
-#[command(
-    long_about = "Append records. With --file, or when standard input is not a terminal and no count is \
-                  given, one record a line is read; otherwise <count> records are made up."
-)]
 pub(crate) struct Args {
-    /// Topic
+    /// Topic to produce to
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
-    /// Records to make up, 10 unless given
+    /// Number of sample records to generate (default: 10)
     count: Option<u64>,
-    /// Read records from this file; - is standard input
+    /// Read records from this file (- for standard input)
     #[arg(long, short, value_name = "PATH", conflicts_with_all = ["count", "continuous"])]
     file: Option<PathBuf>,
-    /// What a line of the input is
+    /// Format of each input line
     #[arg(long, value_enum, default_value_t = Format::Lines)]
     format: Format,
-    /// Key of every record, where the input names none
+    /// Key for records that do not specify one; records with the same key stay in order
     #[arg(long)]
     key: Option<String>,
-    /// Make the topic first; it is an error if it exists
+    /// Create the topic first; fails if it already exists
     #[arg(long)]
     create: bool,
-    /// Append one made-up record a second until interrupted
+    /// Produce one sample record per second until interrupted
     #[arg(long, conflicts_with = "count")]
     continuous: bool,
-    /// Requests under way at once
+    /// Maximum unacknowledged batches
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     in_flight: u16,
-    /// Bytes of records in one request
+    /// Maximum batch size in bytes
     #[arg(long, default_value_t = 1024 * 1024)]
     batch_bytes: usize,
-    /// Largest request to send; what the broker says it takes (its MALACHI_MAX_FRAME_SIZE) unless given
+    /// Maximum request size in bytes (default: the broker's MALACHI_MAX_FRAME_SIZE)
     #[arg(long, value_parser = clap::builder::ValueParser::new(frame_bytes))]
     frame_bytes: Option<usize>,
-    /// How batches are packed, and stored: none, lz4 or zstd
-    #[arg(long, default_value = "none", value_parser = connect::compression)]
+    /// Batch compression on the wire and on disk: none, lz4 or zstd
+    #[arg(long, default_value = "none", value_parser = connect::parse_compression)]
     compression: client::Compression,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 fn frame_bytes(text: &str) -> Result<usize, String> {
@@ -97,18 +94,18 @@ impl Args {
             (None, None) => Source::Samples(DEFAULT_COUNT),
         };
         if matches!(&source, Source::Input(path) if path == Path::new("-")) && self.connect.password_stdin {
-            bail!("standard input cannot hold both the password and the records");
+            bail!(failure::usage("cannot read both the password and the records from standard input"));
         }
         Ok(source)
     }
 
-    /// `server_bytes` is what the broker said it takes, when it said.
-    fn batcher(&self, server_bytes: Option<usize>) -> Batcher {
+    /// `broker_limit` is the maximum frame size that the broker advertised, if any.
+    fn batcher(&self, broker_limit: Option<usize>) -> Batcher {
         Batcher::new(Config {
             format: self.format,
             key: self.key(),
             batch_bytes: self.batch_bytes,
-            frame_bytes: self.frame_bytes.or(server_bytes).unwrap_or(limits::FRAME_BYTES_DEFAULT),
+            frame_bytes: self.frame_bytes.or(broker_limit).unwrap_or(limits::FRAME_BYTES_DEFAULT),
             overhead_bytes: OVERHEAD_BYTES + self.topic.len(),
         })
     }
@@ -120,8 +117,7 @@ impl Args {
 
 const DEFAULT_COUNT: u64 = 10;
 
-/// How sending ended.
-enum End {
+enum Outcome {
     Done,
     Interrupted,
 }
@@ -129,21 +125,23 @@ enum End {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let source = args.source()?;
     let chunks = match &source {
-        Source::Input(path) => Some(input::open(path).with_context(|| path.display().to_string())?),
+        Source::Input(path) => {
+            Some(input::open(path).with_context(|| format!("cannot open {}", path.display()))?)
+        }
         Source::Samples(_) | Source::Continuous => None,
     };
-    let talkative = chunks.is_none() && !args.json;
-    if talkative {
+    let verbose = chunks.is_none() && !args.json;
+    if verbose {
         heading(&args, &source)?;
     }
     let options =
         client::Options { compression: args.compression, ..args.connect.options(connect::PRODUCER)? };
     let client = args.connect.open_with(options).await?;
-    if talkative {
+    if verbose {
         print::line(&format_args!("Connected (authenticated as {})", args.connect.user(connect::PRODUCER)))?;
     }
     if args.create {
-        client.create_topic(&args.topic, 0).await.map_err(|error| args.connect.explain(error))?;
+        client.create_topic(&args.topic, 0).await?;
         if !args.json {
             print::line(&format_args!("Topic \"{}\" created", args.topic))?;
         }
@@ -155,18 +153,18 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let mut progress = print::Progress::start(chunks.is_some() && !args.json);
     let mut producer = client.producer(&args.topic, args.in_flight.into());
-    producer.on_retry(|_| print::note(&"~"));
+    producer.on_retry(RetryLog::hook());
     let sent = match (chunks, &source) {
         (Some(chunks), _) => {
-            let server_bytes = client.server().map(|server| server.frame_bytes_max as usize);
-            let batcher = args.batcher(server_bytes);
-            send_input(&args, chunks, batcher, &mut producer, &mut progress, interrupt).await
+            let broker_limit = client.server_info().map(|server| server.frame_bytes_max as usize);
+            let batcher = args.batcher(broker_limit);
+            send_input(chunks, batcher, &mut producer, &mut progress, interrupt).await
         }
         (None, Source::Samples(count)) => send_samples(&args, *count, &mut producer, interrupt).await,
-        (None, Source::Input(_) | Source::Continuous) => Ok(End::Done),
+        (None, Source::Input(_) | Source::Continuous) => Ok(Outcome::Done),
     };
-    // What is under way is settled whatever happened, so that the count is exact.
-    let flushed = producer.flush().await.map_err(|error| args.connect.explain(error));
+    // Flush even after a failure, so that the counts are exact.
+    let flushed = producer.flush().await.map_err(anyhow::Error::from);
     let elapsed = progress.finish();
     report(&args, &producer, sent.and_then(|end| flushed.map(|()| end)), elapsed)
 }
@@ -182,13 +180,12 @@ fn heading(args: &Args, source: &Source) -> std::io::Result<()> {
 }
 
 async fn send_input(
-    args: &Args,
     mut chunks: Chunks,
     mut batcher: Batcher,
     producer: &mut Producer,
     progress: &mut print::Progress,
     mut interrupt: Interrupt,
-) -> anyhow::Result<End> {
+) -> anyhow::Result<Outcome> {
     loop {
         let next = async {
             if batcher.is_empty() {
@@ -198,18 +195,18 @@ async fn send_input(
         };
         let next = tokio::select! {
             next = next => next,
-            () = interrupt.wait() => return Ok(End::Interrupted),
+            () = interrupt.wait() => return Ok(Outcome::Interrupted),
         };
         match next {
-            // Whoever writes the input is waiting: so does nobody for the batch.
-            None => send(args, producer, batcher.take()).await?,
+            // The input is idle, so send the partial batch.
+            None => producer.send(batcher.take()).await?,
             Some(Some(chunk)) => {
                 let mut chunk = chunk.context("cannot read the input")?;
                 while let Some(batch) = batcher.fill(&mut chunk)? {
-                    send(args, producer, batch).await?;
+                    producer.send(batch).await?;
                     progress.show(producer.progress().stored);
                     if interrupt.is_set() {
-                        return Ok(End::Interrupted);
+                        return Ok(Outcome::Interrupted);
                     }
                 }
             }
@@ -217,9 +214,9 @@ async fn send_input(
         }
     }
     for batch in batcher.finish()? {
-        send(args, producer, batch).await?;
+        producer.send(batch).await?;
     }
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 type Chunks = tokio::sync::mpsc::Receiver<std::io::Result<Bytes>>;
@@ -229,40 +226,36 @@ async fn send_samples(
     count: u64,
     producer: &mut Producer,
     interrupt: Interrupt,
-) -> anyhow::Result<End> {
+) -> anyhow::Result<Outcome> {
     let key = args.key();
     let mut batch = Batch::default();
     for n in 1..=count {
         let record = sample::record(n, key.as_ref());
         if !batch.is_empty() && batch.bytes() + record.encoded_len() > args.batch_bytes {
-            send(args, producer, std::mem::take(&mut batch)).await?;
+            producer.send(std::mem::take(&mut batch)).await?;
             if interrupt.is_set() {
-                return Ok(End::Interrupted);
+                return Ok(Outcome::Interrupted);
             }
         }
         batch.push(&record);
     }
-    send(args, producer, batch).await?;
-    Ok(End::Done)
+    producer.send(batch).await?;
+    Ok(Outcome::Done)
 }
 
-async fn send(args: &Args, producer: &mut Producer, batch: Batch) -> anyhow::Result<()> {
-    producer.send(batch).await.map_err(|error| args.connect.explain(error))
-}
-
-/// The end of a batch run: exact counts, and an error when there was one.
+/// Prints the final counts and the error, if any.
 fn report(
     args: &Args,
     producer: &Producer,
-    end: anyhow::Result<End>,
+    end: anyhow::Result<Outcome>,
     elapsed: Duration,
 ) -> anyhow::Result<ExitCode> {
     let counts = producer.progress();
-    if counts.overtaken > 0 {
+    if counts.reordered > 0 {
         print::note(&format_args!(
-            "note: {} record(s) were stored before earlier ones that the broker refused at first; \
-             --in-flight 1 keeps the order",
-            counts.overtaken
+            "note: {} record(s) were stored out of order because earlier batches were retried; use \
+             --in-flight 1 to preserve order",
+            counts.reordered
         ));
     }
     let rate = print::per_second(counts.stored, elapsed);
@@ -270,29 +263,34 @@ fn report(
         print::line(&serde_json::json!({
             "topic": args.topic,
             "stored": counts.stored,
-            "stored_in_front": counts.stored_in_front,
+            "stored_prefix": counts.stored_prefix,
             "unknown": counts.unknown,
             "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
             "records_per_s": rate,
-            "complete": matches!(end, Ok(End::Done)),
+            "complete": matches!(end, Ok(Outcome::Done)),
         }))?;
-    } else if matches!(end, Ok(End::Done)) {
+    } else if matches!(end, Ok(Outcome::Done)) {
         print::line(&format_args!("Appended {} record(s)", counts.stored))?;
         print::line(&format_args!("time: {}ms   rate: {rate} rec/s", elapsed.as_millis()))?;
     }
     match end {
-        Ok(End::Done) => Ok(ExitCode::SUCCESS),
-        Ok(End::Interrupted) => {
+        Ok(Outcome::Done) => Ok(ExitCode::SUCCESS),
+        Ok(Outcome::Interrupted) => {
             print::note(&format_args!("Stopped. appended={}", counts.stored));
             Ok(ExitCode::FAILURE)
         }
         Err(error) => {
-            print::error(&error);
-            print::note(&format_args!(
-                "certainly stored: {} record(s), among them the first {} of the input; {} more may or may \
-                 not be stored",
-                counts.stored, counts.stored_in_front, counts.unknown
-            ));
+            failure::report(&error);
+            if !args.json {
+                let prefix = match counts.stored {
+                    0 => String::new(),
+                    _ => format!(" (including the first {} of the input)", counts.stored_prefix),
+                };
+                print::note(&format_args!(
+                    "{} record(s) acknowledged{prefix}, {} with unknown outcome",
+                    counts.stored, counts.unknown
+                ));
+            }
             Ok(ExitCode::FAILURE)
         }
     }
@@ -300,6 +298,7 @@ fn report(
 
 async fn continuous(args: &Args, client: &Client, mut interrupt: Interrupt) -> anyhow::Result<ExitCode> {
     let (mut appended, mut errors) = (0_u64, 0_u64);
+    let mut last_error = None;
     let key = args.key();
     for n in 1_u64.. {
         let record = [sample::record(n, key.as_ref())];
@@ -310,17 +309,21 @@ async fn continuous(args: &Args, client: &Client, mut interrupt: Interrupt) -> a
         match produced {
             Ok(_) => {
                 appended += 1;
-                let mark = print::Style::Good.on_stdout("✓");
+                let mark = print::Style::Success.on_stdout("✓");
                 print::line(&format_args!("{mark} [{n}]  {}", sample::iso_8601(now())))?;
             }
             Err(error) => {
                 errors += 1;
-                let mark = print::Style::Bad.on_stdout("✗");
+                let mark = print::Style::Failure.on_stdout("✗");
                 print::line(&format_args!("{mark} [{n}] {error}"))?;
+                // Explain an error once, not every second.
+                if last_error.replace(error.to_string()) != last_error {
+                    failure::report(&error.into());
+                }
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(CONTINUOUS_PAUSE) => {}
+            () = tokio::time::sleep(CONTINUOUS_INTERVAL) => {}
             () = interrupt.wait() => break,
         }
     }

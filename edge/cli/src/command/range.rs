@@ -1,71 +1,71 @@
-//! `malachi range`: how a topic's keyspace is divided.
+//! `malachi range`: lists, splits and merges the ranges of a topic's keyspace.
 
 use std::process::ExitCode;
 
 use client::{RangeInfo, RangeState};
 use serde_json::{Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 
-/// What to do with ranges.
+/// Subcommands of `range`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List a topic's ranges
     List(List),
-    /// Replace a range by its two halves; records stay where they are
+    /// Split a range into two halves (existing records are not moved)
     Split(Split),
-    /// Replace two neighbouring halves of one block by that block
+    /// Merge two adjacent ranges that could result from one split
     Merge(Merge),
 }
 
-/// Whose ranges.
+/// Arguments of `range list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Those too whose place others took
+    /// Include ranges that have been split or merged
     #[arg(long)]
     all: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A range to split.
+/// Arguments of `range split`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Split {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Number of the range
+    /// ID of the range to split, as shown by `malachi range list`
     #[arg(required_unless_present = "key")]
     range: Option<u64>,
-    /// The range that holds this key, instead of a number; each time halves the keys that share a range with it
+    /// Split the range that owns this key; run the command repeatedly to isolate a hot key
     #[arg(long, conflicts_with = "range")]
     key: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Two ranges to merge.
+/// Arguments of `range merge`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Merge {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Number of one range
-    a: u64,
-    /// Number of the other
-    b: u64,
+    /// ID of the first range
+    range: u64,
+    /// ID of the second range
+    other_range: u64,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -79,17 +79,16 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let described = client.topic(&args.topic).await;
-    let (_, mut ranges) = described.map_err(|error| args.connect.explain(error))?;
+    let (_, mut ranges) = client.topic(&args.topic).await?;
     ranges.retain(|range| args.all || range.state != RangeState::Replaced);
-    // Where the keys are is what one looks for; the numbers only say which came first.
+    // Keyspace order is more useful than id order, which only reflects creation time.
     ranges.sort_by_key(|range| (range.key_start, range.range));
     if args.json {
-        let ranges: Vec<Value> = ranges.iter().map(value).collect();
+        let ranges: Vec<Value> = ranges.iter().map(to_json).collect();
         return Ok(print::line(&Value::from(ranges))?);
     }
     let headings =
-        ["RANGE", "STATE", "KEYS FROM", "KEYS TO", "PARENTS", "SEGMENTS", "RECORDS", "SEALED BYTES"];
+        ["RANGE", "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", "RECORDS", "SEALED BYTES"];
     let mut table = Table::new(&headings);
     for range in &ranges {
         let parents: Vec<String> = range.parents.iter().map(u64::to_string).collect();
@@ -107,8 +106,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     Ok(table.print("(no ranges)")?)
 }
 
-/// A range as JSON.
-pub(super) fn value(range: &RangeInfo) -> Value {
+pub(super) fn to_json(range: &RangeInfo) -> Value {
     json!({
         "range": range.range,
         "state": range.state.name(),
@@ -126,13 +124,9 @@ async fn split(args: Split) -> anyhow::Result<()> {
     let topic = &args.topic;
     let range = match args.range {
         Some(range) => range,
-        None => {
-            let found = client.range_of(topic, args.key.unwrap_or_default().as_bytes()).await;
-            found.map_err(|error| args.connect.explain(error))?
-        }
+        None => client.range_of(topic, args.key.unwrap_or_default().as_bytes()).await?,
     };
-    let split = client.split_range(topic, range).await;
-    let (left, right) = split.map_err(|error| args.connect.explain(error))?;
+    let (left, right) = client.split_range(topic, range).await?;
     if args.json {
         return Ok(print::line(&json!({ "topic": topic, "range": range, "left": left, "right": right }))?);
     }
@@ -141,9 +135,8 @@ async fn split(args: Split) -> anyhow::Result<()> {
 
 async fn merge(args: Merge) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let merged = client.merge_ranges(&args.topic, args.a, args.b).await;
-    let child = merged.map_err(|error| args.connect.explain(error))?;
-    let Merge { topic, a, b, .. } = &args;
+    let child = client.merge_ranges(&args.topic, args.range, args.other_range).await?;
+    let Merge { topic, range: a, other_range: b, .. } = &args;
     if args.json {
         return Ok(print::line(&json!({ "topic": topic, "a": a, "b": b, "child": child }))?);
     }

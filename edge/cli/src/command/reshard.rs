@@ -1,59 +1,59 @@
-//! `malachi reshard`: another number of shards of the metadata, one step after the other.
+//! `malachi reshard`: changes the number of vnodes, one split or merge at a time.
 //!
-//! Any node may be asked; the one that changes the ring is found and asked instead. Asking again changes nothing, so it
-//! is asked until it is done: whoever takes over meanwhile goes on from where the ring is.
+//! The command can connect to any node and redirects itself to the lease holder. It repeats the idempotent
+//! request until the ring reaches the target, so a new lease holder resumes the work after a failover.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use client::{Client, Error, Options, Resharding};
+use client::{Client, Options, Resharding};
 use serde_json::json;
 
-use super::cluster::{described, holder, step};
-use crate::connect::{self, Connect};
+use super::cluster::{describe_step, lease_holder, step_json};
+use crate::connect::{self, ConnectArgs};
 use crate::print;
 
-/// How often it is looked how far it is.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// Time between progress polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How many.
+/// Arguments of `reshard`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of vnodes the ring shall have, 1 to 4096
+    /// Target number of metadata shards (1 to 4096)
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     to: u32,
-    /// Change nothing, print the steps; exit status 1 when it would be refused
+    /// Print the planned steps without applying them; exit with status 1 if they would be refused
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let explain = |error| args.connect.explain(error);
     let options = args.connect.options(connect::ADMIN)?;
     let client = args.connect.open_with(options.clone()).await?;
     if args.dry_run {
-        let (_, plan) = ask(&client, &options, &args).await.map_err(explain)?;
-        tell(&args, &plan)?;
-        holder::allowed(&plan, &args.connect)?;
+        let (_, plan) = request_reshard(&client, &options, &args).await?;
+        print_plan(&args, &plan)?;
+        lease_holder::ensure_allowed(&plan)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut told = None;
+    let mut last_version = None;
     loop {
-        let (leader, _) = ask(&client, &options, &args).await.map_err(explain)?;
-        let status = leader.cluster_status(None, 1).await.map_err(explain)?;
+        let (leader, _) = request_reshard(&client, &options, &args).await?;
+        let status = leader.cluster_status(None, 1).await?;
         if status.pending.is_none() && status.vnodes == args.to {
             break;
         }
-        if told.replace(status.ring_version) != Some(status.ring_version) && !args.json {
-            let doing = status.pending.map_or_else(String::new, |step| format!(": {}", described(step)));
-            print::line(&format_args!("{} vnodes, {} are wanted{doing}", status.vnodes, args.to))?;
+        if last_version.replace(status.ring_version) != Some(status.ring_version) && !args.json {
+            let current_step =
+                status.pending.map_or_else(String::new, |step| format!(": {}", describe_step(step)));
+            print::line(&format_args!("{} vnodes (target {}){current_step}", status.vnodes, args.to))?;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     if args.json {
         print::line(&json!({ "vnodes": args.to }))?;
@@ -63,27 +63,31 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ask(client: &Client, options: &Options, args: &Args) -> Result<(Client, Resharding), Error> {
-    holder::asked(client, options, async |at| at.reshard(args.to, args.dry_run).await).await
+async fn request_reshard(
+    client: &Client,
+    options: &Options,
+    args: &Args,
+) -> anyhow::Result<(Client, Resharding)> {
+    lease_holder::call(client, options, async |node| node.reshard(args.to, args.dry_run).await).await
 }
 
-fn tell(args: &Args, plan: &Resharding) -> anyhow::Result<()> {
+fn print_plan(args: &Args, plan: &Resharding) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::line(&json!({
             "from": plan.from,
             "to": plan.to,
             "step_count": plan.step_count,
-            "steps": plan.steps.iter().copied().map(step).collect::<Vec<_>>(),
-            "refusal": plan.refusal.as_ref().map(|reason| print::name(reason)),
+            "steps": plan.steps.iter().copied().map(step_json).collect::<Vec<_>>(),
+            "refusal": plan.refusal.as_ref().map(|reason| print::lossy(reason)),
         }))?);
     }
     print::line(&format_args!("{} to {} vnodes in {} step(s)", plan.from, plan.to, plan.step_count))?;
     for step in &plan.steps {
-        print::line(&described(*step))?;
+        print::line(&describe_step(*step))?;
     }
-    let untold = (plan.step_count as usize).saturating_sub(plan.steps.len());
-    if untold > 0 {
-        print::line(&format_args!("and {untold} more"))?;
+    let omitted = (plan.step_count as usize).saturating_sub(plan.steps.len());
+    if omitted > 0 {
+        print::line(&format_args!("and {omitted} more"))?;
     }
     Ok(())
 }

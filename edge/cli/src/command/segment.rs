@@ -1,55 +1,55 @@
-//! `malachi segment`: the runs of records that ranges are made of, and how their copies are.
+//! `malachi segment`: lists and verifies segments and their replicas.
 
 use std::process::ExitCode;
 
-use anyhow::Context;
-use client::{ClusterStatus, CopyHealth, Depth, SegmentInfo};
+use client::{ClusterStatus, Depth, ReplicaHealth, SegmentInfo};
 use serde_json::{Value, json};
 
-use super::cluster::Names;
-use crate::connect::{self, Connect};
+use super::cluster::NodeNames;
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, Code};
 use crate::print::{self, Table};
 
-/// What to do with segments.
+/// Subcommands of `segment`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List a topic's segments and how each copy is
+    /// List a topic's segments and the health of each replica
     #[command(visible_alias = "list")]
     Ls(List),
-    /// Have every copy read through, and say what is wrong; exit status 1 when one is not whole
+    /// Read every replica in full and report corruption; exit with status 1 if any is unhealthy
     Verify(Verify),
 }
 
-/// Whose segments.
+/// Arguments of `segment ls`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// Only of this range
+    /// List only the segments of this range
     #[arg(long)]
     range: Option<u64>,
-    /// Only what the tables say: no copy is asked
+    /// List from metadata without querying the replicas
     #[arg(long)]
-    tables: bool,
+    metadata_only: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// What to read through.
+/// Arguments of `segment verify`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Verify {
-    /// Topic
+    /// Topic name
     topic: String,
-    /// One segment, as `malachi segment ls` shows it: RANGE/NUMBER. All of them without it
+    /// Segment to verify, as RANGE/NUMBER from `malachi segment ls` (default: all)
     segment: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -62,75 +62,80 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn list(args: List) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     if let Some(range) = args.range {
-        let (_, ranges) = client.topic(&args.topic).await.map_err(|error| args.connect.explain(error))?;
-        anyhow::ensure!(ranges.iter().any(|it| it.range == range), "\"{}\" has no range {range}", args.topic);
+        let (_, ranges) = client.topic(&args.topic).await?;
+        anyhow::ensure!(
+            ranges.iter().any(|info| info.range == range),
+            client::Error::Refused(client::Reason::NoSuchRange)
+        );
     }
-    let depth = if args.tables { Depth::Tables } else { Depth::Copies };
-    let listed = client.segments(&args.topic, depth).await;
-    let mut segments = listed.map_err(|error| args.connect.explain(error))?;
+    let depth = if args.metadata_only { Depth::Metadata } else { Depth::Replicas };
+    let mut segments = client.segments(&args.topic, depth).await?;
     segments.retain(|segment| args.range.is_none_or(|range| range == segment.range));
-    let status = client.cluster().await.map_err(|error| args.connect.explain(error))?;
+    let status = client.cluster().await?;
     show(&segments, &status, args.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let status = client.cluster().await.map_err(|error| args.connect.explain(error))?;
-    let one = args.segment.as_deref().map(number).transpose()?;
-    let (mut from, mut all) = (one.unwrap_or_default(), Vec::<SegmentInfo>::new());
+    let status = client.cluster().await?;
+    let selected = args.segment.as_deref().map(parse_segment_id).transpose()?;
+    let (mut from, mut all) = (selected.unwrap_or_default(), Vec::<SegmentInfo>::new());
     loop {
-        let page = client.list_segments(&args.topic, from, 1, Depth::Verify).await;
-        let page = page.map_err(|error| args.connect.explain(error))?;
-        let more = page.more && one.is_none();
+        let page = client.list_segments(&args.topic, from, 1, Depth::Verify).await?;
+        let more = page.more && selected.is_none();
         all.extend(page.segments);
         let Some(last) = all.last().filter(|_| more) else { break };
         let next = (last.range, last.segment.saturating_add(1));
-        anyhow::ensure!(next > from, "a list that does not go on");
+        anyhow::ensure!(next > from, "pagination did not advance");
         from = next;
     }
-    if let Some((range, segment)) = one {
+    if let Some((range, segment)) = selected {
         all.retain(|info| (info.range, info.segment) == (range, segment));
-        anyhow::ensure!(!all.is_empty(), "\"{}\" has no segment {range}/{segment}", args.topic);
+        anyhow::ensure!(
+            !all.is_empty(),
+            failure::error(Code::NO_SUCH_SEGMENT, format!("the topic has no segment {range}/{segment}"))
+        );
     }
     show(&all, &status, args.json)?;
-    let broken = all.iter().flat_map(|segment| &segment.copies).filter(|copy| !copy.health.is_whole());
-    match broken.count() {
+    let unhealthy =
+        all.iter().flat_map(|segment| &segment.replicas).filter(|replica| !replica.health.is_healthy());
+    match unhealthy.count() {
         0 => Ok(ExitCode::SUCCESS),
-        count => {
-            print::note(&format_args!("{count} copies are not whole"));
-            Ok(ExitCode::FAILURE)
-        }
+        count => Err(failure::error(Code::UNHEALTHY_REPLICAS, format!("{count} unhealthy replica(s)"))),
     }
 }
 
-/// `RANGE/NUMBER`.
-fn number(text: &str) -> anyhow::Result<(u64, u64)> {
+/// Parses `RANGE/NUMBER`.
+fn parse_segment_id(text: &str) -> anyhow::Result<(u64, u64)> {
     let parts = text
         .split_once('/')
         .and_then(|(range, segment)| Some((range.parse::<u64>().ok()?, segment.parse::<u64>().ok()?)));
-    parts.with_context(|| format!("{text:?} is no segment: it is RANGE/NUMBER, as in 0/3"))
+    parts.ok_or_else(|| {
+        failure::usage(format!("invalid segment {text:?}: expected RANGE/NUMBER, such as 0/3"))
+    })
 }
 
 fn show(segments: &[SegmentInfo], status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
-    let names = Names::of(status);
+    let names = NodeNames::from_status(status);
     if as_json {
-        let segments: Vec<Value> = segments.iter().map(|segment| value(segment, &names)).collect();
+        let segments: Vec<Value> = segments.iter().map(|segment| to_json(segment, &names)).collect();
         return Ok(print::line(&Value::from(segments))?);
     }
-    let mut table = Table::new(&["SEGMENT", "STATE", "FROM", "TO", "BYTES", "NODE", "COPY", "END", "DETAIL"]);
+    let mut table =
+        Table::new(&["SEGMENT", "STATE", "START", "END", "BYTES", "NODE", "HEALTH", "REPLICA END", "DETAIL"]);
     for segment in segments {
-        for copy in &segment.copies {
+        for replica in &segment.replicas {
             table.row(vec![
                 format!("{}/{}", segment.range, segment.segment),
                 state(segment).to_owned(),
                 segment.start.to_string(),
                 segment.end.map(|end| end.to_string()).unwrap_or_default(),
                 segment.bytes.to_string(),
-                names.of_node(copy.node),
-                copy.health.name().to_owned(),
-                copy.end.map(|end| end.to_string()).unwrap_or_default(),
-                print::name(&copy.detail),
+                names.name_of(replica.node),
+                replica.health.name().to_owned(),
+                replica.end.map(|end| end.to_string()).unwrap_or_default(),
+                print::lossy(&replica.detail),
             ]);
         }
     }
@@ -141,20 +146,19 @@ fn state(segment: &SegmentInfo) -> &'static str {
     if segment.end.is_some() { "sealed" } else { "active" }
 }
 
-/// A segment as JSON.
-pub(super) fn value(segment: &SegmentInfo, names: &Names) -> Value {
-    let copies: Vec<Value> = segment
-        .copies
+pub(super) fn to_json(segment: &SegmentInfo, names: &NodeNames) -> Value {
+    let replicas: Vec<Value> = segment
+        .replicas
         .iter()
-        .map(|copy| {
+        .map(|replica| {
             json!({
-                "node": copy.node.to_string(),
-                "name": names.of_node(copy.node),
-                "health": copy.health.name(),
-                "whole": copy.health != CopyHealth::Unasked && copy.health.is_whole(),
-                "end": copy.end,
-                "bytes": copy.bytes,
-                "detail": print::name(&copy.detail),
+                "node": replica.node.to_string(),
+                "name": names.name_of(replica.node),
+                "health": replica.health.name(),
+                "healthy": replica.health != ReplicaHealth::NotChecked && replica.health.is_healthy(),
+                "end": replica.end,
+                "bytes": replica.bytes,
+                "detail": print::lossy(&replica.detail),
             })
         })
         .collect();
@@ -165,7 +169,7 @@ pub(super) fn value(segment: &SegmentInfo, names: &Names) -> Value {
         "start": segment.start,
         "end": segment.end,
         "bytes": segment.bytes,
-        "copies": copies,
+        "replicas": replicas,
     })
 }
 
@@ -175,10 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_is_named_by_its_range_and_number() {
-        assert_eq!(number("3/14").unwrap(), (3, 14));
-        for wrong in ["", "3", "3/", "/3", "a/1", "1/2/3", "-1/2"] {
-            assert!(number(wrong).unwrap_err().to_string().contains("RANGE/NUMBER"), "{wrong}");
+    fn segment_id_is_range_slash_number() {
+        assert_eq!(parse_segment_id("3/14").unwrap(), (3, 14));
+        for invalid in ["", "3", "3/", "/3", "a/1", "1/2/3", "-1/2"] {
+            assert!(parse_segment_id(invalid).unwrap_err().to_string().contains("RANGE/NUMBER"), "{invalid}");
         }
     }
 }

@@ -1,12 +1,12 @@
-//! `malachi server`: runs a broker until it is told to stop.
+//! `malachi server`: runs a broker in the foreground until it receives a shutdown signal.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Settings come from the environment.
+/// Arguments of `server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Settings file; the environment wins over it
+    /// Configuration file (environment variables take precedence)
     #[arg(long = "config", value_name = "FILE")]
     config_file: Option<PathBuf>,
 }

@@ -1,52 +1,54 @@
-//! `malachi subscribe`: has records pushed and writes them out.
+//! `malachi subscribe`: prints records from a push stream.
 //!
-//! A push is acknowledged, which commits it for the group, only after its records were written out and
-//! flushed: at worst a group gets some again.
+//! A push is acknowledged, and thereby committed, only after its records have been written and flushed, so
+//! delivery is at-least-once.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use client::{Error, Subscription};
+use client::Subscription;
 
 use super::output::{self, Output};
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure::RetryLog;
 use crate::interrupt::Interrupt;
 use crate::print;
 
-/// What to receive.
+/// Arguments of `subscribe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Topic
+    /// Topic to subscribe to
     #[arg(env = "MALACHI_TOPIC", default_value = "events")]
     topic: String,
-    /// Group to resume and to commit for
+    /// Consumer group: resume from its committed position and commit printed records
     #[arg(long, default_value = "stream")]
     group: String,
-    /// Receive this member's share of the group
+    /// Join --group under this unique name and share the topic's ranges with the other members (without it,
+    /// this consumer receives every range)
     #[arg(long)]
     member: Option<String>,
-    /// Records that may be on their way, 1 to 10000; 0 is 100
+    /// Maximum unacknowledged records (1 to 10000; 0 uses the default)
     #[arg(long, default_value_t = 100)]
     window: u32,
-    /// Records in one push, 1 to 1000; 0 is 100
+    /// Maximum records per push (1 to 1000; 0 uses the default)
     #[arg(long, default_value_t = 100)]
     max: u32,
-    /// With a member: say that it is alive after so many milliseconds without an acknowledgement; 0 is 10000
+    /// Heartbeat interval of an idle group member, in milliseconds (0 uses the default)
     #[arg(long, value_name = "MS", default_value_t = 10_000)]
     heartbeat: u64,
-    /// Stop once so many records came
+    /// Exit after receiving at least this many records
     #[arg(long)]
     limit: Option<u64>,
     #[command(flatten)]
-    output: output::Choice,
+    output: output::FormatArgs,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::CONSUMER).await?;
-    args.connect.note_missing(&client, &args.topic).await;
+    args.connect.warn_if_topic_missing(&client, &args.topic).await;
     let interrupt = Interrupt::listen();
     let heartbeat = Duration::from_millis(if args.heartbeat == 0 { 10_000 } else { args.heartbeat });
     let builder = client.subscription(&args.topic, args.group.as_bytes());
@@ -55,29 +57,22 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         builder = builder.member(member.clone());
     }
     let mut output = Output::new(args.output.format(), io::stdout().lock());
-    let mut subscription = builder.open_with(|_| print::note(&"~"));
+    let mut subscription = builder.open_with(RetryLog::hook());
     let result = receive(&args, &mut subscription, &mut output, interrupt).await;
-    // Leaves the group too, and waits until the broker has the last acknowledgement.
+    // Closing also leaves the group and waits for the broker to receive the last acknowledgement.
     subscription.close().await;
     match result {
-        Ok(End::Done) => output.end(&format_args!("Done. received={}", output.written()))?,
-        Ok(End::Interrupted) => output.end(&format_args!("Stopped. received={}", output.written()))?,
-        Ok(End::Failed(error)) => {
-            print::note(&format_args!("Stream error: {:#}", args.connect.explain(error)));
-            return Ok(ExitCode::FAILURE);
-        }
+        Ok(Outcome::Done) => output.footer(&format_args!("Done. received={}", output.written()))?,
+        Ok(Outcome::Interrupted) => output.footer(&format_args!("Stopped. received={}", output.written()))?,
         Err(error) if output::is_closed_pipe(&error) => {}
         Err(error) => return Err(error),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// How receiving ended.
-enum End {
+enum Outcome {
     Done,
     Interrupted,
-    /// The broker refused the stream or ended it.
-    Failed(Error),
 }
 
 async fn receive(
@@ -85,31 +80,24 @@ async fn receive(
     subscription: &mut Subscription,
     output: &mut Output<impl Write>,
     mut interrupt: Interrupt,
-) -> anyhow::Result<End> {
+) -> anyhow::Result<Outcome> {
     let member = args.member.as_ref().map_or_else(String::new, |member| format!("  member={member}"));
     let (address, Args { topic, group, .. }) = (args.connect.address(), args);
     output.heading(&format_args!("subscribe  host={address}  topic={topic}  group={group}{member}"))?;
     loop {
         let push = tokio::select! {
-            push = subscription.next() => push,
-            () = interrupt.wait() => return Ok(End::Interrupted),
+            push = subscription.next() => push?,
+            () = interrupt.wait() => return Ok(Outcome::Interrupted),
         };
-        let push = match push {
-            Ok(push) => push,
-            Err(error) if error.is_network() => return Err(args.connect.explain(error)),
-            Err(error) => return Ok(End::Failed(error)),
-        };
-        crate::print::loss(topic, push.lost);
-        output.page(&push)?;
+        print::data_loss_warning(topic, push.lost);
+        output.write_page(&push)?;
         output.flush()?;
-        if let Err(error) = subscription.ack().await {
-            return Ok(End::Failed(error));
-        }
+        subscription.ack().await?;
         if args.limit.is_some_and(|limit| output.written() >= limit) {
-            return Ok(End::Done);
+            return Ok(Outcome::Done);
         }
         if interrupt.is_set() {
-            return Ok(End::Interrupted);
+            return Ok(Outcome::Interrupted);
         }
     }
 }

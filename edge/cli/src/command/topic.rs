@@ -1,4 +1,4 @@
-//! `malachi topic`: topics as a whole.
+//! `malachi topic`: creates, lists, describes, seals and deletes topics.
 
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
@@ -6,76 +6,81 @@ use std::process::ExitCode;
 use client::{Error, Reason, TopicSummary};
 use serde_json::{Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, Code};
 use crate::print::{self, Table};
 
-/// What to do with topics.
+/// Subcommands of `topic`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List topics
     #[command(visible_alias = "ls")]
     List(List),
-    /// Show a topic and its ranges in numbers
-    Describe(One),
-    /// Make a topic
+    /// Show a topic's state, size, and range and segment counts
+    Describe(TopicArgs),
+    /// Create a topic
+    ///
+    /// There is no partition count: a topic starts with one range, which splits automatically under load or
+    /// with `malachi range split`. The broker's MALACHI_LOG_REPLICATION_FACTOR sets the number of replicas.
+    /// Set retention with `malachi policy`.
     Create(Create),
-    /// End a topic for writers, for good; what it holds stays readable
-    Seal(One),
-    /// Remove a topic, its records and the positions of its groups, for good
+    /// Make a topic permanently read-only
+    Seal(TopicArgs),
+    /// Permanently delete a topic, its records and its consumer groups' positions
     Delete(Delete),
 }
 
-/// Which topics.
+/// Arguments of `topic list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Only names that begin with this
-    #[arg(default_value = "")]
+    /// List only topics whose names start with this prefix
+    #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// One topic.
+/// Arguments of the commands that act on one topic.
 #[derive(Debug, clap::Args)]
-pub(crate) struct One {
-    /// Topic
+pub(crate) struct TopicArgs {
+    /// Topic name
     topic: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A topic to make.
+/// Arguments of `topic create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Create {
-    /// 1 to 200 of A-Z a-z 0-9 . _ -
+    /// Topic name: 1 to 200 characters from `A-Z a-z 0-9 . _ -`
     topic: String,
-    /// Width of the keyspace, 1 to 32; 0 takes the broker's default
+    /// Size of the key hash space in bits, which limits how often a range can split (1 to 32; 0 means 16)
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=32))]
     keyspace_bits: u8,
-    /// Succeed too when it exists
+    /// Succeed if the topic already exists
     #[arg(long)]
     if_not_exists: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A topic to remove.
+/// Arguments of `topic delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// Do not ask; needed where nobody can be asked
+    /// Skip the confirmation prompt (required when standard input is not a terminal)
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    one: One,
+    target: TopicArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -91,7 +96,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let topics = client.topics(&args.prefix).await.map_err(|error| args.connect.explain(error))?;
+    let topics = client.topics(&args.prefix).await?;
     if args.json {
         let topics: Vec<Value> = topics.iter().map(summary).collect();
         return Ok(print::line(&Value::from(topics))?);
@@ -100,7 +105,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     for topic in &topics {
         let numbers =
             [u64::from(topic.active_ranges), topic.segments.into(), topic.bytes, topic.groups.into()];
-        let mut row = vec![print::name(&topic.name), topic.state.name().to_owned()];
+        let mut row = vec![print::lossy(&topic.name), topic.state.name().to_owned()];
         row.extend(numbers.map(|number| number.to_string()));
         table.row(row);
     }
@@ -109,7 +114,7 @@ async fn list(args: List) -> anyhow::Result<()> {
 
 fn summary(topic: &TopicSummary) -> Value {
     json!({
-        "topic": print::name(&topic.name),
+        "topic": print::lossy(&topic.name),
         "state": topic.state.name(),
         "keyspace_bits": topic.keyspace_bits,
         "ranges": topic.ranges,
@@ -120,18 +125,17 @@ fn summary(topic: &TopicSummary) -> Value {
     })
 }
 
-async fn describe(args: One) -> anyhow::Result<()> {
+async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let described = client.topic(&args.topic).await;
-    let (topic, ranges) = described.map_err(|error| args.connect.explain(error))?;
+    let (topic, ranges) = client.topic(&args.topic).await?;
     if args.json {
         let mut value = summary(&topic);
-        value["range_list"] = ranges.iter().map(super::range::value).collect();
+        value["range_list"] = ranges.iter().map(super::range::to_json).collect();
         return Ok(print::line(&value)?);
     }
     let mut table = Table::new(&["FIELD", "VALUE"]);
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
-    field("topic", print::name(&topic.name));
+    field("topic", print::lossy(&topic.name));
     field("state", topic.state.name().to_owned());
     field("keyspace_bits", topic.keyspace_bits.to_string());
     field("ranges", topic.ranges.to_string());
@@ -148,46 +152,53 @@ async fn create(args: Create) -> anyhow::Result<()> {
     let created = match client.create_topic(&args.topic, args.keyspace_bits).await {
         Ok(()) => true,
         Err(Error::Refused(Reason::AlreadyExists)) if args.if_not_exists => false,
-        Err(error) => return Err(args.connect.explain(error)),
+        Err(error) => return Err(error.into()),
     };
     if args.json {
         print::line(&json!({ "topic": args.topic, "created": created }))?;
     } else if created {
         print::line(&format_args!("Topic \"{}\" created", args.topic))?;
     } else {
-        print::line(&format_args!("Topic \"{}\" exists", args.topic))?;
+        print::line(&format_args!("Topic \"{}\" already exists", args.topic))?;
     }
     Ok(())
 }
 
-async fn seal(args: One) -> anyhow::Result<()> {
+async fn seal(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    client.seal_topic(&args.topic).await.map_err(|error| args.connect.explain(error))?;
-    done(&args, "sealed")
+    client.seal_topic(&args.topic).await?;
+    print_result(&args, "sealed")
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
-    let Delete { one, yes } = args;
-    if !yes && !confirmed(&one.topic)? {
-        anyhow::bail!("nothing was deleted");
+    let Delete { target, yes } = args;
+    if !yes && !confirm_delete(&target.topic)? {
+        anyhow::bail!(failure::error(
+            Code::CANCELLED,
+            "confirmation did not match; the topic was not deleted"
+        ));
     }
-    let client = one.connect.open(connect::ADMIN).await?;
-    client.delete_topic(&one.topic).await.map_err(|error| one.connect.explain(error))?;
-    done(&one, "deleted")
+    let client = target.connect.open(connect::ADMIN).await?;
+    client.delete_topic(&target.topic).await?;
+    print_result(&target, "deleted")
 }
 
-fn done(args: &One, what: &str) -> anyhow::Result<()> {
+fn print_result(args: &TopicArgs, action: &str) -> anyhow::Result<()> {
     if args.json {
-        return Ok(print::line(&json!({ "topic": args.topic, what: true }))?);
+        return Ok(print::line(&json!({ "topic": args.topic, action: true }))?);
     }
-    Ok(print::line(&format_args!("Topic \"{}\" {what}", args.topic))?)
+    Ok(print::line(&format_args!("Topic \"{}\" {action}", args.topic))?)
 }
 
-fn confirmed(topic: &str) -> anyhow::Result<bool> {
+fn confirm_delete(topic: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
-        anyhow::bail!("deleting a topic needs --yes where nobody can be asked");
+        anyhow::bail!(failure::usage(
+            "deleting a topic requires --yes when standard input is not a terminal"
+        ));
     }
-    print::note(&format_args!("This removes all records of \"{topic}\". Type its name to go on:"));
+    print::note(&format_args!(
+        "This permanently deletes all records in \"{topic}\". Type the topic name to confirm:"
+    ));
     let mut line = String::new();
     std::io::stdin().lock().read_line(&mut line)?;
     Ok(line.trim_end_matches(['\r', '\n']) == topic)

@@ -1,4 +1,4 @@
-//! `malachi user`: who may log in.
+//! `malachi user`: manages user accounts.
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -6,94 +6,94 @@ use std::process::ExitCode;
 use client::{UserV2, features};
 use serde_json::{Value, json};
 
-use crate::connect::{self, Connect};
+use crate::connect::{self, ConnectArgs};
 use crate::print;
 
-/// What to do with users.
+/// Subcommands of `user`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List users and what they may do
+    /// List users with their permissions and roles
     List(List),
-    /// Make a user
+    /// Create a user
     Create(Create),
-    /// Set a user's password
+    /// Change a user's password
     Passwd(Passwd),
-    /// Remove a user, its rights and its sessions
+    /// Delete a user with their ACL entries and sessions
     Delete(Delete),
-    /// Give a user a role on the operator's surfaces
+    /// Set a user's role for the HTTP metrics endpoint
     Role(Role),
-    /// End the lock that failed logins have put on a user
+    /// Unlock a user who is locked out after failed logins
     Unlock(Unlock),
 }
 
-/// How to list them.
+/// Arguments of `user list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A user to make.
+/// Arguments of `user create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Create {
-    /// Name
+    /// User name
     name: String,
-    /// Password; - reads it from standard input
+    /// Password (- to read it from standard input)
     password: String,
-    /// What it may do: admin, produce, consume
+    /// Comma-separated cluster-wide permissions: admin, produce, consume
     #[arg(long, value_delimiter = ',', default_value = "produce,consume")]
     perms: Vec<String>,
-    /// Its role on the operator's surfaces: viewer, operator or admin
+    /// Role for the HTTP metrics endpoint: viewer, operator or admin
     #[arg(long)]
     role: Option<String>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A password to set.
+/// Arguments of `user passwd`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Passwd {
-    /// Name
+    /// User name
     name: String,
-    /// New password; - reads it from standard input
+    /// New password (- to read it from standard input)
     password: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A user to remove.
+/// Arguments of `user delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// Name
+    /// User name
     name: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A role to give.
+/// Arguments of `user role`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Role {
-    /// Name
+    /// User name
     name: String,
-    /// viewer, operator or admin; none takes it away
+    /// Role to assign: viewer, operator or admin (none removes the role)
     role: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A lock to end.
+/// Arguments of `user unlock`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Unlock {
-    /// Name
+    /// User name
     name: String,
-    /// Only for logins from this address
+    /// Unlock only logins from this IP address
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<IpAddr>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -108,9 +108,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A user as it is listed, whichever operation listed it.
+/// A listed user, independent of which API version returned it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Listed {
+struct UserRow {
     name: String,
     permissions: Vec<String>,
     role: Option<String>,
@@ -118,45 +118,45 @@ struct Listed {
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let text = |string: &client::Str| print::name(string.as_deref().unwrap_or_default());
+    let text = |string: &client::Str| print::lossy(string.as_deref().unwrap_or_default());
     let texts = |strings: &[client::Str]| strings.iter().map(text).collect();
-    let features = client.server().map_or(0, |server| server.features);
+    let features = client.server_info().map_or(0, |server| server.features);
     let with_roles = |users: Vec<UserV2>| {
-        let listed = users.iter().map(|user| Listed {
+        let rows = users.iter().map(|user| UserRow {
             name: text(&user.username),
             permissions: texts(&user.permissions),
-            role: user.role.as_ref().map(|role| print::name(role)),
+            role: user.role.as_ref().map(|role| print::lossy(role)),
         });
-        listed.collect()
+        rows.collect()
     };
-    let listed: Result<Vec<Listed>, client::Error> = if features & features::USER_ADMIN != 0 {
+    let rows: Result<Vec<UserRow>, client::Error> = if features & features::USER_ADMIN != 0 {
         client.users().await.map(with_roles)
     } else if features & features::ROLES != 0 {
         client.list_users_v2().await.map(with_roles)
     } else {
         client.list_users().await.map(|users| {
-            let listed = users.iter().map(|user| Listed {
+            let rows = users.iter().map(|user| UserRow {
                 name: text(&user.username),
                 permissions: texts(&user.permissions),
                 role: None,
             });
-            listed.collect()
+            rows.collect()
         })
     };
-    let mut users = listed.map_err(|error| args.connect.explain(error))?;
+    let mut users = rows?;
     users.sort();
     show(&users, args.json)
 }
 
-fn show(users: &[Listed], as_json: bool) -> anyhow::Result<()> {
+fn show(users: &[UserRow], as_json: bool) -> anyhow::Result<()> {
     if as_json {
         let user =
-            |user: &Listed| json!({ "user": user.name, "permissions": user.permissions, "role": user.role });
+            |user: &UserRow| json!({ "user": user.name, "permissions": user.permissions, "role": user.role });
         return Ok(print::line(&users.iter().map(user).collect::<Value>())?);
     }
     let separator = print::separator();
     if users.is_empty() {
-        return print::nothing("(no users)");
+        return print::empty_placeholder("(no users)");
     }
     for user in users {
         let name = print::printable(&user.name);
@@ -171,46 +171,43 @@ fn show(users: &[Listed], as_json: bool) -> anyhow::Result<()> {
 }
 
 async fn create(args: Create) -> anyhow::Result<()> {
-    let password = connect::secret(&args.password)?;
+    let password = connect::read_password(&args.password)?;
     let permissions: Vec<&str> =
         args.perms.iter().map(|item| item.trim()).filter(|p| !p.is_empty()).collect();
     let client = args.connect.open(connect::ADMIN).await?;
-    let created = client.create_user(&args.name, &password, &permissions).await;
-    created.map_err(|error| args.connect.explain(error))?;
+    client.create_user(&args.name, &password, &permissions).await?;
     let name = &args.name;
     print::line(&format_args!("created user \"{name}\" [{}]", permissions.join(", ")))?;
     if let Some(role) = &args.role {
-        // Two requests: where roles are not allowed yet, the user is there without one.
-        client.set_role(name, Some(role)).await.map_err(|error| args.connect.explain(error))?;
+        // This is a second request. If the cluster does not support roles yet, the user remains without one.
+        client.set_role(name, Some(role)).await?;
         print::line(&format_args!("set role of \"{name}\" to {role}"))?;
     }
     Ok(())
 }
 
 async fn passwd(args: Passwd) -> anyhow::Result<()> {
-    let password = connect::secret(&args.password)?;
+    let password = connect::read_password(&args.password)?;
     let client = args.connect.open(connect::ADMIN).await?;
-    let changed = client.change_password(&args.name, &password).await;
-    changed.map_err(|error| args.connect.explain(error))?;
+    client.change_password(&args.name, &password).await?;
     Ok(print::line(&format_args!("changed password for \"{}\"", args.name))?)
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    client.delete_user(&args.name).await.map_err(|error| args.connect.explain(error))?;
+    client.delete_user(&args.name).await?;
     Ok(print::line(&format_args!("deleted user \"{}\"", args.name))?)
 }
 
 async fn role(args: Role) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let role = (args.role != "none").then_some(&args.role[..]);
-    client.set_role(&args.name, role).await.map_err(|error| args.connect.explain(error))?;
+    client.set_role(&args.name, role).await?;
     Ok(print::line(&format_args!("set role of \"{}\" to {}", args.name, args.role))?)
 }
 
 async fn unlock(args: Unlock) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let addresses = client.unlock_user(&args.name, args.ip).await;
-    let addresses = addresses.map_err(|error| args.connect.explain(error))?;
+    let addresses = client.unlock_user(&args.name, args.ip).await?;
     Ok(print::line(&format_args!("unlocked \"{}\" ({addresses} addresses)", args.name))?)
 }

@@ -1,11 +1,11 @@
-//! Lines to records to batches.
+//! Parses input lines into records and groups them into batches.
 //!
 //! Invariants:
-//! - every line becomes exactly one record, in order, whatever the chunks are; the value of a plain line is
-//!   all its bytes without the newline, so a carriage return or an empty line is kept;
-//! - a last line without a newline counts as a line;
-//! - no more than one line is held beside the batch, and a line that cannot fit a frame is refused before
-//!   the rest of it is read.
+//! - Every line becomes exactly one record, in order, regardless of chunk boundaries. A plain line's value is
+//!   everything but the newline, so carriage returns and empty lines are preserved.
+//! - A final line without a newline still counts.
+//! - At most one partial line is buffered. A line that exceeds the frame limit is rejected without reading
+//!   the rest of it.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,64 +15,46 @@ use memchr::{memchr, memchr_iter};
 
 use crate::json;
 
-/// What a line is.
+/// The format of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// The line is the value
+    /// Each line is a record value
     Lines,
-    /// Key, TAB, value
+    /// Key and value separated by a tab
     Kv,
-    /// A JSON object: key, value, timestamp, headers
+    /// A JSON object with key, value, timestamp and headers
     Json,
 }
 
-/// Why the input cannot be sent.
+/// An invalid input line. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// No frame holds it.
-    #[error("line {line}: the record does not fit a frame of {frame_bytes} bytes (see --frame-bytes)")]
-    TooLong {
-        /// From 1.
-        line: u64,
-        /// Largest request.
-        frame_bytes: usize,
-    },
-    /// A key and value line without its TAB.
+    #[error("line {line}: the record exceeds the frame limit of {frame_bytes} bytes (see --frame-bytes)")]
+    TooLong { line: u64, frame_bytes: usize },
     #[error("line {line}: no TAB between key and value")]
-    NoTab {
-        /// From 1.
-        line: u64,
-    },
-    /// Not a record in JSON.
+    NoTab { line: u64 },
     #[error("line {line}: {error}")]
-    Json {
-        /// From 1.
-        line: u64,
-        /// What is wrong.
-        error: json::Error,
-    },
+    Json { line: u64, error: json::Error },
 }
 
-/// How lines become batches.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
-    /// What a line is.
     pub(crate) format: Format,
-    /// The key of every record, where the line names none.
+    /// The key for records that do not specify one.
     pub(crate) key: Option<Bytes>,
-    /// A batch is sent before it grows past this.
+    /// Maximum batch size. A larger record gets a batch of its own.
     pub(crate) batch_bytes: usize,
-    /// Largest request the broker takes.
+    /// Maximum request size that the broker accepts.
     pub(crate) frame_bytes: usize,
-    /// Bytes of a request beside its records.
+    /// Size of a request without its records.
     pub(crate) overhead_bytes: usize,
 }
 
-/// Cuts chunks into batches.
+/// Converts input chunks into batches.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     config: Config,
-    /// The beginning of a line whose end has not been read.
+    /// An incomplete line carried over from earlier chunks.
     partial: BytesMut,
     batch: Batch,
     full: Option<Batch>,
@@ -85,16 +67,17 @@ impl Batcher {
         Self { config, partial: BytesMut::new(), batch, full: None, line: 0 }
     }
 
-    /// Takes lines off the front of `chunk` until a batch is full (then call again) or the chunk is used up.
+    /// Consumes lines from `chunk` until a batch is full or the chunk is empty. Call again after each
+    /// returned batch.
     pub(crate) fn fill(&mut self, chunk: &mut Bytes) -> Result<Option<Batch>, Error> {
         let now = now();
         if !self.partial.is_empty() {
             let Some(end) = memchr(b'\n', chunk) else {
-                self.keep(chunk)?;
+                self.buffer_partial(chunk)?;
                 chunk.clear();
                 return Ok(None);
             };
-            self.keep(&chunk[..end])?;
+            self.buffer_partial(&chunk[..end])?;
             chunk.advance(end + 1);
             let line = self.partial.split();
             self.add(&line, now)?;
@@ -109,23 +92,23 @@ impl Batcher {
         }
         chunk.advance(start);
         if self.full.is_none() && !chunk.is_empty() && memchr(b'\n', chunk).is_none() {
-            self.keep(chunk)?;
+            self.buffer_partial(chunk)?;
             chunk.clear();
         }
         Ok(self.full.take())
     }
 
-    /// Takes what was gathered so far, a line without its end left out.
+    /// Takes the current batch. An incomplete line stays buffered.
     pub(crate) fn take(&mut self) -> Batch {
         std::mem::replace(&mut self.batch, Batch::with_capacity(self.config.batch_bytes))
     }
 
-    /// Whether a batch was begun.
+    /// Whether the current batch has no records.
     pub(crate) fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
-    /// The input has ended: the rest, as up to two batches.
+    /// Returns the remaining records at the end of the input, in up to two batches.
     pub(crate) fn finish(mut self) -> Result<Vec<Batch>, Error> {
         if !self.partial.is_empty() {
             let line = self.partial.split();
@@ -135,13 +118,13 @@ impl Batcher {
         Ok(rest.into_iter().flatten().filter(|batch| !batch.is_empty()).collect())
     }
 
-    fn keep(&mut self, part: &[u8]) -> Result<(), Error> {
-        // A JSON line may be longer than its record, by six times where everything is escaped.
-        let longest = match self.config.format {
+    fn buffer_partial(&mut self, part: &[u8]) -> Result<(), Error> {
+        // JSON escaping can make a line up to six times longer than its record.
+        let limit = match self.config.format {
             Format::Lines | Format::Kv => self.config.frame_bytes,
             Format::Json => self.config.frame_bytes.saturating_mul(6),
         };
-        if self.partial.len() + part.len() > longest {
+        if self.partial.len() + part.len() > limit {
             return Err(self.too_long(self.line + 1));
         }
         self.partial.extend_from_slice(part);
@@ -156,12 +139,14 @@ impl Batcher {
         self.line += 1;
         match self.config.format {
             Format::Lines => {
-                self.make_room(self.config.key.as_ref().map_or(1, |key| 5 + key.len()) + line.len() + 16)?;
+                self.ensure_capacity(
+                    self.config.key.as_ref().map_or(1, |key| 5 + key.len()) + line.len() + 16,
+                )?;
                 self.batch.push_parts(self.config.key.as_deref(), line, now);
             }
             Format::Kv => {
                 let tab = memchr(b'\t', line).ok_or(Error::NoTab { line: self.line })?;
-                self.make_room(5 + tab + line.len() - tab - 1 + 16)?;
+                self.ensure_capacity(5 + tab + line.len() - tab - 1 + 16)?;
                 self.batch.push_parts(Some(&line[..tab]), &line[tab + 1..], now);
             }
             Format::Json => {
@@ -175,18 +160,18 @@ impl Batcher {
     }
 
     fn add_record(&mut self, record: &Record) -> Result<(), Error> {
-        self.make_room(record.encoded_len())?;
+        self.ensure_capacity(record.encoded_len())?;
         self.batch.push(record);
         Ok(())
     }
 
-    /// Makes the batch full when a record of `bytes` would push it over the target.
-    fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
+    /// Starts a new batch if a record of `bytes` bytes would exceed the batch size.
+    fn ensure_capacity(&mut self, bytes: usize) -> Result<(), Error> {
         if self.config.overhead_bytes + bytes > self.config.frame_bytes {
             return Err(self.too_long(self.line));
         }
-        let largest = self.config.batch_bytes.min(self.config.frame_bytes - self.config.overhead_bytes);
-        if !self.batch.is_empty() && self.batch.bytes() + bytes > largest {
+        let limit = self.config.batch_bytes.min(self.config.frame_bytes - self.config.overhead_bytes);
+        if !self.batch.is_empty() && self.batch.bytes() + bytes > limit {
             let batch = self.take();
             self.full = Some(batch);
         }
@@ -194,7 +179,7 @@ impl Batcher {
     }
 }
 
-/// Milliseconds since the epoch.
+/// The current time in Unix milliseconds.
 pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -242,14 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_a_record_and_nothing_of_it_is_lost() {
+    fn every_line_becomes_a_verbatim_record() {
         assert_eq!(values(Format::Lines, b"a\r\n\n b \nc"), ["a\r", "", " b ", "c"]);
         assert!(values(Format::Lines, b"").is_empty());
         assert_eq!(values(Format::Lines, b"\n"), [""]);
     }
 
     #[test]
-    fn the_first_tab_parts_key_and_value() {
+    fn first_tab_separates_key_and_value() {
         let records = records(batches(&config(Format::Kv), &[b"k\tv\tw\n\tempty key\n"]).unwrap());
         let parts: Vec<_> = records.iter().map(|r| (r.key.as_deref().unwrap(), &r.value[..])).collect();
         assert_eq!(parts, [(&b"k"[..], &b"v\tw"[..]), (b"", b"empty key")]);
@@ -257,36 +242,36 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_frame_is_refused_by_its_line() {
+    fn oversized_record_reports_its_line_number() {
         let long = [b'x'; 200 - 20 - 17 + 1];
         let fits = &long[1..];
         assert_eq!(values(Format::Lines, fits).len(), 1);
         let input = [b"a\n", &long[..], b"\n"].concat();
         assert!(matches!(batches(&config(Format::Lines), &[&input]), Err(Error::TooLong { line: 2, .. })));
-        // No newline in sight: not gathered without end.
+        // A line without a newline is not buffered indefinitely.
         let endless = [&b"x"[..]; 300];
         assert!(matches!(batches(&config(Format::Lines), &endless), Err(Error::TooLong { line: 1, .. })));
     }
 
     #[test]
-    fn json_lines_are_named_when_they_are_wrong() {
+    fn invalid_json_reports_its_line_number() {
         let input = b"{\"value\":\"a\"}\n{\"value\":1}\n";
         assert!(matches!(batches(&config(Format::Json), &[input]), Err(Error::Json { line: 2, .. })));
     }
 
     proptest! {
         #[test]
-        fn the_lines_come_out_as_they_went_in(
+        fn lines_round_trip_for_any_chunking(
             lines in prop::collection::vec(prop::collection::vec(prop::sample::select(b"ab\r\t".to_vec()), 0..60), 1..40),
-            ends in any::<bool>(), cut in 1_usize..90,
+            trailing_newline in any::<bool>(), chunk_size in 1_usize..90,
         ) {
             let mut input = lines.join(&b'\n');
-            // A last line that is empty is one only when its newline is there.
-            let ends = ends || lines.last().unwrap().is_empty();
-            if ends {
+            // An empty final line exists only if it ends with a newline.
+            let trailing_newline = trailing_newline || lines.last().unwrap().is_empty();
+            if trailing_newline {
                 input.push(b'\n');
             }
-            let chunks: Vec<&[u8]> = input.chunks(cut).collect();
+            let chunks: Vec<&[u8]> = input.chunks(chunk_size).collect();
             let batches = batches(&config(Format::Lines), &chunks).unwrap();
             prop_assert!(batches.iter().all(|batch| batch.bytes() <= 100 && !batch.is_empty()));
             let values: Vec<Vec<u8>> = records(batches).iter().map(|record| record.value.to_vec()).collect();

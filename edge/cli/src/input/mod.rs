@@ -1,7 +1,7 @@
-//! Records on their way in: a file or standard input, cut into batches.
+//! Reads producer input from a file or standard input.
 //!
-//! Reading is done by a thread of its own, so that a slow terminal or a slow disk holds nothing else up. It
-//! runs a few chunks ahead and no further.
+//! A dedicated thread does the reading, so that a slow terminal or disk never blocks the runtime. Its
+//! read-ahead is bounded.
 
 pub(crate) mod batcher;
 pub(crate) mod sample;
@@ -13,9 +13,7 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
-/// Bytes read at once.
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Chunks read ahead.
 const CHUNKS_AHEAD: usize = 4;
 
 /// Starts reading a file; `-` is standard input.
@@ -25,7 +23,7 @@ pub(crate) fn open(path: &Path) -> io::Result<mpsc::Receiver<io::Result<Bytes>>>
 
 fn read(mut source: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Bytes>> {
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
-    // Not tokio's own thread for blocking work: the runtime would wait for a read of a terminal to end.
+    // Not `spawn_blocking`: runtime shutdown would wait for a blocked terminal read.
     std::thread::spawn(move || {
         let mut buffer = BytesMut::new();
         loop {
@@ -36,8 +34,8 @@ fn read(mut source: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Byt
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => Err(error),
             };
-            let ends = chunk.is_err();
-            if chunks.blocking_send(chunk).is_err() || ends {
+            let failed = chunk.is_err();
+            if chunks.blocking_send(chunk).is_err() || failed {
                 return;
             }
         }

@@ -1,15 +1,15 @@
-//! The commands as a shell sees them, against a scripted broker: what goes in, what comes out, exit status.
+//! Tests the input, output and exit status of `produce` and `consume` against a scripted broker.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
-use crate::shell::fake::{Fake, Verdict};
+use crate::shell::fake::{FakeBroker, ScriptAction};
 use crate::shell::{assert_ok, malachi, run, text};
 use wire::{ApiKey, Reason, Request};
 
 #[test]
-fn a_file_goes_in_and_the_same_bytes_come_out() {
-    let fake = Fake::start().topic("t");
+fn file_round_trips_byte_for_byte() {
+    let fake = FakeBroker::start().topic("t");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     let mut content = Vec::new();
     for n in 0..30_000 {
@@ -26,13 +26,13 @@ fn a_file_goes_in_and_the_same_bytes_come_out() {
 
     let consumed = run(&fake, &["consume", "t"], None);
     assert_ok(&consumed);
-    assert!(consumed.stdout == content, "what comes out differs");
+    assert!(consumed.stdout == content, "the output differs from the input");
     assert_eq!(text(&consumed.stderr), "");
 }
 
 #[test]
 fn standard_input_is_read_when_it_is_not_a_terminal() {
-    let fake = Fake::start().topic("events");
+    let fake = FakeBroker::start().topic("events");
     assert_ok(&run(&fake, &["produce"], Some(b"a\nb")));
     assert_eq!(fake.values("events"), ["a", "b"]);
     assert_ok(&run(&fake, &["produce", "events", "--file", "-"], Some(b"c\n")));
@@ -40,8 +40,8 @@ fn standard_input_is_read_when_it_is_not_a_terminal() {
 }
 
 #[test]
-fn a_count_makes_records_up() {
-    let fake = Fake::start().topic("t");
+fn count_generates_sample_records() {
+    let fake = FakeBroker::start().topic("t");
     let output = run(&fake, &["produce", "t", "3", "--key", "k"], Some(b"ignored\n"));
     assert_ok(&output);
     let stdout = text(&output.stdout);
@@ -52,8 +52,8 @@ fn a_count_makes_records_up() {
 }
 
 #[test]
-fn json_goes_in_and_comes_out_unchanged() {
-    let fake = Fake::start().topic("t");
+fn json_round_trips_unchanged() {
+    let fake = FakeBroker::start().topic("t");
     let lines = concat!(
         r#"{"key":"k","value":"v","timestamp":5,"headers":[["a","b"]]}"#,
         "\n",
@@ -67,8 +67,8 @@ fn json_goes_in_and_comes_out_unchanged() {
 }
 
 #[test]
-fn people_get_numbers_and_keys() {
-    let fake = Fake::start().topic("t");
+fn full_format_shows_numbers_and_keys() {
+    let fake = FakeBroker::start().topic("t");
     assert_ok(&run(&fake, &["produce", "t", "--format", "kv"], Some(b"k\tv\n")));
     assert_ok(&run(&fake, &["produce", "t"], Some(b"w\n")));
     let output = run(&fake, &["consume", "t", "--format", "full"], None);
@@ -78,8 +78,8 @@ fn people_get_numbers_and_keys() {
 }
 
 #[test]
-fn a_group_goes_on_where_it_committed() {
-    let fake = Fake::start().topic("t");
+fn group_resumes_from_committed_position() {
+    let fake = FakeBroker::start().topic("t");
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
     let first = run(&fake, &["consume", "t", "--group", "g", "--limit", "2"], None);
     assert_eq!(text(&first.stdout), "a\nb\n");
@@ -94,7 +94,7 @@ fn a_group_goes_on_where_it_committed() {
 
 #[test]
 fn a_member_commits_each_page_and_leaves() {
-    let fake = Fake::start().topic("t");
+    let fake = FakeBroker::start().topic("t");
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\nb\nc\n")));
     let output = run(&fake, &["consume", "t", "--group", "g", "--member", "m", "--max", "2"], None);
     assert_ok(&output);
@@ -105,29 +105,30 @@ fn a_member_commits_each_page_and_leaves() {
 }
 
 #[test]
-fn what_settles_is_tried_again() {
+fn transient_errors_are_retried() {
     let (mut commits, mut fetches) = (0, 0);
-    let fake = Fake::scripted(move |request| {
-        let (tries, reason) = if request.api_key() == ApiKey::Commit {
+    let fake = FakeBroker::scripted(move |request| {
+        let (attempts, reason) = if request.api_key() == ApiKey::Commit {
             (&mut commits, Reason::Migrating)
         } else if request.api_key() == ApiKey::Fetch {
             (&mut fetches, Reason::NotOwner)
         } else {
-            return Verdict::Serve;
+            return ScriptAction::Serve;
         };
-        *tries += 1;
-        if *tries == 1 { Verdict::Refuse(reason) } else { Verdict::Serve }
+        *attempts += 1;
+        if *attempts == 1 { ScriptAction::Refuse(reason) } else { ScriptAction::Serve }
     })
     .topic("t");
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\n")));
     let output = run(&fake, &["consume", "t", "--group", "g", "--member", "m"], None);
     assert_ok(&output);
-    assert_eq!((text(&output.stdout), text(&output.stderr)), ("a\n".to_owned(), "~\n~\n".to_owned()));
+    assert_eq!(text(&output.stdout), "a\n");
+    assert!(text(&output.stderr).starts_with("Retry 1 of consume (topic \"t\", group \"g\""), "{output:?}");
 }
 
 #[test]
 fn a_closed_pipe_ends_quietly_and_commits_nothing_unread() {
-    let fake = Fake::start().topic("t");
+    let fake = FakeBroker::start().topic("t");
     let lines: String = (0..200_000).map(|n| format!("{n}\n")).collect();
     assert_ok(&run(&fake, &["produce", "t"], Some(lines.as_bytes())));
     let mut child = malachi(&fake, &["consume", "t", "--group", "g"]).spawn().unwrap();
@@ -139,16 +140,16 @@ fn a_closed_pipe_ends_quietly_and_commits_nothing_unread() {
 }
 
 #[test]
-fn a_failure_in_the_middle_says_what_is_stored() {
+fn partial_failure_reports_acknowledged_records() {
     let mut produces = 0;
-    let fake = Fake::scripted(move |request| {
+    let fake = FakeBroker::scripted(move |request| {
         if let Request::Produce(_) = request {
             produces += 1;
             if produces == 3 {
-                return Verdict::Close;
+                return ScriptAction::Close;
             }
         }
-        Verdict::Serve
+        ScriptAction::Serve
     })
     .topic("t");
     let lines = "a line of some length\n".repeat(100);
@@ -159,75 +160,79 @@ fn a_failure_in_the_middle_says_what_is_stored() {
     assert!(stored > 0);
     let stderr = text(&output.stderr);
     assert!(stderr.contains("Is the server running at 127.0.0.1:"), "{stderr}");
-    let said = format!("certainly stored: {stored} record(s), among them the first {stored} of the input");
-    assert!(stderr.contains(&said), "{stderr}");
+    let expected = format!("{stored} record(s) acknowledged (including the first {stored} of the input)");
+    assert!(stderr.contains(&expected), "{stderr}");
 }
 
 #[test]
-fn a_bad_line_is_named_and_what_was_sent_is_counted() {
-    let fake = Fake::start().topic("t");
+fn invalid_input_reports_its_line_number() {
+    let fake = FakeBroker::start().topic("t");
     let output = run(&fake, &["produce", "t", "--format", "kv"], Some(b"k\tv\nno tab\n"));
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).starts_with("Error: line 2: no TAB"), "{output:?}");
+    assert!(text(&output.stderr).starts_with("Error: invalid_input: line 2: no TAB"), "{output:?}");
     assert!(fake.values("t").is_empty());
 }
 
 #[test]
-fn refusals_are_the_brokers_own_words() {
-    let fake = Fake::start();
+fn errors_show_the_broker_error_code() {
+    let fake = FakeBroker::start();
     let missing = run(&fake, &["produce", "nowhere"], Some(b"a\n"));
     assert_eq!(missing.status.code(), Some(1));
-    assert!(text(&missing.stderr).starts_with("Error: no_such_topic\n"), "{missing:?}");
+    assert!(text(&missing.stderr).starts_with("Error: no_such_topic: "), "{missing:?}");
 
     assert_ok(&run(&fake, &["topic", "create", "t"], None));
-    let twice = run(&fake, &["topic", "create", "t"], None);
-    assert_eq!((twice.status.code(), text(&twice.stderr)), (Some(1), "Error: already_exists\n".to_owned()));
+    let duplicate = run(&fake, &["topic", "create", "t"], None);
+    assert_eq!(duplicate.status.code(), Some(1));
+    assert!(text(&duplicate.stderr).starts_with("Error: already_exists: "), "{duplicate:?}");
     let lenient = run(&fake, &["topic", "create", "t", "--if-not-exists", "--json"], None);
     assert_ok(&lenient);
     assert_eq!(text(&lenient.stdout), "{\"created\":false,\"topic\":\"t\"}\n");
 
-    let made = run(&fake, &["produce", "t", "--create"], Some(b"a\n"));
-    assert_eq!(made.status.code(), Some(1));
-    assert!(fake.values("t").is_empty(), "nothing is sent when the topic was there");
+    let created = run(&fake, &["produce", "t", "--create"], Some(b"a\n"));
+    assert_eq!(created.status.code(), Some(1));
+    assert!(fake.values("t").is_empty(), "nothing is sent if the topic already exists");
 }
 
 #[test]
-fn a_reader_is_told_of_a_topic_that_is_not_there() {
-    let fake = Fake::start().topic("empty");
+fn consumer_is_warned_about_a_missing_topic() {
+    let fake = FakeBroker::start().topic("empty");
     for args in [vec!["consume", "nowhere"], vec!["consume", "nowhere", "--group", "g"]] {
         let missing = run(&fake, &args, None);
         assert_ok(&missing);
         assert_eq!(text(&missing.stdout), "");
-        assert!(text(&missing.stderr).starts_with("Note: there is no topic \"nowhere\" yet"), "{missing:?}");
+        assert!(
+            text(&missing.stderr).starts_with("Note: topic \"nowhere\" does not exist yet"),
+            "{missing:?}"
+        );
     }
-    let mut waiting = malachi(&fake, &["subscribe", "nowhere"]).spawn().unwrap();
-    let mut told = String::new();
-    BufReader::new(waiting.stderr.take().unwrap()).read_line(&mut told).unwrap();
-    waiting.kill().unwrap();
-    waiting.wait().unwrap();
-    assert!(told.starts_with("Note: there is no topic \"nowhere\" yet"), "{told}");
-    // One that is there and empty is nothing to wonder about.
+    let mut subscriber = malachi(&fake, &["subscribe", "nowhere"]).spawn().unwrap();
+    let mut note = String::new();
+    BufReader::new(subscriber.stderr.take().unwrap()).read_line(&mut note).unwrap();
+    subscriber.kill().unwrap();
+    subscriber.wait().unwrap();
+    assert!(note.starts_with("Note: topic \"nowhere\" does not exist yet"), "{note}");
+    // An existing empty topic produces no note.
     let empty = run(&fake, &["consume", "empty"], None);
     assert_ok(&empty);
     assert_eq!(text(&empty.stderr), "");
 }
 
 #[test]
-fn a_broker_that_is_not_there_is_named() {
-    let fake = Fake::start();
+fn connect_failure_shows_the_address() {
+    let fake = FakeBroker::start();
     let mut command = malachi(&fake, &["consume"]);
-    // Bound and dropped: nobody listens.
+    // The listener is dropped immediately, which leaves a closed port.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let output = command.env("MALACHI_PORT", port.to_string()).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let stderr = text(&output.stderr);
-    assert!(stderr.starts_with("Error: ") && stderr.contains("refused"), "{stderr}");
-    assert!(stderr.ends_with(&format!("Is the server running at 127.0.0.1:{port}?\n")), "{stderr}");
+    assert!(stderr.starts_with("Error: connect_failed: ") && stderr.contains("refused"), "{stderr}");
+    assert!(stderr.contains(&format!("Is the server running at 127.0.0.1:{port}?")), "{stderr}");
 }
 
 #[test]
 fn usage_errors_exit_with_1_and_help_with_0() {
-    let fake = Fake::start();
+    let fake = FakeBroker::start();
     assert_eq!(run(&fake, &["produce", "--nonsense"], None).status.code(), Some(1));
     assert_eq!(run(&fake, &["consume", "--member", "m"], None).status.code(), Some(1));
     assert_eq!(run(&fake, &[], None).status.code(), Some(1));
@@ -238,16 +243,16 @@ fn usage_errors_exit_with_1_and_help_with_0() {
 
 #[test]
 fn a_password_can_come_from_standard_input() {
-    let fake = Fake::start().topic("t");
+    let fake = FakeBroker::start().topic("t");
     let right = run(&fake, &["produce", "t", "1", "--password-stdin"], Some(b"right\n"));
     assert_ok(&right);
     let wrong = run(&fake, &["produce", "t", "1", "--password-stdin"], Some(b"wrong\n"));
-    assert!(text(&wrong.stderr).starts_with("Error: invalid_credentials\nSet MALACHI_USER"), "{wrong:?}");
+    assert!(text(&wrong.stderr).starts_with("Error: invalid_credentials: "), "{wrong:?}");
 }
 
 #[test]
-fn an_interrupt_ends_following_in_order() {
-    let fake = Fake::start().topic("t");
+fn interrupt_stops_follow_gracefully() {
+    let fake = FakeBroker::start().topic("t");
     assert_ok(&run(&fake, &["produce", "t"], Some(b"a\n")));
     let mut child = malachi(&fake, &["consume", "t", "--follow", "--group", "g"]).spawn().unwrap();
     let mut line = String::new();

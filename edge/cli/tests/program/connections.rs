@@ -1,90 +1,99 @@
-//! The client port of a real broker, byte by byte: states, limits, timers, and what bad input is answered.
+//! Byte-level tests of a real broker's client port: connection states, limits, timeouts and malformed input.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::process::Place;
-use crate::process::raw::{Raw, auth, create, fetch, frame, page, produce, text, values};
+use crate::process::Fixture;
+use crate::process::raw::{RawClient, auth, create, fetch, frame, page, produce, text, values};
 use bytes::{Bytes, BytesMut};
 use wire::response::Reply;
 use wire::{Reason, Request};
 
 #[test]
 fn the_first_frame_authenticates_or_the_connection_ends() {
-    let place = Place::new();
-    let _broker = place.start();
-    let first = |bytes: &[u8], correlation_id, reason| {
-        let mut raw = Raw::open(&place);
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let assert_first_frame_fails = |bytes: &[u8], correlation_id, reason| {
+        let mut raw = RawClient::open(&fixture);
         raw.send(bytes);
-        raw.refused(correlation_id, reason);
-        raw.closed();
+        raw.expect_error(correlation_id, reason);
+        raw.expect_closed();
     };
-    first(&frame(7, &fetch("t", 0)), 7, Reason::AuthRequired);
-    first(&[0, 0, 0, 6, 0x7f, 0xff, 0, 0, 0, 9], 9, Reason::AuthRequired);
-    first(&[0, 0, 0, 2, 0, 1], 0, Reason::AuthRequired);
-    first(&[0, 0, 0, 7, 0, 0, 0, 0, 0, 1, 5], 0, Reason::AuthRequired);
-    first(&frame(3, &auth("admin", "wrong")), 3, Reason::InvalidCredentials);
-    first(&frame(3, &auth("nobody", "admin123")), 3, Reason::InvalidCredentials);
-    first(&frame(3, &Request::Auth { username: None, password: None }), 3, Reason::InvalidCredentials);
-    first(&frame(3, &Request::MtlsAuth), 3, Reason::MtlsAuthDisabled);
-    first(&frame(3, &Request::TokenAuth { jwt: text("a.b.c") }), 3, Reason::OidcAuthDisabled);
-    // 64 KiB and one: before anybody is known the limit is lower.
-    first(&[0, 1, 0, 1], 0, Reason::FrameTooLarge);
+    assert_first_frame_fails(&frame(7, &fetch("t", 0)), 7, Reason::AuthRequired);
+    assert_first_frame_fails(&[0, 0, 0, 6, 0x7f, 0xff, 0, 0, 0, 9], 9, Reason::AuthRequired);
+    assert_first_frame_fails(&[0, 0, 0, 2, 0, 1], 0, Reason::AuthRequired);
+    assert_first_frame_fails(&[0, 0, 0, 7, 0, 0, 0, 0, 0, 1, 5], 0, Reason::AuthRequired);
+    assert_first_frame_fails(&frame(3, &auth("admin", "wrong")), 3, Reason::InvalidCredentials);
+    assert_first_frame_fails(&frame(3, &auth("nobody", "admin123")), 3, Reason::InvalidCredentials);
+    assert_first_frame_fails(
+        &frame(3, &Request::Auth { username: None, password: None }),
+        3,
+        Reason::InvalidCredentials,
+    );
+    assert_first_frame_fails(&frame(3, &Request::MtlsAuth), 3, Reason::MtlsAuthDisabled);
+    assert_first_frame_fails(
+        &frame(3, &Request::TokenAuth { jwt: text("a.b.c") }),
+        3,
+        Reason::OidcAuthDisabled,
+    );
+    // 64 KiB + 1 byte: the frame limit is lower before authentication.
+    assert_first_frame_fails(&[0, 1, 0, 1], 0, Reason::FrameTooLarge);
 }
 
 #[test]
-fn silence_ends_connections_on_the_timer_of_their_state() {
-    let place = Place::new().with("MALACHI_AUTH_TIMEOUT_MS", "300").with("MALACHI_TCP_RECV_TIMEOUT", "600");
-    let _broker = place.start();
+fn idle_connections_time_out_according_to_their_state() {
+    let fixture =
+        Fixture::new().with("MALACHI_AUTH_TIMEOUT_MS", "300").with("MALACHI_TCP_RECV_TIMEOUT", "600");
+    let _broker = fixture.start();
     let started = Instant::now();
-    let mut silent = Raw::open(&place);
-    let mut partial = Raw::open(&place);
+    let mut silent = RawClient::open(&fixture);
+    let mut partial = RawClient::open(&fixture);
     partial.send(&[0, 0]);
-    silent.closed();
-    partial.closed();
+    silent.expect_closed();
+    partial.expect_closed();
     assert!(started.elapsed() >= Duration::from_millis(250), "{:?}", started.elapsed());
-    let mut idle = Raw::logged_in(&place, "admin");
-    // A long poll is not idleness, however long it takes.
-    let asked = Instant::now();
+    let mut idle = RawClient::logged_in(&fixture, "admin");
+    // A pending long poll does not count as idle time.
+    let sent_at = Instant::now();
     idle.request(2, &fetch("t", 1500));
     assert!(idle.reply().ok);
-    assert!(asked.elapsed() >= Duration::from_millis(1400));
-    idle.closed();
+    assert!(sent_at.elapsed() >= Duration::from_millis(1400));
+    idle.expect_closed();
 }
 
 #[test]
-fn bad_input_harms_nobody() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut raw = Raw::logged_in(&place, "producer");
+fn malformed_input_does_not_affect_other_requests() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut raw = RawClient::logged_in(&fixture, "producer");
     raw.send(&[0, 0, 0, 2, 0, 1]);
-    raw.refused(0, Reason::MalformedRequest);
+    raw.expect_error(0, Reason::MalformedRequest);
     raw.send(&[0, 0, 0, 7, 0, 1, 0, 0, 0, 5, 9]);
-    raw.refused(5, Reason::MalformedRequest);
+    raw.expect_error(5, Reason::MalformedRequest);
     for api_key in [0_u8, 6, 12, 13, 17, 99] {
         raw.send(&[0, 0, 0, 6, 0, api_key, 0, 0, 0, 6]);
-        raw.refused(6, Reason::UnknownApiKey);
+        raw.expect_error(6, Reason::UnknownApiKey);
     }
     raw.send(&[0, 0, 0, 6, 0, 8, 0, 0, 0, 6]);
-    raw.refused(6, Reason::PermissionDenied);
+    raw.expect_error(6, Reason::PermissionDenied);
     raw.request(7, &create("t"));
-    assert!(raw.reply().ok, "it goes on");
-    // One over the limit: refused by its prefix, and over.
+    assert!(raw.reply().ok, "the connection is still usable");
+    // One byte over the limit. The broker rejects the length prefix and closes the connection.
     raw.send(&[1, 0, 0, 1]);
-    raw.refused(0, Reason::FrameTooLarge);
-    raw.closed();
-    let mut other = Raw::logged_in(&place, "producer");
+    raw.expect_error(0, Reason::FrameTooLarge);
+    raw.expect_closed();
+    let mut other = RawClient::logged_in(&fixture, "producer");
     other.request(8, &produce("t", &["a"]));
     assert!(other.reply().ok);
 }
 
 #[test]
 fn requests_of_one_connection_take_effect_in_order() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut raw = Raw::logged_in(&place, "admin");
-    // All in one write, each needing the ones before it.
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut raw = RawClient::logged_in(&fixture, "admin");
+    // Pipeline dependent requests in one write.
     let mut all = BytesMut::new();
     create("t").encode(1, &mut all);
     for id in 2..102 {
@@ -98,14 +107,14 @@ fn requests_of_one_connection_take_effect_in_order() {
         assert_eq!((reply.correlation_id, reply.ok), (id, true));
     }
     assert_eq!(values(&page(raw.reply())), (2..102).map(|id| id.to_string()).collect::<Vec<_>>());
-    raw.refused(103, Reason::NoSuchTopic);
+    raw.expect_error(103, Reason::NoSuchTopic);
 }
 
 #[test]
-fn a_peer_that_stops_sending_still_gets_its_answers() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut raw = Raw::logged_in(&place, "admin");
+fn half_closed_client_still_gets_responses() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut raw = RawClient::logged_in(&fixture, "admin");
     let mut all = BytesMut::new();
     create("t").encode(1, &mut all);
     produce("t", &["a"]).encode(2, &mut all);
@@ -122,23 +131,23 @@ fn a_peer_that_stops_sending_still_gets_its_answers() {
         rest = rest.slice(4 + body.len()..);
         ids.push(Reply::split(body).unwrap().correlation_id);
     }
-    assert!(started.elapsed() < Duration::from_secs(10), "nobody is left to wait for");
-    // The long poll may be answered or dropped, by when the end of input is seen.
+    assert!(started.elapsed() < Duration::from_secs(10), "the long poll must not outlive the client");
+    // The long poll may be answered or dropped, depending on when the broker sees EOF.
     assert!(ids.starts_with(&[1, 2]), "{ids:?}");
 }
 
 #[test]
-fn a_long_poll_holds_back_its_own_connection_only() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut waiting = Raw::logged_in(&place, "admin");
+fn long_poll_blocks_only_its_own_connection() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut waiting = RawClient::logged_in(&fixture, "admin");
     waiting.request(1, &create("t"));
     assert!(waiting.reply().ok);
     waiting.request(2, &fetch("t", 20_000));
     waiting.request(3, &create("u"));
-    let mut other = Raw::logged_in(&place, "admin");
+    let mut other = RawClient::logged_in(&fixture, "admin");
     other.request(4, &produce("u", &["x"]));
-    other.refused(4, Reason::NoSuchTopic);
+    other.expect_error(4, Reason::NoSuchTopic);
     other.request(5, &produce("t", &["a"]));
     assert!(other.reply().ok);
     let polled = waiting.reply();
@@ -149,67 +158,67 @@ fn a_long_poll_holds_back_its_own_connection_only() {
 
 #[test]
 fn connections_are_limited_by_address_first() {
-    let place = Place::new().with("MALACHI_MAX_CONN_PER_IP", "2").with("MALACHI_MAX_TOTAL_CONN", "2");
-    let _broker = place.start();
-    let (first, _second) = (Raw::logged_in(&place, "admin"), Raw::logged_in(&place, "admin"));
-    let mut third = Raw::open(&place);
-    third.refused(0, Reason::ConnectionLimitExceeded);
-    third.closed();
+    let fixture = Fixture::new().with("MALACHI_MAX_CONN_PER_IP", "2").with("MALACHI_MAX_TOTAL_CONN", "2");
+    let _broker = fixture.start();
+    let (first, _second) = (RawClient::logged_in(&fixture, "admin"), RawClient::logged_in(&fixture, "admin"));
+    let mut third = RawClient::open(&fixture);
+    third.expect_error(0, Reason::ConnectionLimitExceeded);
+    third.expect_closed();
     drop(first);
-    crate::process::wait_for("room for another connection", || {
-        let mut raw = Raw::open(&place);
+    crate::process::wait_for("a free connection slot", || {
+        let mut raw = RawClient::open(&fixture);
         raw.request(1, &auth("admin", "admin123"));
         raw.reply().ok
     });
-    let place = Place::new().with("MALACHI_MAX_TOTAL_CONN", "1");
-    let _broker = place.start();
-    let _first = Raw::logged_in(&place, "admin");
-    Raw::open(&place).refused(0, Reason::GlobalLimitExceeded);
+    let fixture = Fixture::new().with("MALACHI_MAX_TOTAL_CONN", "1");
+    let _broker = fixture.start();
+    let _first = RawClient::logged_in(&fixture, "admin");
+    RawClient::open(&fixture).expect_error(0, Reason::GlobalLimitExceeded);
 }
 
 #[test]
 fn a_shutdown_is_announced() {
-    let place = Place::new();
-    let mut broker = place.start();
-    let mut idle = Raw::logged_in(&place, "admin");
-    let mut polling = Raw::logged_in(&place, "admin");
+    let fixture = Fixture::new();
+    let mut broker = fixture.start();
+    let mut idle = RawClient::logged_in(&fixture, "admin");
+    let mut polling = RawClient::logged_in(&fixture, "admin");
     polling.request(2, &fetch("t", 20_000));
-    // Answered only once the poll before it was seen.
-    let mut other = Raw::logged_in(&place, "admin");
+    // This round trip ensures that the broker has received the long poll.
+    let mut other = RawClient::logged_in(&fixture, "admin");
     other.request(3, &create("u"));
     assert!(other.reply().ok);
     broker.terminate();
-    idle.refused(0, Reason::ServerShutdown);
-    idle.closed();
-    polling.refused(0, Reason::ServerShutdown);
-    polling.closed();
+    idle.expect_error(0, Reason::ServerShutdown);
+    idle.expect_closed();
+    polling.expect_error(0, Reason::ServerShutdown);
+    polling.expect_closed();
     drop(other);
     assert!(broker.wait().success());
-    assert!(TcpStream::connect(("127.0.0.1", place.port)).is_err());
+    assert!(TcpStream::connect(("127.0.0.1", fixture.port)).is_err());
 }
 
 #[test]
-fn health_and_readiness_answer_and_nothing_else_does() {
-    let place = Place::new();
-    let _broker = place.start();
-    let health = place.http("/health").unwrap();
+fn health_and_ready_respond_and_unknown_paths_return_404() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let health = fixture.http("/health").unwrap();
     assert!(health.starts_with("HTTP/1.1 200") && health.ends_with(r#"{"status":"ok"}"#), "{health}");
-    let ready = place.http("/ready").unwrap();
+    let ready = fixture.http("/ready").unwrap();
     assert!(ready.contains("no-store") && ready.ends_with(r#"{"status":"ready"}"#), "{ready}");
-    let other = place.http("/nothing").unwrap();
+    let other = fixture.http("/nothing").unwrap();
     assert!(
         other.starts_with("HTTP/1.1 404") && other.ends_with(r#"{"s":"err","reason":"not_found"}"#),
         "{other}"
     );
 }
 
-/// Whoever holds the dashboard's port with requests it never ends keeps nobody else from asking how the node is.
+/// A client that holds incomplete HTTP requests open must not block health checks from others.
 #[test]
-fn one_address_has_a_bounded_share_of_the_dashboards_port() {
-    let place = Place::new();
-    let _broker = place.start();
-    let half = || {
-        let mut stream = TcpStream::connect(("127.0.0.1", place.dashboard)).unwrap();
+fn http_connections_are_limited_per_address() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let partial_request = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         stream.write_all(b"GET /ready HT").unwrap();
         stream
@@ -218,44 +227,47 @@ fn one_address_has_a_bounded_share_of_the_dashboards_port() {
         Ok(read) => read == 0,
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
     };
-    let mut held: Vec<TcpStream> = (0..128).map(|_| half()).collect();
+    let mut held: Vec<TcpStream> = (0..128).map(|_| partial_request()).collect();
     let began = Instant::now();
-    assert!(is_closed(&mut half()), "one more is closed");
-    // In the end a late head closes the others as well: on a machine that slow nothing can be told from it.
+    assert!(is_closed(&mut partial_request()), "a connection over the limit is closed");
+    // The header timeout eventually closes the others too, so skip this check on a very slow machine.
     held[127].set_nonblocking(true).unwrap();
-    assert!(began.elapsed() > Duration::from_secs(4) || !is_closed(&mut held[127]), "a share is 128");
+    assert!(
+        began.elapsed() > Duration::from_secs(4) || !is_closed(&mut held[127]),
+        "the per-address limit is 128"
+    );
     drop(held);
     let deadline = Instant::now() + Duration::from_secs(20);
-    while !place.http("/ready").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")) {
-        assert!(Instant::now() < deadline, "its share was not given back");
+    while !fixture.http("/ready").is_some_and(|response| response.starts_with("HTTP/1.1 200")) {
+        assert!(Instant::now() < deadline, "the connection slots were not released");
     }
 }
 
-/// Senders of large frames that take their time cost no more memory than they may, and everybody has a turn.
+/// Slow senders of large frames stay within the memory budget, and none of them starves.
 #[test]
-fn so_much_is_received_at_one_time_and_the_rest_waits_with_its_senders() {
-    let place = Place::new()
+fn receive_budget_applies_backpressure_to_large_frames() {
+    let fixture = Fixture::new()
         .with("MALACHI_MAX_FRAME_SIZE", "1048576")
         .with("MALACHI_RECEIVE_MAX_BYTES", "2200000")
         .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false");
-    let _broker = place.start();
-    let mut raw = Raw::logged_in(&place, "admin");
+    let _broker = fixture.start();
+    let mut raw = RawClient::logged_in(&fixture, "admin");
     raw.request(1, &create("t"));
     assert!(raw.reply().ok);
     let value = "x".repeat(1_000_000);
-    let mut senders: Vec<Raw> = (0..6).map(|_| Raw::logged_in(&place, "producer")).collect();
+    let mut senders: Vec<RawClient> = (0..6).map(|_| RawClient::logged_in(&fixture, "producer")).collect();
     let mut frame = BytesMut::new();
     produce("t", &[&value]).encode(7, &mut frame);
     let (half, rest) = frame.split_at(frame.len() / 2);
     senders.iter_mut().for_each(|sender| sender.send(half));
     let gauge = |name: &str| {
-        let text = place.http("/metrics").unwrap();
+        let text = fixture.http("/metrics").unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
         line.unwrap().parse::<u64>().unwrap()
     };
     crate::process::wait_for("two to be received and four to wait", || gauge("malachi_receive_waiting") == 4);
     assert!(gauge("malachi_receive_bytes") <= 2_200_000);
-    // Small ones are not in the way of anybody, and nobody is in theirs.
+    // Small frames bypass the receive budget.
     raw.request(2, &produce("t", &["small"]));
     assert!(raw.reply().ok);
     for sender in &mut senders {
@@ -264,5 +276,5 @@ fn so_much_is_received_at_one_time_and_the_rest_waits_with_its_senders() {
     for sender in &mut senders {
         assert!(sender.reply().ok);
     }
-    crate::process::wait_for("nothing to be received", || gauge("malachi_receive_bytes") == 0);
+    crate::process::wait_for("the receive budget to be released", || gauge("malachi_receive_bytes") == 0);
 }

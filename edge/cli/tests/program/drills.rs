@@ -1,17 +1,18 @@
-//! Drills: three real brokers on three hosts, real clients, and everything done to them that a cluster has to
-//! outlive. They take minutes and a machine that permits network namespaces: `make drill-chaos` and
-//! `make drill-storage` ask for them.
+//! Fault-injection drills with real clients and three brokers in separate network namespaces.
+//!
+//! `make test` injects each kind of fault once. `make drill-chaos` and `make drill-storage` continue with
+//! random faults until `DRILL_SECONDS` have passed.
 
-use crate::drill::{Asked, chaos, storage};
+use crate::drill::{DrillConfig, chaos, storage};
 
 #[test]
-fn nothing_acknowledged_is_lost_whatever_becomes_of_processes_and_links() {
-    let Some(asked) = Asked::of("chaos") else { return };
-    chaos::run(asked);
+#[ignore = "needs netns"]
+fn nothing_acknowledged_is_lost_under_process_and_network_faults() {
+    chaos::run(DrillConfig::from_env());
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_whatever_becomes_of_files_and_volumes() {
-    let Some(asked) = Asked::of("storage") else { return };
-    storage::run(asked);
+#[ignore = "needs netns, tmpfs"]
+fn nothing_acknowledged_is_lost_under_storage_faults() {
+    storage::run(DrillConfig::from_env());
 }

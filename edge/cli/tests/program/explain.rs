@@ -1,103 +1,116 @@
-//! What a shell is told of segments, of their copies, and of what does not move.
+//! Tests `explain` and `segment` against a real three-node cluster.
 
 use std::process::Output;
 
-use crate::process::node::{Node, create, runtime, sees, started, three};
+use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_for_topic};
 use crate::process::wait_for;
 use client::Record;
 use serde_json::Value;
 
-/// What is in the record that a bit rots in.
-const MARK: &[u8] = b"rots before long";
+/// The value of the record that the test corrupts.
+const MARKER: &[u8] = b"to be corrupted!";
 
 fn run(node: &Node, args: &[&str]) -> Output {
-    let mut command = node.place.command_of(args);
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", node.place.port.to_string());
+    let mut command = node.fixture.command(args);
+    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", node.fixture.port.to_string());
     command.output().unwrap()
 }
 
 #[track_caller]
-fn said(node: &Node, args: &[&str]) -> String {
+fn run_ok(node: &Node, args: &[&str]) -> String {
     let output = run(node, args);
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 fn json(node: &Node, args: &[&str]) -> Value {
-    serde_json::from_str(&said(node, args)).unwrap()
+    serde_json::from_str(&run_ok(node, args)).unwrap()
 }
 
-/// The health of each copy of each segment, as `segment ls` or `verify` print it.
-fn healths(text: &str) -> Vec<&str> {
+/// Extracts the replica health column from `segment ls` or `segment verify` output.
+fn replica_health(text: &str) -> Vec<&str> {
     text.lines().map(|line| line.split('\t').nth(6).unwrap()).collect()
 }
 
 #[test]
-fn a_shell_is_told_how_copies_are_and_why_things_stand() {
-    let nodes = three();
-    let mut brokers = started(&nodes);
+fn explain_and_segment_report_replica_health_and_stalls() {
+    let nodes = three_nodes();
+    let mut brokers = start_cluster(&nodes);
     let [a, b, c] = &nodes;
     let runtime = runtime();
-    create(a, "t", &runtime);
+    create_topic(a, "t", &runtime);
     for node in [a, b, c] {
-        sees(node, "t", &runtime);
+        wait_for_topic(node, "t", &runtime);
     }
-    let told = json(b, &["explain", "range", "t", "0", "--json"]);
-    assert_eq!((&told["cause"], &told["verdict"]), (&"idle".into(), &"moves".into()), "{told}");
+    let report = json(b, &["explain", "range", "t", "0", "--json"]);
+    assert_eq!((&report["cause"], &report["verdict"]), (&"idle".into(), &"progressing".into()), "{report}");
     runtime.block_on(async {
-        let record = Record { key: None, value: MARK.into(), timestamp: 0, headers: Vec::new() };
+        let record = Record { key: None, value: MARKER.into(), timestamp: 0, headers: Vec::new() };
         a.admin().await.produce("t", &[record]).await.unwrap();
     });
 
     for node in [a, b, c] {
-        wait_for("all copies to follow", || {
-            let told = json(node, &["explain", "range", "t", "0", "--json"]);
-            let copies = told["segment"]["copies"].as_array().cloned().unwrap_or_default();
-            told["cause"] == "open" && copies.iter().filter(|copy| copy["health"] == "intact").count() == 3
+        wait_for("all replicas to be in sync", || {
+            let report = json(node, &["explain", "range", "t", "0", "--json"]);
+            let replicas = report["segment"]["replicas"].as_array().cloned().unwrap_or_default();
+            report["cause"] == "open"
+                && replicas.iter().filter(|replica| replica["health"] == "in_sync").count() == 3
         });
-        let told = said(node, &["explain", "range", "t", "0"]);
-        assert!(told.starts_with("verdict\tmoves\ncause\topen\nbecause\tit takes records"), "{told}");
+        let report = run_ok(node, &["explain", "range", "t", "0"]);
+        assert!(
+            report.starts_with("verdict\tprogressing\ncause\topen\ndetail\tthe range is accepting writes"),
+            "{report}"
+        );
     }
 
-    said(a, &["range", "split", "t", "0"]);
-    wait_for("the copies to be settled", || healths(&said(c, &["segment", "ls", "t"])) == ["settled"; 3]);
-    let told = said(c, &["explain", "range", "t", "0"]);
-    assert!(told.contains("cause\treplaced\n") && told.contains("range 1, 2"), "{told}");
-    let sound = said(b, &["segment", "verify", "t"]);
-    assert_eq!(healths(&sound), ["settled"; 3], "{sound}");
+    run_ok(a, &["range", "split", "t", "0"]);
+    wait_for("all replicas to be complete", || {
+        replica_health(&run_ok(c, &["segment", "ls", "t"])) == ["complete"; 3]
+    });
+    let report = run_ok(c, &["explain", "range", "t", "0"]);
+    assert!(report.contains("cause\treplaced\n") && report.contains("range 1, 2"), "{report}");
+    let verified = run_ok(b, &["segment", "verify", "t"]);
+    assert_eq!(replica_health(&verified), ["complete"; 3], "{verified}");
     assert!(
-        sound.lines().all(|line| line.starts_with("0/0\tsealed\t0\t1\t") && line.contains("1 records, ")),
-        "{sound}"
+        verified.lines().all(|line| line.starts_with("0/0\tsealed\t0\t1\t") && line.contains("1 records, ")),
+        "{verified}"
     );
-    assert_eq!(healths(&said(b, &["segment", "ls", "t", "--tables"])), ["unasked"; 3]);
-    for (args, error) in [(["0/7"], "has no segment 0/7"), (["x"], "it is RANGE/NUMBER")] {
+    assert_eq!(replica_health(&run_ok(b, &["segment", "ls", "t", "--metadata-only"])), ["not_checked"; 3]);
+    for (args, error) in [(["0/7"], "has no segment 0/7"), (["x"], "expected RANGE/NUMBER")] {
         let output = run(b, &[&["segment", "verify", "t"][..], &args].concat());
         assert!(!output.status.success());
         assert!(String::from_utf8(output.stderr).unwrap().contains(error));
     }
 
-    c.place.rot(MARK);
+    c.fixture.corrupt_record(MARKER);
     let output = run(a, &["segment", "verify", "t", "0/0", "--json"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let of = |name: &str| {
-        let copies = told[0]["copies"].as_array().unwrap();
-        copies.iter().find(|copy| copy["name"] == name).unwrap()["health"].clone()
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let health_of = |name: &str| {
+        let replicas = report[0]["replicas"].as_array().unwrap();
+        replicas.iter().find(|replica| replica["name"] == name).unwrap()["health"].clone()
     };
-    assert_eq!((of("a"), of("b")), ("settled".into(), "settled".into()), "{told}");
-    assert!(["damaged", "latched", "rebuilding"].contains(&of("c").as_str().unwrap()), "{told}");
+    assert_eq!((health_of("a"), health_of("b")), ("complete".into(), "complete".into()), "{report}");
+    assert!(["damaged", "quarantined", "rebuilding"].contains(&health_of("c").as_str().unwrap()), "{report}");
 
-    let told = json(a, &["explain", "node", "b", "--json"]);
-    assert_eq!((&told["told_by"], &told["verdict"]), (&"b".into(), &"moves".into()), "{told}");
-    brokers[1].take().unwrap().kill();
-    wait_for("the dead to be given up", || {
-        let told = json(a, &["explain", "node", "b", "--json"]);
-        told["cause"] == "dead" && told["verdict"] == "stands" && told["told_by"] == "a"
-    });
-    let told = said(a, &["explain", "group", "t", "nobody"]);
-    assert!(told.starts_with("verdict\tstands\ncause\tunknown\n"), "{told}");
+    let report = json(a, &["explain", "node", "b", "--json"]);
     assert_eq!(
-        healths(&said(a, &["segment", "ls", "t"])).iter().filter(|health| **health == "unreachable").count(),
+        (&report["reported_by"], &report["verdict"]),
+        (&"b".into(), &"progressing".into()),
+        "{report}"
+    );
+    brokers[1].take().unwrap().kill();
+    wait_for("the killed node to be declared dead", || {
+        let report = json(a, &["explain", "node", "b", "--json"]);
+        report["cause"] == "dead" && report["verdict"] == "stalled" && report["reported_by"] == "a"
+    });
+    let report = run_ok(a, &["explain", "group", "t", "nobody"]);
+    assert!(report.starts_with("verdict\tstalled\ncause\tunknown_group\n"), "{report}");
+    assert_eq!(
+        replica_health(&run_ok(a, &["segment", "ls", "t"]))
+            .iter()
+            .filter(|health| **health == "unreachable")
+            .count(),
         1
     );
 }

@@ -1,35 +1,38 @@
-//! The program as a process: against real brokers (`process`) and a scripted one (`shell`). One test program, so that what
-//! they share is built once.
+//! End-to-end tests of the `malachi` binary, against real brokers (`process`) and a scripted one (`shell`).
+//! They form one test binary, so that the shared helpers compile once.
 
-#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#![allow(clippy::unwrap_used)]
 
+mod admin;
 #[cfg(feature = "server")]
 mod broker;
 #[cfg(feature = "server")]
 mod cluster;
 mod commands;
+mod compression;
 #[cfg(feature = "server")]
 mod connections;
 #[cfg(feature = "server")]
-mod damage;
+mod corruption;
 #[cfg(feature = "server")]
 mod drill;
 #[cfg(feature = "server")]
 mod drills;
+mod errors;
 #[cfg(feature = "server")]
 mod explain;
 #[cfg(feature = "server")]
-mod garbage;
+mod fuzz;
 #[cfg(feature = "server")]
-mod hosts;
+mod idempotence;
 mod loadtest;
-mod manage;
 mod nodes;
 #[cfg(feature = "server")]
-mod once;
-#[cfg(feature = "server")]
 mod operator;
-mod packed;
+#[cfg(feature = "server")]
+mod partitions;
+#[cfg(feature = "server")]
+mod peer_auth;
 #[cfg(feature = "server")]
 mod policies;
 #[cfg(feature = "server")]
@@ -42,10 +45,8 @@ mod restart;
 mod routes;
 mod shell;
 #[cfg(feature = "server")]
-mod strangers;
-#[cfg(feature = "server")]
 mod streaming;
-mod streams;
+mod subscribe;
 #[cfg(feature = "server")]
 mod users;
 #[cfg(feature = "server")]

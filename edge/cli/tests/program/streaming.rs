@@ -1,38 +1,38 @@
-//! An open stream, frame by frame: what it takes, what it sends, how it ends.
+//! Frame-level tests of push streams against a real broker.
 
 use std::time::{Duration, Instant};
 
-use crate::process::Place;
+use crate::process::Fixture;
 use crate::process::raw::{
-    Raw, auth, create, fetch, frame, page, produce, stream_ack, subscribe, text, values,
+    RawClient, auth, create, fetch, frame, page, produce, stream_ack, subscribe, text, values,
 };
 use bytes::BytesMut;
 use wire::{Reason, Request};
 
-/// Correlation ids of the subscription and of what goes wrong.
+/// Correlation id of the subscription, which its pushes and errors also carry.
 const STREAM: u32 = 20;
 
-fn with_topic(place: &Place) -> Raw {
-    let mut admin = Raw::logged_in(place, "admin");
+fn with_topic(fixture: &Fixture) -> RawClient {
+    let mut admin = RawClient::logged_in(fixture, "admin");
     admin.request(2, &create("t"));
     assert!(admin.reply().ok);
     admin
 }
 
-fn store(admin: &mut Raw, values: &[&str]) {
+fn store(admin: &mut RawClient, values: &[&str]) {
     admin.request(3, &produce("t", values));
     assert!(admin.reply().ok);
 }
 
 #[test]
-fn records_are_pushed_under_the_subscription_as_far_as_the_credit_goes() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut admin = with_topic(&place);
+fn records_are_pushed_within_the_credit_window() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut admin = with_topic(&fixture);
     store(&mut admin, &["a", "b", "c"]);
-    let mut stream = Raw::logged_in(&place, "consumer");
+    let mut stream = RawClient::logged_in(&fixture, "consumer");
     stream.request(STREAM, &subscribe("t", "g", 2));
-    // Accepted without a word: the first that comes is a push of what the window allows.
+    // There is no confirmation. The first frame is a push that fills the window.
     let push = stream.reply();
     assert_eq!((push.correlation_id, push.ok), (STREAM, true));
     let push = page(push);
@@ -42,27 +42,27 @@ fn records_are_pushed_under_the_subscription_as_far_as_the_credit_goes() {
     assert_eq!(values(&push), ["c"]);
     stream.request(22, &stream_ack("t", "g", Some(push.next_cursor), 1));
     store(&mut admin, &["d"]);
-    assert_eq!(values(&page(stream.reply())), ["d"], "pushed when it comes");
+    assert_eq!(values(&page(stream.reply())), ["d"], "a new record is pushed");
     drop(stream);
-    // What was acknowledged was committed.
-    crate::process::wait_for("the positions of the group", || {
-        let of_group = Request::Fetch(wire::request::Fetch {
+    // Acknowledged records are committed.
+    crate::process::wait_for("the group's position to be committed", || {
+        let group_fetch = Request::Fetch(wire::request::Fetch {
             topic: text("t"),
             group: text("g"),
             ..wire::request::Fetch::default()
         });
-        admin.request(4, &of_group);
+        admin.request(4, &group_fetch);
         values(&page(admin.reply())) == ["d"]
     });
 }
 
 #[test]
-fn a_stream_takes_acknowledgements_and_survives_everything_else() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut admin = with_topic(&place);
-    let mut stream = Raw::logged_in(&place, "consumer");
-    // What comes in the same write after the subscription is under the rules of the stream.
+fn stream_accepts_only_acks_and_survives_other_frames() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut admin = with_topic(&fixture);
+    let mut stream = RawClient::logged_in(&fixture, "consumer");
+    // Frames pipelined after `subscribe` are already handled in streaming mode.
     let mut all = BytesMut::new();
     subscribe("t", "g", 0).encode(STREAM, &mut all);
     fetch("t", 0).encode(21, &mut all);
@@ -72,75 +72,75 @@ fn a_stream_takes_acknowledgements_and_survives_everything_else() {
     all.extend_from_slice(&[0, 0, 0, 6, 0x7f, 0xff, 0, 0, 0, 24]);
     stream.send(&all);
     for unexpected in [21, 22, 23, 24] {
-        stream.refused(unexpected, Reason::UnexpectedFrame);
+        stream.expect_error(unexpected, Reason::UnexpectedFrame);
     }
-    // An acknowledgement cut short, and a body without an envelope: nobody to attribute it to.
+    // A truncated acknowledgement and a body without an envelope both fail with correlation id 0.
     stream.send(&[0, 0, 0, 7, 0, 6, 0, 0, 0, 25, 1]);
-    stream.refused(0, Reason::MalformedRequest);
+    stream.expect_error(0, Reason::MalformedRequest);
     stream.send(&[0, 0, 0, 2, 0, 6]);
-    stream.refused(0, Reason::MalformedRequest);
+    stream.expect_error(0, Reason::MalformedRequest);
     stream.request(26, &stream_ack("t", "g", text("no cursor"), 1));
-    stream.refused(26, Reason::InvalidCursor);
+    stream.expect_error(26, Reason::InvalidCursor);
     stream.request(27, &stream_ack("t", "other", None, 1));
-    stream.refused(27, Reason::UnexpectedFrame);
-    // A heartbeat is answered by nothing; the stream goes on.
+    stream.expect_error(27, Reason::UnexpectedFrame);
+    // A heartbeat gets no response, and the stream continues.
     stream.request(28, &stream_ack("t", "g", None, 0));
     store(&mut admin, &["a"]);
     let push = stream.reply();
     assert_eq!(push.correlation_id, STREAM);
     assert_eq!(values(&page(push)), ["a"]);
     stream.send(&[0x7f, 0xff, 0xff, 0xff]);
-    stream.refused(0, Reason::FrameTooLarge);
-    stream.closed();
+    stream.expect_error(0, Reason::FrameTooLarge);
+    stream.expect_closed();
 }
 
 #[test]
 fn a_refused_subscription_leaves_the_connection_as_it_was() {
-    let place = Place::new();
-    let _broker = place.start();
-    let mut admin = with_topic(&place);
-    let mut producer = Raw::logged_in(&place, "producer");
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let mut admin = with_topic(&fixture);
+    let mut producer = RawClient::logged_in(&fixture, "producer");
     producer.request(STREAM, &subscribe("t", "g", 0));
-    producer.refused(STREAM, Reason::PermissionDenied);
+    producer.expect_error(STREAM, Reason::PermissionDenied);
     producer.request(21, &stream_ack("t", "g", None, 0));
-    producer.refused(21, Reason::UnknownApiKey);
+    producer.expect_error(21, Reason::UnknownApiKey);
     producer.request(22, &produce("t", &["a"]));
     assert!(producer.reply().ok);
     let no_group =
         wire::request::Subscribe { topic: text("t"), group: None, member: None, window: 0, max: 0 };
     admin.request(STREAM, &Request::Subscribe(no_group));
-    admin.refused(STREAM, Reason::InvalidGroup);
+    admin.expect_error(STREAM, Reason::InvalidGroup);
     admin.request(23, &fetch("t", 0));
     assert_eq!(values(&page(admin.reply())), ["a"]);
 }
 
 #[test]
-fn a_quiet_stream_stays_open_and_a_shutdown_ends_it() {
-    let place = Place::new().with("MALACHI_TCP_RECV_TIMEOUT", "200");
-    let mut broker = place.start();
-    let mut admin = with_topic(&place);
-    let mut stream = Raw::logged_in(&place, "consumer");
+fn idle_stream_stays_open_until_shutdown() {
+    let fixture = Fixture::new().with("MALACHI_TCP_RECV_TIMEOUT", "200");
+    let mut broker = fixture.start();
+    let mut admin = with_topic(&fixture);
+    let mut stream = RawClient::logged_in(&fixture, "consumer");
     stream.request(STREAM, &subscribe("t", "g", 0));
     let started = Instant::now();
-    // A connection without a stream is closed by the same timer.
-    Raw::logged_in(&place, "consumer").closed();
-    admin.closed();
+    // Connections without a stream do hit the idle timeout.
+    RawClient::logged_in(&fixture, "consumer").expect_closed();
+    admin.expect_closed();
     assert!(started.elapsed() >= Duration::from_millis(150));
-    let mut admin = Raw::logged_in(&place, "admin");
+    let mut admin = RawClient::logged_in(&fixture, "admin");
     store(&mut admin, &["a"]);
     assert_eq!(values(&page(stream.reply())), ["a"]);
     broker.terminate();
-    stream.refused(0, Reason::ServerShutdown);
-    stream.closed();
+    stream.expect_error(0, Reason::ServerShutdown);
+    stream.expect_closed();
     assert!(broker.wait().success());
 }
 
 #[test]
-fn a_stream_of_a_user_that_is_gone_is_told_so_and_closed() {
-    let place = Place::new();
-    let mut broker = place.start();
-    broker.expect("account locked");
-    let mut admin = with_topic(&place);
+fn deleting_a_user_terminates_their_stream() {
+    let fixture = Fixture::new();
+    let mut broker = fixture.start();
+    broker.allow_log("account locked");
+    let mut admin = with_topic(&fixture);
     let create = |password: &str| Request::CreateUser {
         username: text("guest"),
         password: text(password),
@@ -148,17 +148,17 @@ fn a_stream_of_a_user_that_is_gone_is_told_so_and_closed() {
     };
     admin.request(4, &create("guest123"));
     assert!(admin.reply().ok);
-    let mut stream = Raw::logged_in(&place, "guest");
+    let mut stream = RawClient::logged_in(&fixture, "guest");
     stream.request(STREAM, &subscribe("t", "g", 0));
-    let mut idle = Raw::logged_in(&place, "guest");
+    let mut idle = RawClient::logged_in(&fixture, "guest");
     store(&mut admin, &["a"]);
     assert_eq!(values(&page(stream.reply())), ["a"]);
     admin.request(5, &Request::DeleteUser { username: text("guest") });
     assert!(admin.reply().ok);
-    stream.refused(STREAM, Reason::PermissionDenied);
-    stream.closed();
-    idle.closed();
-    let mut again = Raw::open(&place);
-    again.send(&frame(1, &auth("guest", "guest123")));
-    again.refused(1, Reason::InvalidCredentials);
+    stream.expect_error(STREAM, Reason::PermissionDenied);
+    stream.expect_closed();
+    idle.expect_closed();
+    let mut reconnected = RawClient::open(&fixture);
+    reconnected.send(&frame(1, &auth("guest", "guest123")));
+    reconnected.expect_error(1, Reason::InvalidCredentials);
 }

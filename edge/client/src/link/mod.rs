@@ -1,13 +1,12 @@
-//! One connection as a pure machine: requests become bytes, bytes become answers and pushes.
+//! The client side of one connection, as a sans-I/O state machine.
 //!
-//! Owns correlation ids, what is in flight, the open push streams, and the bytes not yet sent
-//! or not yet understood. Does not read, write, wait or time out: whoever drives it moves the bytes and
-//! decides when to give up.
+//! [`Link`] tracks correlation ids, in-flight requests, open push streams and the send and receive buffers.
+//! The caller performs the I/O and enforces timeouts.
 //!
 //! Invariants:
-//! - every ticket taken by [`Link::send`] or [`Link::subscribe`] comes back exactly once: with its answer or
-//!   the end of its stream from [`Link::receive`], or without one from [`Link::abandon`];
-//! - once broken, always broken: nothing after a frame that makes no sense is believed.
+//! - Every ticket passed to [`Link::send`] or [`Link::subscribe`] is returned exactly once: by
+//!   [`Link::receive`] with its response or the end of its stream, or by [`Link::abandon`].
+//! - A protocol error is permanent. No frame after an invalid one is decoded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +17,16 @@ use wire::{ApiKey, Page, Payload, Request, Response, frame};
 
 use crate::Error;
 
-/// The client's end of one connection. `T` is whatever the caller wants back with each answer.
+/// Protocol state of one client connection. `T` is the ticket: a caller-defined value returned with each
+/// response.
 #[derive(Debug)]
 pub struct Link<T> {
     frame_bytes_max: usize,
     last_id: u32,
-    in_flight: BTreeMap<u32, Waiting<T>>,
+    in_flight: BTreeMap<u32, PendingRequest<T>>,
     stream: Option<Stream<T>>,
-    /// Streams that share the connection.
-    shared: BTreeSet<u32>,
+    /// Ids of the streams opened with [`Link::open_stream`].
+    multiplexed_streams: BTreeSet<u32>,
     outgoing: BytesMut,
     incoming: BytesMut,
     sent: u64,
@@ -34,10 +34,10 @@ pub struct Link<T> {
 }
 
 #[derive(Debug)]
-struct Waiting<T> {
+struct PendingRequest<T> {
     api_key: ApiKey,
     ticket: T,
-    /// Place in the order of sending; ids wrap, this does not.
+    /// Send order. Unlike correlation ids, it does not wrap.
     order: u64,
 }
 
@@ -48,25 +48,27 @@ struct Stream<T> {
     order: u64,
 }
 
-/// What a connection brought.
+/// A message decoded from the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received<T> {
-    /// The answer to a request.
-    Answer(T, Response),
-    /// Records of the open stream; at least one.
+    /// The response to a request, with that request's ticket.
+    Response(T, Response),
+    /// One or more records from the stream opened with [`Link::subscribe`].
     Push(Page),
-    /// The stream was refused, or the broker ended it: never a success. Which of the two cannot always be
-    /// told, and after an end the broker closes, so the connection is best given up.
-    Ended(T, Response),
-    /// The acknowledgement of that number was refused and gave no credit; the stream goes on. Number 0 is
-    /// an error the broker could not attribute.
+    /// The broker refused or terminated the stream; the response is always an error. The two cases cannot
+    /// always be distinguished, and the broker disconnects after terminating a stream, so discard the
+    /// connection.
+    StreamEnded(T, Response),
+    /// The acknowledgement with this correlation id was refused and returned no credit. The stream continues.
+    /// Id 0 means that the broker could not attribute the error to a request.
     AckRefused(u32, Response),
-    /// Of the stream that [`Link::open`] gave this number: that it is open, a push, or the error that is its end.
-    Streamed(u32, Response),
+    /// A message for the stream with this id from [`Link::open_stream`]: the open confirmation, a push or the
+    /// final error.
+    StreamResponse(u32, Response),
 }
 
 impl<T> Link<T> {
-    /// A new connection that takes answers of at most `frame_bytes_max` bytes.
+    /// Creates the state for a new connection that accepts frames of up to `frame_bytes_max` bytes.
     #[must_use]
     pub fn new(frame_bytes_max: usize) -> Self {
         Self {
@@ -74,7 +76,7 @@ impl<T> Link<T> {
             last_id: 0,
             in_flight: BTreeMap::new(),
             stream: None,
-            shared: BTreeSet::new(),
+            multiplexed_streams: BTreeSet::new(),
             outgoing: BytesMut::new(),
             incoming: BytesMut::new(),
             sent: 0,
@@ -82,50 +84,53 @@ impl<T> Link<T> {
         }
     }
 
-    /// Puts a request behind what is still to be sent. Bound what is in flight: ids are 32 bits wide.
+    /// Encodes a request into the send buffer. The caller must bound the requests in flight, because ids are
+    /// 32 bits wide.
     ///
-    /// Panics on `subscribe`, `open_stream` and `stream_ack`, which have not one answer: they have methods of their own.
+    /// Panics on `subscribe`, `open_stream` and `stream_ack`. They do not have exactly one response, so they
+    /// have their own methods.
     pub fn send(&mut self, request: &Request, ticket: T) {
         let api_key = request.api_key();
-        assert!(!is_of_streams(api_key), "operations of streams have methods of their own");
+        assert!(!is_stream_api(api_key), "stream requests must use subscribe, open_stream or ack");
         let id = self.next_id();
         request.encode(id, &mut self.outgoing);
         self.sent += 1;
-        self.in_flight.insert(id, Waiting { api_key, ticket, order: self.sent });
+        self.in_flight.insert(id, PendingRequest { api_key, ticket, order: self.sent });
     }
 
-    /// Asks for a push stream. The ticket comes back when the stream ends; until then the broker takes
-    /// nothing but [`ack`](Self::ack) on this connection. Panics when there is one already.
+    /// Opens a push stream that takes over the connection. Until the stream ends and the ticket is returned,
+    /// the broker accepts only [`ack`](Self::ack). Panics if such a stream is already open.
     pub fn subscribe(&mut self, subscribe: &Subscribe, ticket: T) {
-        assert!(self.stream.is_none(), "a connection carries one stream");
+        assert!(self.stream.is_none(), "connection is already subscribed");
         let id = self.next_id();
         Request::Subscribe(subscribe.clone()).encode(id, &mut self.outgoing);
         self.sent += 1;
         self.stream = Some(Stream { id, ticket, order: self.sent });
     }
 
-    /// Asks for one of many push streams; gives the number by which requests name it.
-    pub fn open(&mut self, subscribe: Subscribe) -> u32 {
+    /// Opens a multiplexed push stream and returns its stream id.
+    pub fn open_stream(&mut self, subscribe: Subscribe) -> u32 {
         let id = self.next_id();
         Request::OpenStream(subscribe).encode(id, &mut self.outgoing);
-        self.shared.insert(id);
+        self.multiplexed_streams.insert(id);
         id
     }
 
-    /// Commits and returns credit; gives the number under which it may be refused. Success is not answered.
+    /// Commits a cursor and returns credit to the broker. The broker responds only on failure, using the
+    /// returned correlation id.
     pub fn ack(&mut self, ack: &StreamAck) -> u32 {
         let id = self.next_id();
         Request::StreamAck(ack.clone()).encode(id, &mut self.outgoing);
         id
     }
 
-    /// Ids start at 1 and wrap to 1: 0 is the broker's.
+    /// Ids start at 1 and wrap to 1. Id 0 is reserved for unsolicited broker errors.
     fn next_id(&mut self) -> u32 {
         loop {
             self.last_id = self.last_id.checked_add(1).unwrap_or(1);
-            let of_stream = self.stream.as_ref().is_some_and(|stream| stream.id == self.last_id);
-            if !of_stream
-                && !self.shared.contains(&self.last_id)
+            let is_stream_id = self.stream.as_ref().is_some_and(|stream| stream.id == self.last_id);
+            if !is_stream_id
+                && !self.multiplexed_streams.contains(&self.last_id)
                 && !self.in_flight.contains_key(&self.last_id)
             {
                 return self.last_id;
@@ -133,147 +138,150 @@ impl<T> Link<T> {
         }
     }
 
-    /// Bytes to be sent; take from the front what was.
+    /// Returns the send buffer. Advance it past the bytes written to the socket.
     pub fn outgoing(&mut self) -> &mut BytesMut {
         &mut self.outgoing
     }
 
-    /// Where received bytes are to be added.
+    /// Returns the receive buffer. Append the bytes read from the socket.
     pub fn incoming(&mut self) -> &mut BytesMut {
         &mut self.incoming
     }
 
-    /// Bytes that the frame being received says it lacks; 0 when none has begun.
+    /// Returns how many more bytes the partially received frame needs, or 0 if there is none.
     #[must_use]
-    pub fn missing(&self) -> usize {
-        frame::missing(&self.incoming).unwrap_or(0)
+    pub fn missing_bytes(&self) -> usize {
+        frame::missing_bytes(&self.incoming).unwrap_or(0)
     }
 
-    /// Both at once: bytes to be sent, and where received ones go.
+    /// Borrows the send buffer and the receive buffer together, in that order.
     pub fn buffers(&mut self) -> (&mut BytesMut, &mut BytesMut) {
         (&mut self.outgoing, &mut self.incoming)
     }
 
-    /// Requests without an answer; an open stream is none.
+    /// Returns the number of requests awaiting a response, not counting open streams.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The next thing among the received bytes; `None` when more bytes are needed.
+    /// Decodes the next message from the receive buffer. Returns `None` if more bytes are needed.
     ///
-    /// An error means that the connection is of no use any more; [`abandon`](Self::abandon) it.
+    /// After an error the connection is unusable; call [`abandon`](Self::abandon).
     pub fn receive(&mut self) -> Result<Option<Received<T>>, Error> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
-        self.receive_unbroken().inspect_err(|error| self.broken = Some(error.clone()))
+        self.decode_next().inspect_err(|error| self.broken = Some(error.clone()))
     }
 
-    fn receive_unbroken(&mut self) -> Result<Option<Received<T>>, Error> {
-        let body = frame::take(&mut self.incoming, self.frame_bytes_max).map_err(|e| protocol(&e))?;
+    fn decode_next(&mut self) -> Result<Option<Received<T>>, Error> {
+        let body = frame::take(&mut self.incoming, self.frame_bytes_max).map_err(|e| protocol_error(&e))?;
         let Some(body) = body else { return Ok(None) };
-        let reply = Reply::split(body).map_err(|e| protocol(&e))?;
-        if let Some(waiting) = self.in_flight.remove(&reply.correlation_id) {
-            return self.answer(waiting, reply).map(Some);
+        let reply = Reply::split(body).map_err(|e| protocol_error(&e))?;
+        if let Some(pending) = self.in_flight.remove(&reply.correlation_id) {
+            return self.on_response(pending, reply).map(Some);
         }
         let id = reply.correlation_id;
-        if self.shared.contains(&id) {
+        if self.multiplexed_streams.contains(&id) {
             if !reply.ok {
-                self.shared.remove(&id);
+                self.multiplexed_streams.remove(&id);
             }
-            let response = reply.decode(ApiKey::OpenStream).map_err(|e| protocol(&e))?;
-            return Ok(Some(Received::Streamed(id, response)));
+            let response = reply.decode(ApiKey::OpenStream).map_err(|e| protocol_error(&e))?;
+            return Ok(Some(Received::StreamResponse(id, response)));
         }
         match self.stream.take() {
-            None => Err(unasked(reply)),
-            Some(stream) if stream.id == reply.correlation_id => self.of_stream(stream, reply).map(Some),
+            None => Err(unsolicited_reply_error(reply)),
+            Some(stream) if stream.id == reply.correlation_id => {
+                self.on_stream_reply(stream, reply).map(Some)
+            }
             Some(stream) => {
                 self.stream = Some(stream);
-                refused_ack(reply).map(Some)
+                decode_ack_error(reply).map(Some)
             }
         }
     }
 
-    fn answer(&mut self, waiting: Waiting<T>, reply: Reply) -> Result<Received<T>, Error> {
-        match reply.decode(waiting.api_key) {
-            Ok(response) => Ok(Received::Answer(waiting.ticket, response)),
+    fn on_response(&mut self, pending: PendingRequest<T>, reply: Reply) -> Result<Received<T>, Error> {
+        match reply.decode(pending.api_key) {
+            Ok(response) => Ok(Received::Response(pending.ticket, response)),
             Err(error) => {
-                // Its ticket goes the way of all others.
+                // Keep the ticket so that `abandon` returns it.
                 let id = self.next_id();
-                self.in_flight.insert(id, waiting);
-                Err(protocol(&error))
+                self.in_flight.insert(id, pending);
+                Err(protocol_error(&error))
             }
         }
     }
 
-    fn of_stream(&mut self, stream: Stream<T>, reply: Reply) -> Result<Received<T>, Error> {
+    fn on_stream_reply(&mut self, stream: Stream<T>, reply: Reply) -> Result<Received<T>, Error> {
         match reply.decode(ApiKey::Subscribe) {
             Ok(Response::Ok(Payload::Page(page))) if page.count > 0 => {
                 self.stream = Some(stream);
                 Ok(Received::Push(page))
             }
             Ok(end @ (Response::Error(_) | Response::UnknownError(_))) => {
-                Ok(Received::Ended(stream.ticket, end))
+                Ok(Received::StreamEnded(stream.ticket, end))
             }
             Ok(Response::Ok(_)) => {
                 self.stream = Some(stream);
-                Err(Error::Protocol("a push without a record".to_owned()))
+                Err(Error::Protocol("empty push".to_owned()))
             }
             Err(error) => {
                 self.stream = Some(stream);
-                Err(protocol(&error))
+                Err(protocol_error(&error))
             }
         }
     }
 
-    /// Gives up: the tickets of all requests without an answer and of the open stream, in the order they
-    /// were sent.
+    /// Discards the buffers and returns the tickets of all pending requests and of the open stream, in send
+    /// order.
     pub fn abandon(&mut self) -> Vec<T> {
         self.outgoing.clear();
         self.incoming.clear();
-        self.shared.clear();
-        let waiting = std::mem::take(&mut self.in_flight).into_values();
-        let mut tickets: Vec<_> = waiting.map(|waiting| (waiting.order, waiting.ticket)).collect();
+        self.multiplexed_streams.clear();
+        let pending = std::mem::take(&mut self.in_flight).into_values();
+        let mut tickets: Vec<_> = pending.map(|pending| (pending.order, pending.ticket)).collect();
         tickets.extend(self.stream.take().map(|stream| (stream.order, stream.ticket)));
         tickets.sort_unstable_by_key(|(order, _)| *order);
         tickets.into_iter().map(|(_, ticket)| ticket).collect()
     }
 }
 
-/// Whether it is answered by pushes or not at all.
-pub(crate) fn is_of_streams(api_key: ApiKey) -> bool {
+/// Whether the broker answers this request with pushes or not at all.
+pub(crate) fn is_stream_api(api_key: ApiKey) -> bool {
     matches!(api_key, ApiKey::Subscribe | ApiKey::StreamAck | ApiKey::OpenStream)
 }
 
-fn protocol(error: &dyn std::fmt::Display) -> Error {
+fn protocol_error(error: &dyn std::fmt::Display) -> Error {
     Error::Protocol(error.to_string())
 }
 
-/// An error on a connection with an open stream that is not the stream's own. One that closes the connection
-/// is the broker's last word.
-fn refused_ack<T>(reply: Reply) -> Result<Received<T>, Error> {
+/// Decodes an error that arrives on a subscribed connection under an id other than the stream's. An error
+/// that closes the connection fails the link.
+fn decode_ack_error<T>(reply: Reply) -> Result<Received<T>, Error> {
     let id = reply.correlation_id;
-    let response = reply.decode_error().map_err(|e| protocol(&e))?;
+    let response = reply.decode_error().map_err(|e| protocol_error(&e))?;
     match response {
-        Response::Error(reason) if reason.closes() => Err(Error::Refused(reason)),
+        Response::Error(reason) if reason.closes_connection() => Err(Error::Refused(reason)),
         Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => {
             Ok(Received::AckRefused(id, response))
         }
     }
 }
 
-/// What an answer to no request says about the connection: the broker's last word, or nonsense.
-fn unasked(reply: Reply) -> Error {
+/// Interprets a reply that matches no request: a connection-level error if its id is 0, otherwise a protocol
+/// violation.
+fn unsolicited_reply_error(reply: Reply) -> Error {
     if reply.correlation_id != 0 {
-        return Error::Protocol("an answer to a request that was not sent".to_owned());
+        return Error::Protocol("unknown correlation id".to_owned());
     }
     match reply.decode_error() {
         Ok(Response::Error(reason)) => Error::Refused(reason),
         Ok(Response::UnknownError(token)) => {
             Error::RefusedUnknown(String::from_utf8_lossy(&token).into_owned())
         }
-        Ok(Response::Ok(_)) => Error::Protocol("an unasked success".to_owned()),
+        Ok(Response::Ok(_)) => Error::Protocol("unsolicited success response".to_owned()),
         Err(error) => Error::Protocol(error.to_string()),
     }
 }

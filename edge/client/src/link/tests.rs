@@ -1,7 +1,7 @@
 use bytes::{Buf, Bytes};
 use proptest::prelude::*;
 use wire::request::{Envelope, Produce};
-use wire::{Gather, Reason};
+use wire::{Reason, VectoredBuf};
 
 use super::*;
 
@@ -15,14 +15,14 @@ fn request() -> Request {
     Request::Produce(wire::request::Produce { topic: None, records: Bytes::new(), count: 0 })
 }
 
-fn answer(id: u32, response: &Response) -> Bytes {
-    let mut out = Gather::new();
+fn encode_response(id: u32, response: &Response) -> Bytes {
+    let mut out = VectoredBuf::new();
     response.encode(id, &mut out);
     out.copy_to_bytes(out.remaining())
 }
 
 /// Ids of the requests that were sent, in order.
-fn sent(link: &mut Link<u32>) -> Vec<u32> {
+fn sent_ids(link: &mut Link<u32>) -> Vec<u32> {
     let mut ids = Vec::new();
     while let Some(body) = frame::take(link.outgoing(), FRAME_BYTES).unwrap() {
         ids.push(Envelope::split(body).unwrap().0.correlation_id);
@@ -37,23 +37,23 @@ fn ids_start_at_1_wrap_to_1_and_skip_what_is_in_flight() {
     link.last_id = u32::MAX - 1;
     link.send(&request(), 11);
     link.send(&request(), 12);
-    assert_eq!(sent(&mut link), [1, u32::MAX, 2]);
+    assert_eq!(sent_ids(&mut link), [1, u32::MAX, 2]);
 }
 
 #[test]
-fn an_unasked_error_is_the_last_word() {
+fn unsolicited_error_fails_the_link() {
     let mut link = link();
     link.send(&request(), 1);
-    let word = answer(0, &Response::Error(Reason::ServerShutdown));
-    link.incoming().extend_from_slice(&word);
+    let error_frame = encode_response(0, &Response::Error(Reason::ServerShutdown));
+    link.incoming().extend_from_slice(&error_frame);
     assert!(matches!(link.receive(), Err(Error::Refused(Reason::ServerShutdown))));
     assert_eq!(link.abandon(), [1]);
 }
 
 #[test]
-fn what_is_not_an_answer_breaks_the_link_and_no_ticket_is_lost() {
+fn invalid_response_fails_the_link_and_returns_all_tickets() {
     let success_without_count = [0, 0, 0, 6, 0, 0, 0, 1, 0, 0];
-    let other_id = answer(9, &Response::Ok(Payload::Stored(1)));
+    let other_id = encode_response(9, &Response::Ok(Payload::Stored(1)));
     let oversize = [0xff; 4];
     let code_2 = [0, 0, 0, 6, 0, 0, 0, 1, 0, 2];
     for bytes in [&success_without_count[..], &other_id, &oversize, &code_2] {
@@ -62,7 +62,7 @@ fn what_is_not_an_answer_breaks_the_link_and_no_ticket_is_lost() {
         link.send(&request(), 2);
         link.incoming().extend_from_slice(bytes);
         assert!(matches!(link.receive(), Err(Error::Protocol(_))), "{bytes:?}");
-        let good = answer(1, &Response::Ok(Payload::Stored(1)));
+        let good = encode_response(1, &Response::Ok(Payload::Stored(1)));
         link.incoming().extend_from_slice(&good);
         assert!(link.receive().is_err(), "still broken");
         assert_eq!(link.abandon(), [1, 2], "{bytes:?}");
@@ -85,12 +85,12 @@ fn push() -> Page {
         timestamp: 0,
         headers: Vec::new(),
     };
-    let Produce { records, count, .. } = Produce::of(b"", &[record]);
+    let Produce { records, count, .. } = Produce::new(b"", &[record]);
     Page { count, records: vec![records], next_cursor: "c1".into(), lost: 0 }
 }
 
-fn hear(link: &mut Link<u32>, id: u32, response: &Response) -> Result<Option<Received<u32>>, Error> {
-    let bytes = answer(id, response);
+fn deliver(link: &mut Link<u32>, id: u32, response: &Response) -> Result<Option<Received<u32>>, Error> {
+    let bytes = encode_response(id, response);
     link.incoming().extend_from_slice(&bytes);
     link.receive()
 }
@@ -99,15 +99,15 @@ fn hear(link: &mut Link<u32>, id: u32, response: &Response) -> Result<Option<Rec
 fn a_stream_pushes_under_its_own_id_until_an_error_ends_it() {
     let mut link = link();
     link.subscribe(&subscribe(), 7);
-    assert_eq!(sent(&mut link), [1]);
+    assert_eq!(sent_ids(&mut link), [1]);
     for _ in 0..3 {
-        let received = hear(&mut link, 1, &Response::Ok(Payload::Page(push())));
+        let received = deliver(&mut link, 1, &Response::Ok(Payload::Page(push())));
         assert_eq!(received.unwrap(), Some(Received::Push(push())));
     }
     assert_eq!(link.in_flight(), 0);
     let end = Response::Error(Reason::PermissionDenied);
-    assert_eq!(hear(&mut link, 1, &end).unwrap(), Some(Received::Ended(7, end)));
-    assert!(link.abandon().is_empty(), "the ticket came back once");
+    assert_eq!(deliver(&mut link, 1, &end).unwrap(), Some(Received::StreamEnded(7, end)));
+    assert!(link.abandon().is_empty(), "the ticket is returned only once");
 }
 
 #[test]
@@ -115,69 +115,71 @@ fn a_refused_acknowledgement_does_not_end_the_stream() {
     let mut link = link();
     link.subscribe(&subscribe(), 7);
     let (first, second) = (link.ack(&ack(1)), link.ack(&ack(1)));
-    assert_eq!(sent(&mut link), [1, first, second]);
+    assert_eq!(sent_ids(&mut link), [1, first, second]);
     let refusal = Response::Error(Reason::InvalidCursor);
-    assert_eq!(hear(&mut link, second, &refusal).unwrap(), Some(Received::AckRefused(second, refusal)));
+    assert_eq!(deliver(&mut link, second, &refusal).unwrap(), Some(Received::AckRefused(second, refusal)));
     let malformed = Response::Error(Reason::MalformedRequest);
-    assert_eq!(hear(&mut link, 0, &malformed).unwrap(), Some(Received::AckRefused(0, malformed)));
-    let received = hear(&mut link, 1, &Response::Ok(Payload::Page(push())));
+    assert_eq!(deliver(&mut link, 0, &malformed).unwrap(), Some(Received::AckRefused(0, malformed)));
+    let received = deliver(&mut link, 1, &Response::Ok(Payload::Page(push())));
     assert_eq!(received.unwrap(), Some(Received::Push(push())));
     assert_eq!(link.abandon(), [7]);
 }
 
 #[test]
-fn the_brokers_last_word_breaks_a_stream_too() {
+fn connection_error_fails_an_open_stream() {
     let mut link = link();
     link.subscribe(&subscribe(), 7);
-    let received = hear(&mut link, 0, &Response::Error(Reason::ServerShutdown));
+    let received = deliver(&mut link, 0, &Response::Error(Reason::ServerShutdown));
     assert!(matches!(received, Err(Error::Refused(Reason::ServerShutdown))));
     assert_eq!(link.abandon(), [7]);
 }
 
 #[test]
-fn a_push_without_a_record_and_a_praised_acknowledgement_make_no_sense() {
-    let none =
+fn empty_push_and_ack_success_are_protocol_errors() {
+    let empty_push =
         Response::Ok(Payload::Page(Page { count: 0, records: Vec::new(), next_cursor: "c".into(), lost: 0 }));
-    for (id, response) in [(1, none), (2, Response::Ok(Payload::Empty)), (1, Response::Ok(Payload::Empty))] {
+    for (id, response) in
+        [(1, empty_push), (2, Response::Ok(Payload::Empty)), (1, Response::Ok(Payload::Empty))]
+    {
         let mut link = link();
         link.subscribe(&subscribe(), 7);
         link.ack(&ack(0));
-        assert!(matches!(hear(&mut link, id, &response), Err(Error::Protocol(_))), "{response:?}");
+        assert!(matches!(deliver(&mut link, id, &response), Err(Error::Protocol(_))), "{response:?}");
         assert_eq!(link.abandon(), [7]);
     }
 }
 
 #[test]
-fn requests_before_a_stream_are_answered_beside_it() {
+fn requests_get_responses_while_a_stream_is_open() {
     let mut link = link();
     link.send(&request(), 1);
     link.subscribe(&subscribe(), 2);
     link.send(&request(), 3);
-    let received = hear(&mut link, 1, &Response::Ok(Payload::Stored(4))).unwrap();
-    assert_eq!(received, Some(Received::Answer(1, Response::Ok(Payload::Stored(4)))));
+    let received = deliver(&mut link, 1, &Response::Ok(Payload::Stored(4))).unwrap();
+    assert_eq!(received, Some(Received::Response(1, Response::Ok(Payload::Stored(4)))));
     let unexpected = Response::Error(Reason::UnexpectedFrame);
-    assert_eq!(hear(&mut link, 3, &unexpected).unwrap(), Some(Received::Answer(3, unexpected)));
+    assert_eq!(deliver(&mut link, 3, &unexpected).unwrap(), Some(Received::Response(3, unexpected)));
     assert_eq!(link.abandon(), [2]);
 }
 
 proptest! {
     #[test]
-    fn answers_find_their_tickets_in_any_order_and_any_cut(
+    fn responses_match_tickets_in_any_order_and_chunking(
         order in Just((0_u32..12).collect::<Vec<_>>()).prop_shuffle(),
-        answered in 0_usize..=12, cut in 1_usize..40,
+        answered in 0_usize..=12, chunk_size in 1_usize..40,
     ) {
         let mut link = link();
         (0..12).for_each(|ticket| link.send(&request(), ticket));
-        let ids = sent(&mut link);
+        let ids = sent_ids(&mut link);
         let mut bytes = Vec::new();
         for ticket in &order[..answered] {
-            bytes.extend_from_slice(&answer(ids[*ticket as usize], &Response::Ok(Payload::Stored(*ticket))));
+            bytes.extend_from_slice(&encode_response(ids[*ticket as usize], &Response::Ok(Payload::Stored(*ticket))));
         }
         let mut received = Vec::new();
-        for bytes in bytes.chunks(cut) {
+        for bytes in bytes.chunks(chunk_size) {
             link.incoming().extend_from_slice(bytes);
-            while let Some(answer) = link.receive().unwrap() {
-                    let Received::Answer(ticket, response) = answer else { panic!("{answer:?}") };
+            while let Some(message) = link.receive().unwrap() {
+                    let Received::Response(ticket, response) = message else { panic!("{message:?}") };
                 prop_assert_eq!(response, Response::Ok(Payload::Stored(ticket)));
                 received.push(ticket);
             }
@@ -190,7 +192,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_lose_no_ticket(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut link = link();
         (0..3).for_each(|ticket| link.send(&request(), ticket));
         link.incoming().extend_from_slice(&bytes);
@@ -201,9 +203,9 @@ proptest! {
         prop_assert_eq!(link.abandon().len() + answered, 3);
     }
 
-    // Bytes that are likely to be frames about the stream, its acknowledgements or nothing.
+    // Small correlation ids make frames likely to match the stream or its acknowledgement.
     #[test]
-    fn any_bytes_on_a_stream_are_survived(frames in prop::collection::vec((0_u32..5, 0_u16..3, prop::collection::vec(any::<u8>(), 0..40)), 0..6)) {
+    fn arbitrary_stream_frames_lose_no_ticket(frames in prop::collection::vec((0_u32..5, 0_u16..3, prop::collection::vec(any::<u8>(), 0..40)), 0..6)) {
         let mut link = link();
         link.subscribe(&subscribe(), 7);
         link.ack(&ack(1));
@@ -214,7 +216,7 @@ proptest! {
         }
         let mut ended = 0;
         while let Ok(Some(received)) = link.receive() {
-            ended += usize::from(matches!(received, Received::Ended(7, _)));
+            ended += usize::from(matches!(received, Received::StreamEnded(7, _)));
         }
         prop_assert_eq!(link.abandon().len() + ended, 1);
     }

@@ -1,9 +1,9 @@
-//! Topics, ranges, groups and users: one method for each operation, and whole lists from their pages.
+//! Admin API for topics, ranges, consumer groups, users and ACLs, with helpers that follow pagination.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use wire::request::{Acl, MoveGroup};
+use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, User,
     UserPage, UserV2,
@@ -11,40 +11,40 @@ use wire::response::{
 use wire::{Payload, Request, Str};
 
 use super::Client;
-use super::client::{mismatch, string};
+use super::client::{string, unexpected_payload};
 use crate::Error;
 
-/// Items asked for at a time when a whole list is wanted.
-pub(super) const PAGE: u32 = 1000;
+/// Items requested per page when fetching a complete list.
+pub(super) const PAGE_SIZE: u32 = 1000;
 
-/// Where a group is to be put, and whether that is meant.
+/// Parameters of [`Client::reset_group`].
 #[derive(Clone, Copy, Debug)]
-pub struct GroupMove<'a> {
-    /// Where to.
-    pub to: GroupTarget<'a>,
-    /// Also while it has members.
+pub struct GroupReset<'a> {
+    /// The new committed position.
+    pub to: ResetTarget<'a>,
+    /// Reset the group even if it has active members.
     pub force: bool,
-    /// Nothing is changed, and what would be is told.
+    /// Report the resulting lag without changing the position.
     pub dry_run: bool,
 }
 
-/// Where a group is to stand.
+/// The position that a consumer group is reset to.
 #[derive(Clone, Copy, Debug)]
-pub enum GroupTarget<'a> {
-    /// Where a cursor of the topic does that was not issued to a member.
+pub enum ResetTarget<'a> {
+    /// A cursor of the same topic. It must not have been issued to a group member.
     Cursor(&'a [u8]),
-    /// Where another group of the topic does.
-    Like(&'a [u8]),
+    /// The committed position of another consumer group on the same topic.
+    Group(&'a [u8]),
 }
 
 impl Client {
-    /// Makes a topic of `2^keyspace_bits` key positions; 0 takes the broker's default.
+    /// Creates a topic whose keys hash to `2^keyspace_bits` tokens. Pass 0 for the broker's default.
     pub async fn create_topic(&self, topic: &str, keyspace_bits: u8) -> Result<(), Error> {
-        self.done(Request::CreateTopic { topic: text(topic), keyspace_bits }).await
+        self.call_empty(Request::CreateTopic { topic: text(topic), keyspace_bits }).await
     }
 
-    /// Some topics whose names begin with `prefix`, in order, after a name when one is given; `max` 0 takes
-    /// the broker's default.
+    /// Returns one page of the topics that start with `prefix`, sorted by name. `after` is exclusive; a `max`
+    /// of 0 uses the broker's default.
     pub async fn list_topics(
         &self,
         prefix: &str,
@@ -52,17 +52,17 @@ impl Client {
         max: u32,
     ) -> Result<TopicSummaries, Error> {
         let request = Request::ListTopics { prefix: text(prefix), after: after.and_then(string), max };
-        let Payload::Topics(topics) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Topics(topics) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(topics)
     }
 
-    /// All topics whose names begin with `prefix`, in order.
+    /// Returns all topics that start with `prefix`, sorted by name.
     pub async fn topics(&self, prefix: &str) -> Result<Vec<TopicSummary>, Error> {
         let mut all: Vec<TopicSummary> = Vec::new();
         loop {
             let after = all.last().map(|topic| topic.name.clone());
-            let page = self.list_topics(prefix, after.as_deref(), PAGE).await?;
-            let more = goes_on(page.more, after, page.topics.last().map(|topic| topic.name.clone()))?;
+            let page = self.list_topics(prefix, after.as_deref(), PAGE_SIZE).await?;
+            let more = has_next_page(page.more, after, page.topics.last().map(|topic| topic.name.clone()))?;
             all.extend(page.topics);
             if !more {
                 return Ok(all);
@@ -70,54 +70,57 @@ impl Client {
         }
     }
 
-    /// A topic and some of its ranges, from a number on, inclusive; `max` 0 takes the broker's default.
+    /// Returns a topic's summary and one page of its ranges. `from_range` is inclusive; a `max` of 0 uses the
+    /// broker's default.
     pub async fn describe_topic(&self, topic: &str, from_range: u64, max: u32) -> Result<TopicInfo, Error> {
         let request = Request::DescribeTopic { topic: text(topic), from_range, max };
-        let Payload::Topic(topic) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Topic(topic) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(topic)
     }
 
-    /// A topic with all its ranges, in order of their numbers.
+    /// Returns a topic's summary and all of its ranges, sorted by range id.
     pub async fn topic(&self, topic: &str) -> Result<(TopicSummary, Vec<RangeInfo>), Error> {
         let (mut all, mut from): (Vec<RangeInfo>, u64) = (Vec::new(), 0);
         loop {
-            let page = self.describe_topic(topic, from, PAGE).await?;
+            let page = self.describe_topic(topic, from, PAGE_SIZE).await?;
             let last = page.ranges.last().map(|range| range.range);
             all.extend(page.ranges);
             match last.and_then(|last| last.checked_add(1)) {
                 Some(next) if page.more && next > from => from = next,
-                Some(_) | None if page.more => return Err(stuck()),
+                Some(_) | None if page.more => return Err(pagination_stalled()),
                 Some(_) | None => return Ok((page.summary, all)),
             }
         }
     }
 
-    /// Ends a topic for writers; what it holds stays readable.
+    /// Makes a topic permanently read-only.
     pub async fn seal_topic(&self, topic: &str) -> Result<(), Error> {
-        self.done(Request::SealTopic { topic: text(topic) }).await
+        self.call_empty(Request::SealTopic { topic: text(topic) }).await
     }
 
-    /// Removes a topic, its records and what groups committed on it.
+    /// Deletes a topic, its records and its consumer groups' committed positions.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        self.done(Request::DeleteTopic { topic: text(topic) }).await
+        self.call_empty(Request::DeleteTopic { topic: text(topic) }).await
     }
 
-    /// Replaces a range by its two halves; gives their numbers, lower half first.
+    /// Splits a range in half. Returns the ids of the lower and the upper child.
     pub async fn split_range(&self, topic: &str, range: u64) -> Result<(u64, u64), Error> {
         let request = Request::SplitRange { topic: text(topic), range };
-        let Payload::Split { left, right } = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Split { left, right } = self.call(request).await? else {
+            return Err(unexpected_payload());
+        };
         Ok((left, right))
     }
 
-    /// Replaces two ranges that are the halves of one block by one; gives its number.
+    /// Merges two buddy ranges (the halves of one aligned key block). Returns the id of the new range.
     pub async fn merge_ranges(&self, topic: &str, a: u64, b: u64) -> Result<u64, Error> {
         let request = Request::MergeRanges { topic: text(topic), a, b };
-        let Payload::Merged(child) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Merged(child) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(child)
     }
 
-    /// Some groups of a topic, in order of their names, after one when it is given; `max` 0 takes the
-    /// broker's default.
+    /// Returns one page of a topic's consumer group names, sorted. `after` is exclusive; a `max` of 0 uses
+    /// the broker's default.
     pub async fn list_groups(
         &self,
         topic: &str,
@@ -125,17 +128,17 @@ impl Client {
         max: u32,
     ) -> Result<GroupNames, Error> {
         let request = Request::ListGroups { topic: text(topic), after: after.and_then(string), max };
-        let Payload::Groups(groups) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Groups(groups) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(groups)
     }
 
-    /// Names of all groups of a topic, in order.
+    /// Returns the names of all consumer groups on a topic, sorted.
     pub async fn groups(&self, topic: &str) -> Result<Vec<Bytes>, Error> {
         let mut all: Vec<Bytes> = Vec::new();
         loop {
             let after = all.last().cloned();
-            let page = self.list_groups(topic, after.as_deref(), PAGE).await?;
-            let more = goes_on(page.more, after, page.names.last().cloned())?;
+            let page = self.list_groups(topic, after.as_deref(), PAGE_SIZE).await?;
+            let more = has_next_page(page.more, after, page.names.last().cloned())?;
             all.extend(page.names);
             if !more {
                 return Ok(all);
@@ -143,27 +146,30 @@ impl Client {
         }
     }
 
-    /// A group's members and how far it is behind.
+    /// Returns a consumer group's members and total lag.
     pub async fn describe_group(&self, topic: &str, group: &[u8]) -> Result<GroupInfo, Error> {
         let request = Request::DescribeGroup { topic: text(topic), group: string(group) };
-        let Payload::Group(group) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::Group(group) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(group)
     }
 
-    /// What a group has not read, with every range it stands in or will come to. The sums are those of the first answer.
+    /// Returns a consumer group's lag for every range that it is reading or has yet to read. The totals come
+    /// from the first page.
     pub async fn group_lag(&self, topic: &str, group: &[u8]) -> Result<GroupLag, Error> {
-        let mut lag = self.group_lag_page(topic, group, 0, PAGE).await?;
+        let mut lag = self.group_lag_page(topic, group, 0, PAGE_SIZE).await?;
         while lag.more {
-            let last = lag.ranges.last().ok_or_else(stuck)?.range;
-            let page =
-                self.group_lag_page(topic, group, last.checked_add(1).ok_or_else(stuck)?, PAGE).await?;
+            let last = lag.ranges.last().ok_or_else(pagination_stalled)?.range;
+            let page = self
+                .group_lag_page(topic, group, last.checked_add(1).ok_or_else(pagination_stalled)?, PAGE_SIZE)
+                .await?;
             lag.more = page.more && !page.ranges.is_empty();
             lag.ranges.extend(page.ranges);
         }
         Ok(lag)
     }
 
-    /// The same with some ranges, from one on, inclusive; `max` 0 takes the broker's default.
+    /// Returns a consumer group's total lag and one page of per-range lag. `from_range` is inclusive; a `max`
+    /// of 0 uses the broker's default.
     pub async fn group_lag_page(
         &self,
         topic: &str,
@@ -172,38 +178,41 @@ impl Client {
         max: u32,
     ) -> Result<GroupLag, Error> {
         let request = Request::GroupLag { topic: text(topic), group: string(group), from_range, max };
-        let Payload::GroupLag(lag) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::GroupLag(lag) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(lag)
     }
 
-    /// Puts a group where a cursor of the topic stands ([`seek_time`](Self::seek_time) gives one), or where another
-    /// group does; gives the records it had not committed before, and has not after. Refused with `group_active` while
-    /// the group has members, unless `force`. With `dry_run` nothing changes.
-    pub async fn move_group(
+    /// Resets a consumer group's committed position to a cursor (see [`seek_time`](Self::seek_time)) or to
+    /// another group's position. Returns the lag in records before and after the reset.
+    ///
+    /// Fails with `group_active` if the group has members, unless [`GroupReset::force`] is set.
+    pub async fn reset_group(
         &self,
         topic: &str,
         group: &[u8],
-        moves: GroupMove<'_>,
+        reset: GroupReset<'_>,
     ) -> Result<(u64, u64), Error> {
-        let GroupMove { to, force, dry_run } = moves;
-        let (cursor, like) = match to {
-            GroupTarget::Cursor(cursor) => (string(cursor), None),
-            GroupTarget::Like(other) => (None, string(other)),
+        let GroupReset { to, force, dry_run } = reset;
+        let (cursor, source_group) = match to {
+            ResetTarget::Cursor(cursor) => (string(cursor), None),
+            ResetTarget::Group(other) => (None, string(other)),
         };
         let (topic, group) = (text(topic), string(group));
-        let request = Request::MoveGroup(MoveGroup { topic, group, cursor, like, force, dry_run });
-        let Payload::GroupMoved { lag_before, lag_after } = self.call(request).await? else {
-            return Err(mismatch());
+        let request = Request::ResetGroup(ResetGroup { topic, group, cursor, source_group, force, dry_run });
+        let Payload::GroupReset { lag_before, lag_after } = self.call(request).await? else {
+            return Err(unexpected_payload());
         };
         Ok((lag_before, lag_after))
     }
 
-    /// Forgets a group and where it stands. Refused like [`move_group`](Self::move_group).
+    /// Deletes a consumer group and its committed position. Fails with `group_active` if the group has
+    /// members, unless `force` is set.
     pub async fn delete_group(&self, topic: &str, group: &[u8], force: bool) -> Result<(), Error> {
-        self.done(Request::DeleteGroup { topic: text(topic), group: string(group), force }).await
+        self.call_empty(Request::DeleteGroup { topic: text(topic), group: string(group), force }).await
     }
 
-    /// Makes a user with permissions among `admin`, `produce` and `consume`. The password is sent in clear.
+    /// Creates a user with any of the permissions `admin`, `produce` and `consume`. Without TLS, the password
+    /// is sent in plaintext.
     pub async fn create_user(
         &self,
         username: &str,
@@ -212,49 +221,51 @@ impl Client {
     ) -> Result<(), Error> {
         let permissions = permissions.iter().map(|permission| text(permission)).collect();
         let (username, password) = (text(username), text(password));
-        self.done(Request::CreateUser { username, password, permissions }).await
+        self.call_empty(Request::CreateUser { username, password, permissions }).await
     }
 
-    /// Removes a user, its rights and its sessions; fine when there is none.
+    /// Deletes a user with their ACL grants and sessions. Succeeds if the user does not exist.
     pub async fn delete_user(&self, username: &str) -> Result<(), Error> {
-        self.done(Request::DeleteUser { username: text(username) }).await
+        self.call_empty(Request::DeleteUser { username: text(username) }).await
     }
 
-    /// Sets a user's password, sent in clear.
+    /// Sets a user's password. Without TLS, the password is sent in plaintext.
     pub async fn change_password(&self, username: &str, new_password: &str) -> Result<(), Error> {
         let (username, new_password) = (text(username), text(new_password));
-        self.done(Request::ChangePassword { username, new_password }).await
+        self.call_empty(Request::ChangePassword { username, new_password }).await
     }
 
-    /// All users and what they may do, in no order.
+    /// Returns all users and their permissions in one unsorted response.
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
-        let Payload::Users(users) = self.call(Request::ListUsers).await? else { return Err(mismatch()) };
+        let Payload::Users(users) = self.call(Request::ListUsers).await? else {
+            return Err(unexpected_payload());
+        };
         Ok(users)
     }
 
-    /// All users with their roles and what they may do, in no order.
+    /// Returns all users with their roles and permissions in one unsorted response.
     pub async fn list_users_v2(&self) -> Result<Vec<UserV2>, Error> {
         let payload = self.call(Request::ListUsersV2).await?;
-        let Payload::UsersV2(users) = payload else { return Err(mismatch()) };
+        let Payload::UsersV2(users) = payload else { return Err(unexpected_payload()) };
         Ok(users)
     }
 
-    /// Some users with their roles, in order of their names, after one when it is given; `max` 0 takes the
-    /// broker's default.
+    /// Returns one page of users with their roles, sorted by name. `after` is exclusive; a `max` of 0 uses
+    /// the broker's default.
     pub async fn list_users_page(&self, after: Option<&[u8]>, max: u32) -> Result<UserPage, Error> {
         let request = Request::ListUsersPage { after: after.and_then(string), max };
-        let Payload::UserPage(page) = self.call(request).await? else { return Err(mismatch()) };
+        let Payload::UserPage(page) = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(page)
     }
 
-    /// All users with their roles, in order of their names, however many there are.
+    /// Returns all users with their roles, sorted by name, following pagination.
     pub async fn users(&self) -> Result<Vec<UserV2>, Error> {
         let mut all: Vec<UserV2> = Vec::new();
         loop {
             let name = |user: &UserV2| user.username.clone().unwrap_or_default();
             let after = all.last().map(name);
-            let page = self.list_users_page(after.as_deref(), PAGE).await?;
-            let more = goes_on(page.more, after, page.users.last().map(name))?;
+            let page = self.list_users_page(after.as_deref(), PAGE_SIZE).await?;
+            let more = has_next_page(page.more, after, page.users.last().map(name))?;
             all.extend(page.users);
             if !more {
                 return Ok(all);
@@ -262,33 +273,34 @@ impl Client {
         }
     }
 
-    /// Forgets the failed logins of a user, from one address or all; gives from how many there were any.
+    /// Clears a user's failed logins from one address, or from all if `address` is `None`. Returns the number
+    /// of addresses cleared.
     pub async fn unlock_user(&self, username: &str, address: Option<IpAddr>) -> Result<u32, Error> {
         let address = address.and_then(|address| text(&address.to_string()));
         let payload = self.call(Request::UnlockUser { username: text(username), address }).await?;
-        let Payload::Unlocked(addresses) = payload else { return Err(mismatch()) };
+        let Payload::Unlocked(addresses) = payload else { return Err(unexpected_payload()) };
         Ok(addresses)
     }
 
-    /// Gives a user a role in the console, or takes it away.
+    /// Sets a user's role on the operator HTTP endpoints. `None` removes the role.
     pub async fn set_role(&self, username: &str, role: Option<&str>) -> Result<(), Error> {
-        self.done(Request::SetRole { username: text(username), role: role.and_then(text) }).await
+        self.call_empty(Request::SetRole { username: text(username), role: role.and_then(text) }).await
     }
 
-    /// Gives a user a right, `produce` or `consume`, on the topics a pattern names.
+    /// Allows a user to perform `operation` (`produce` or `consume`) on the topics that match `pattern`.
     pub async fn grant_acl(&self, username: &str, operation: &str, pattern: &str) -> Result<(), Error> {
-        self.done(Request::GrantAcl(acl(username, operation, pattern))).await
+        self.call_empty(Request::GrantAcl(acl(username, operation, pattern))).await
     }
 
-    /// Takes a right away; fine when there is none.
+    /// Revokes an ACL grant. Succeeds if the grant does not exist.
     pub async fn revoke_acl(&self, username: &str, operation: &str, pattern: &str) -> Result<(), Error> {
-        self.done(Request::RevokeAcl(acl(username, operation, pattern))).await
+        self.call_empty(Request::RevokeAcl(acl(username, operation, pattern))).await
     }
 
-    /// A user's rights, in no order.
+    /// Returns a user's ACL grants, unsorted.
     pub async fn list_acls(&self, username: &str) -> Result<Vec<Grant>, Error> {
         let payload = self.call(Request::ListAcls { username: text(username) }).await?;
-        let Payload::Grants(grants) = payload else { return Err(mismatch()) };
+        let Payload::Grants(grants) = payload else { return Err(unexpected_payload()) };
         Ok(grants)
     }
 }
@@ -301,12 +313,12 @@ pub(super) fn text(text: &str) -> Str {
     string(text.as_bytes())
 }
 
-/// Whether another page is to be asked for. A broker that says so without having gone on would be asked for
-/// ever.
-fn goes_on(more: bool, after: Option<Bytes>, last: Option<Bytes>) -> Result<bool, Error> {
-    if more && last <= after { Err(stuck()) } else { Ok(more) }
+/// Whether to request another page. Fails if the broker sets `more` without advancing, which would loop
+/// forever.
+fn has_next_page(more: bool, after: Option<Bytes>, last: Option<Bytes>) -> Result<bool, Error> {
+    if more && last <= after { Err(pagination_stalled()) } else { Ok(more) }
 }
 
-pub(super) fn stuck() -> Error {
-    Error::Protocol("a list that does not go on".to_owned())
+pub(super) fn pagination_stalled() -> Error {
+    Error::Protocol("pagination did not advance".to_owned())
 }

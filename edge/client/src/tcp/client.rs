@@ -1,4 +1,4 @@
-//! The client's handle: requests, and what reads and writes records.
+//! [`Client`]: request dispatch, produce and fetch calls, and constructors for producers and consumers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,46 +6,48 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use types::{Compression, Stamp, limits};
-use wire::request::{Commit, Fetch, Produce, ProduceBatch, ProduceOnce};
+use types::{Compression, ProducerSequence, limits};
+use wire::request::{Commit, Fetch, Produce, ProduceBatch, ProduceIdempotent};
 use wire::response::{BatchPage, Hello, Page};
 use wire::{Payload, Request, Response, Str, features};
 
-use super::connection::{Connection, Pending, Session};
-use super::routes::Routes;
-use super::{ConsumerBuilder, Options, Outbox, OutboxOptions, Producer, SubscriptionBuilder};
-use crate::identity::Identity;
-use crate::{Batch, Error, Record, link, packing};
+use super::connection::{Connection, PendingResponse, Session};
+use super::routes::RouteCache;
+use super::{BufferOptions, BufferedProducer, ConsumerBuilder, Options, Producer, SubscriptionBuilder};
+use crate::sequencer::Sequencer;
+use crate::{Batch, Error, Record, batch_codec, link};
 
-/// A connection to a broker. Clones share it; requests of all of them are in flight together, and those of
-/// one clone are sent in the order they were made.
+/// An authenticated connection to a broker.
+///
+/// Clones share the connection and pipeline their requests on it. Requests from one clone are sent in call
+/// order.
 #[derive(Clone, Debug)]
 pub struct Client {
     connection: Connection,
     options: Arc<Options>,
-    routes: Arc<Routes>,
-    /// The connection of its subscriptions, from the first of them on.
-    streams: Arc<OnceCell<Connection>>,
+    routes: Arc<RouteCache>,
+    /// The connection shared by subscriptions, opened on first use.
+    stream_connection: Arc<OnceCell<Connection>>,
 }
 
 impl Client {
-    /// Connects to `host:port` and authenticates.
+    /// Connects to `address` (`host:port`) and authenticates, using the default [`Options`].
     pub async fn connect(address: &str, user: &str, password: &str) -> Result<Self, Error> {
         Self::connect_with(Options::new(address, user, password)).await
     }
 
-    /// Connects and authenticates with bounds of the caller's own.
+    /// Connects and authenticates using the given options.
     pub async fn connect_with(options: Options) -> Result<Self, Error> {
         Self::open(Arc::new(options)).await
     }
 
     pub(super) async fn open(options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
-        Ok(Self { connection, options, routes: Arc::default(), streams: Arc::default() })
+        Ok(Self { connection, options, routes: Arc::default(), stream_connection: Arc::default() })
     }
 
-    /// The same client over another connection.
-    pub(super) fn over(&self, connection: &Connection) -> Self {
+    /// Returns a clone that sends its requests on `connection`.
+    pub(super) fn with_connection(&self, connection: &Connection) -> Self {
         Self { connection: connection.clone(), ..self.clone() }
     }
 
@@ -53,7 +55,7 @@ impl Client {
         &self.connection
     }
 
-    pub(super) fn routes(&self) -> &Routes {
+    pub(super) fn routes(&self) -> &RouteCache {
         &self.routes
     }
 
@@ -61,89 +63,95 @@ impl Client {
         &self.options
     }
 
-    /// What the broker said of itself when the newest connection was made; `None` when it is too old to.
+    /// Returns the broker's version, features and limits from the latest handshake, or `None` if the broker
+    /// predates `hello`.
     #[must_use]
-    pub fn server(&self) -> Option<Hello> {
+    pub fn server_info(&self) -> Option<Hello> {
         self.connection.hello()
     }
 
-    /// Appends records in one request; gives how many were stored durably.
+    /// Appends records in one request, without retries. Returns the number of records stored durably.
     pub async fn produce(&self, topic: &str, records: &[Record]) -> Result<u32, Error> {
         self.produce_batch(topic, records.iter().collect()).await
     }
 
-    /// Appends a batch in one request; gives how many records were stored durably.
+    /// Appends a batch in one request, without retries. Returns the number of records stored durably.
     pub async fn produce_batch(&self, topic: &str, batch: Batch) -> Result<u32, Error> {
         let produce = batch.into_produce(string(topic.as_bytes()));
         let pending = self.submit_produce(produce, self.session()).await?;
-        self.stored(pending).await
+        self.await_produce(pending).await
     }
 
-    /// A producer of batches with up to `in_flight_max` requests under way at once, at least 1.
+    /// Creates a producer that keeps up to `in_flight_max` batches in flight (at least 1).
     #[must_use]
     pub fn producer(&self, topic: &str, in_flight_max: usize) -> Producer {
         Producer::new(self.clone(), topic, in_flight_max)
     }
 
-    /// A producer of single records that gathers them by itself.
+    /// Creates a producer that batches single records automatically.
     #[must_use]
-    pub fn outbox(&self, topic: &str) -> Outbox {
-        self.outbox_with(topic, OutboxOptions::default())
+    pub fn buffered_producer(&self, topic: &str) -> BufferedProducer {
+        self.buffered_producer_with(topic, BufferOptions::default())
     }
 
-    /// The same with bounds of the caller's own.
+    /// Creates a [`BufferedProducer`] with a custom batch size and in-flight limit.
     #[must_use]
-    pub fn outbox_with(&self, topic: &str, options: OutboxOptions) -> Outbox {
-        Outbox::start(self, topic, options)
+    pub fn buffered_producer_with(&self, topic: &str, options: BufferOptions) -> BufferedProducer {
+        BufferedProducer::start(self, topic, options)
     }
 
-    /// A reader of a topic, with a connection of its own: a long poll holds back what is behind it.
+    /// Starts building a consumer. It opens its own connection, because a long poll blocks the requests
+    /// queued after it.
     #[must_use]
     pub fn consumer(&self, topic: &str) -> ConsumerBuilder {
         ConsumerBuilder::new(Arc::clone(&self.options), topic)
     }
 
-    /// A reader of a topic that the broker pushes to. All of one client share a second connection, as far as
-    /// the broker can do that; the rest have one each.
+    /// Starts building a push subscription for a consumer group. A client's subscriptions share one extra
+    /// connection; those that the broker cannot multiplex open their own.
     #[must_use]
     pub fn subscription(&self, topic: &str, group: &[u8]) -> SubscriptionBuilder {
-        let shared = self.connection.has(features::STREAMS).then(|| Arc::clone(&self.streams));
+        let shared = self.connection.supports(features::STREAMS).then(|| Arc::clone(&self.stream_connection));
         SubscriptionBuilder::new(Arc::clone(&self.options), shared, topic, group)
     }
 
-    /// Reads records.
+    /// Fetches one page of records without checksums. See also [`read`](Self::read).
     pub async fn fetch(&self, fetch: Fetch) -> Result<Page, Error> {
         let wait = Duration::from_millis(fetch.wait_ms_effective().into());
-        let payload = self.call_within(Request::Fetch(fetch), self.options.request_timeout + wait).await?;
-        let Payload::Page(page) = payload else { return Err(mismatch()) };
+        let payload =
+            self.call_with_timeout(Request::Fetch(fetch), self.options.request_timeout + wait).await?;
+        let Payload::Page(page) = payload else { return Err(unexpected_payload()) };
         Ok(page)
     }
 
-    /// Reads records in batches, with the time each was appended at; their checksums were compared.
+    /// Fetches records as batches with their append times. Returns [`Error::Protocol`] on a checksum
+    /// mismatch.
     pub async fn fetch_batches(&self, fetch: Fetch) -> Result<BatchPage, Error> {
         let wait = Duration::from_millis(fetch.wait_ms_effective().into());
         let request = Request::FetchBatches(fetch);
-        let payload = self.call_within(request, self.options.request_timeout + wait).await?;
-        let Payload::Batches(page) = payload else { return Err(mismatch()) };
-        if page.batches.iter().all(wire::response::Batch::is_intact) {
+        let payload = self.call_with_timeout(request, self.options.request_timeout + wait).await?;
+        let Payload::Batches(page) = payload else { return Err(unexpected_payload()) };
+        if page.batches.iter().all(wire::response::Batch::has_valid_checksum) {
             Ok(page)
         } else {
-            Err(Error::Protocol("records that do not match their checksum".to_owned()))
+            Err(Error::Protocol("batch checksum mismatch".to_owned()))
         }
     }
 
-    /// Reads records as [`fetch`](Self::fetch) does, and compares their checksums on the way when the broker
-    /// has them and [`Options::checksums`] is set.
+    /// Fetches one page of records, verifying checksums if the broker supports them and
+    /// [`Options::checksums`] is set.
     pub async fn read(&self, fetch: Fetch) -> Result<Page, Error> {
-        if !self.options.checksums || !self.connection.has(features::BATCHES) {
+        if !self.options.checksums || !self.connection.supports(features::BATCHES) {
             return self.fetch(fetch).await;
         }
-        if self.connection.has(features::COMPRESSION) {
+        if self.connection.supports(features::COMPRESSION) {
             let wait = Duration::from_millis(fetch.wait_ms_effective().into());
-            let Payload::Packed(page) = self.call_for(Request::FetchPacked(fetch), wait).await? else {
-                return Err(mismatch());
+            let Payload::CompressedBatches(page) =
+                self.call_with_extra_timeout(Request::FetchCompressed(fetch), wait).await?
+            else {
+                return Err(unexpected_payload());
             };
-            return packing::unpack(page, self.options.frame_bytes_max);
+            return batch_codec::decompress(page, self.options.frame_bytes_max);
         }
         let page = self.fetch_batches(fetch).await?;
         Ok(Page {
@@ -154,52 +162,56 @@ impl Client {
         })
     }
 
-    /// Stores a group's positions durably.
+    /// Durably commits `cursor` as the consumer group's position.
     pub async fn commit(&self, topic: &str, group: &[u8], cursor: Bytes) -> Result<(), Error> {
         let commit = Commit { topic: string(topic.as_bytes()), group: string(group), cursor: Some(cursor) };
-        self.done(Request::Commit(commit)).await
+        self.call_empty(Request::Commit(commit)).await
     }
 
-    /// Takes a member out of its group.
+    /// Removes a member from its consumer group, which triggers a rebalance.
     pub async fn leave_group(&self, topic: &str, group: &[u8], member: &[u8]) -> Result<(), Error> {
         let (topic, group, member) = (string(topic.as_bytes()), string(group), string(member));
-        self.done(Request::LeaveGroup { topic, group, member }).await
+        self.call_empty(Request::LeaveGroup { topic, group, member }).await
     }
 
-    /// The cursor before the first record of each range that was appended at `at_ms` or later, milliseconds
-    /// since 1970: 0 is the beginning, `u64::MAX` the end.
+    /// Returns a cursor at the first record in each range that was appended at or after `at_ms` (Unix
+    /// milliseconds). Pass 0 for the beginning of the topic and `u64::MAX` for the end.
     pub async fn seek_time(&self, topic: &str, at_ms: u64) -> Result<Bytes, Error> {
         let payload = self.call(Request::SeekTime { topic: string(topic.as_bytes()), at_ms }).await?;
-        let Payload::Cursor(cursor) = payload else { return Err(mismatch()) };
+        let Payload::Cursor(cursor) = payload else { return Err(unexpected_payload()) };
         Ok(cursor)
     }
 
-    /// Sends any request that has an answer; one of a stream is [`Error::Misuse`].
+    /// Sends any request and waits for its response. Stream requests fail with [`Error::InvalidUsage`].
     pub async fn call(&self, request: Request) -> Result<Payload, Error> {
-        self.call_within(request, self.options.request_timeout).await
+        self.call_with_timeout(request, self.options.request_timeout).await
     }
 
-    /// Sends a request whose success says nothing.
-    pub(super) async fn done(&self, request: Request) -> Result<(), Error> {
-        let Payload::Empty = self.call(request).await? else { return Err(mismatch()) };
+    /// Sends a request whose success response has no payload.
+    pub(super) async fn call_empty(&self, request: Request) -> Result<(), Error> {
+        let Payload::Empty = self.call(request).await? else { return Err(unexpected_payload()) };
         Ok(())
     }
 
-    /// The same for a request that may take so much longer than others.
-    pub(super) async fn call_for(&self, request: Request, more: Duration) -> Result<Payload, Error> {
-        self.call_within(request, self.options.request_timeout.saturating_add(more)).await
+    /// Sends a request, allowing it `extra` time beyond the request timeout.
+    pub(super) async fn call_with_extra_timeout(
+        &self,
+        request: Request,
+        extra: Duration,
+    ) -> Result<Payload, Error> {
+        self.call_with_timeout(request, self.options.request_timeout.saturating_add(extra)).await
     }
 
-    async fn call_within(&self, request: Request, longest: Duration) -> Result<Payload, Error> {
-        if link::is_of_streams(request.api_key()) {
-            return Err(Error::Misuse("a stream is opened by a subscription"));
+    async fn call_with_timeout(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
+        if link::is_stream_api(request.api_key()) {
+            return Err(Error::InvalidUsage("stream requests require a Subscription"));
         }
         let session = self.session();
-        let exchange = async { settled(self.submit(request, session).await?).await };
-        timeout(longest, exchange).await.unwrap_or_else(|_| {
-            // Answers come in order, so everything behind this one waits too: another broker may do better.
-            if !self.options.others.is_empty() && self.session() == session {
-                self.renew();
+        let exchange = async { await_payload(self.submit(request, session).await?).await };
+        timeout(limit, exchange).await.unwrap_or_else(|_| {
+            // Responses arrive in order, so later requests are blocked too. Fail over to another broker.
+            if !self.options.fallback_addresses.is_empty() && self.session() == session {
+                self.reset_connection();
             }
             Err(Error::TimedOut)
         })
@@ -210,22 +222,26 @@ impl Client {
         self.connection.session()
     }
 
-    /// Sends a request without waiting for its answer.
-    async fn submit(&self, request: Request, session: Session) -> Result<Pending, Error> {
+    /// Sends a request without waiting for its response.
+    async fn submit(&self, request: Request, session: Session) -> Result<PendingResponse, Error> {
         if let Request::Produce(produce) = &request {
-            self.fits(produce)?;
+            self.check_size(produce)?;
         }
         self.connection.submit(request, session).await
     }
 
-    /// Sends a produce request; it is on its way, behind earlier ones, when this returns.
-    pub(super) async fn submit_produce(&self, produce: Produce, session: Session) -> Result<Pending, Error> {
-        self.fits(&produce)?;
-        let wanted = (self.options.checksums || !self.options.compression.is_none())
-            && self.connection.has(features::BATCHES);
-        // A request that just fits goes without.
-        let request = if wanted && produce_bytes(&produce) + CHECKSUM_BYTES <= self.frame_bytes_max() {
-            Request::ProduceBatch(self.packed(produce))
+    /// Sends a produce request. On return, it is queued after all earlier requests.
+    pub(super) async fn submit_produce(
+        &self,
+        produce: Produce,
+        session: Session,
+    ) -> Result<PendingResponse, Error> {
+        self.check_size(&produce)?;
+        let use_batch_api = (self.options.checksums || !self.options.compression.is_none())
+            && self.connection.supports(features::BATCHES);
+        // Omit the checksum if it would push the request over the frame limit.
+        let request = if use_batch_api && produce_bytes(&produce) + CHECKSUM_BYTES <= self.frame_bytes_max() {
+            Request::ProduceBatch(self.encode_batch(produce))
         } else {
             Request::Produce(produce)
         };
@@ -233,83 +249,84 @@ impl Client {
         timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
     }
 
-    /// The same with a stamp, which has to fit.
-    pub(super) async fn submit_once(
+    /// Sends an idempotent produce request. The caller must have checked `can_sequence`.
+    pub(super) async fn submit_idempotent(
         &self,
         produce: Produce,
-        stamp: Stamp,
+        sequence: ProducerSequence,
         session: Session,
-    ) -> Result<Pending, Error> {
-        let request = Request::ProduceOnce(ProduceOnce { stamp, batch: self.packed(produce) });
+    ) -> Result<PendingResponse, Error> {
+        let request =
+            Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: self.encode_batch(produce) });
         let submit = self.connection.submit(request, session);
         timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
     }
 
-    fn packed(&self, produce: Produce) -> ProduceBatch {
-        let can = self.connection.has(features::COMPRESSION);
-        packing::pack(produce, if can { self.options.compression } else { Compression::None })
+    fn encode_batch(&self, produce: Produce) -> ProduceBatch {
+        let supported = self.connection.supports(features::COMPRESSION);
+        batch_codec::compress(produce, if supported { self.options.compression } else { Compression::None })
     }
 
-    /// Whether the broker notices repetitions and a request of this one can bear a stamp.
-    pub(super) fn can_stamp(&self, produce: &Produce) -> bool {
-        self.connection.has(features::ONCE)
-            && produce_bytes(produce) + CHECKSUM_BYTES + STAMP_BYTES <= self.frame_bytes_max()
+    /// Whether the broker supports idempotence and the request still fits in a frame with a sequence header.
+    pub(super) fn can_sequence(&self, produce: &Produce) -> bool {
+        self.connection.supports(features::IDEMPOTENCE)
+            && produce_bytes(produce) + CHECKSUM_BYTES + SEQUENCE_BYTES <= self.frame_bytes_max()
     }
 
-    /// Whether requests of producers name those that they must not overtake.
-    pub(super) fn keeps_order(&self) -> bool {
-        self.options.idempotent && self.connection.has(features::ORDER)
+    /// Whether each produce request names its predecessor, so that the broker can reject reordering.
+    pub(super) fn enforces_order(&self) -> bool {
+        self.options.idempotent && self.connection.supports(features::ORDERED_PRODUCE)
     }
 
-    /// A name for a producer of a topic.
-    pub(super) async fn new_producer(&self, topic: Str) -> Result<Identity, Error> {
+    /// Requests a new producer id for `topic`.
+    pub(super) async fn init_producer_id(&self, topic: Str) -> Result<Sequencer, Error> {
         let Payload::Producer { id, now_ms } = self.call(Request::NewProducer { topic }).await? else {
-            return Err(mismatch());
+            return Err(unexpected_payload());
         };
-        Ok(Identity::new(id, now_ms))
+        Ok(Sequencer::new(id, now_ms))
     }
 
-    /// The connection is of no use: everything on it fails, and the next request goes over another.
-    pub(super) fn renew(&self) {
-        self.connection.renew();
+    /// Drops the connection and fails its in-flight requests. The next request reconnects.
+    pub(super) fn reset_connection(&self) {
+        self.connection.reset();
     }
 
-    /// Waits for the answer of [`submit_produce`](Self::submit_produce).
-    pub(super) async fn stored(&self, pending: Pending) -> Result<u32, Error> {
-        let settled = timeout(self.options.request_timeout, settled(pending)).await;
-        stored(settled.unwrap_or(Err(Error::TimedOut))?)
+    /// Waits for the response to [`submit_produce`](Self::submit_produce).
+    pub(super) async fn await_produce(&self, pending: PendingResponse) -> Result<u32, Error> {
+        let result = timeout(self.options.request_timeout, await_payload(pending)).await;
+        stored_count(result.unwrap_or(Err(Error::TimedOut))?)
     }
 
-    /// Largest body of a request: ours, and the broker's when it said.
+    /// Maximum request body size: the lowest of the client, protocol and broker limits.
     pub(super) fn frame_bytes_max(&self) -> usize {
-        let theirs = self.connection.hello().map_or(limits::FRAME_BYTES_MAX, |h| h.frame_bytes_max as usize);
-        self.options.frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(theirs)
+        let broker_limit =
+            self.connection.hello().map_or(limits::FRAME_BYTES_MAX, |h| h.frame_bytes_max as usize);
+        self.options.frame_bytes_max.min(limits::FRAME_BYTES_MAX).min(broker_limit)
     }
 
-    fn fits(&self, produce: &Produce) -> Result<(), Error> {
+    fn check_size(&self, produce: &Produce) -> Result<(), Error> {
         let (bytes, max) = (produce_bytes(produce), self.frame_bytes_max());
         if bytes > max { Err(Error::TooLarge { bytes, max }) } else { Ok(()) }
     }
 }
 
-/// Bytes of a produce request that are neither topic nor records.
-pub(super) const PRODUCE_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
-/// Bytes more of one with a checksum: that and its flags.
+/// Size of a produce request, excluding the topic name and the records.
+pub(super) const PRODUCE_OVERHEAD_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 4;
+/// Extra bytes in a checksummed request: the flags and the CRC.
 pub(super) const CHECKSUM_BYTES: usize = 1 + 4;
-/// Bytes more of one with a stamp.
-pub(super) const STAMP_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8;
+/// Extra bytes in an idempotent request.
+pub(super) const SEQUENCE_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8;
 
 fn produce_bytes(produce: &Produce) -> usize {
-    PRODUCE_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()
+    PRODUCE_OVERHEAD_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()
 }
 
-pub(super) async fn settled(pending: Pending) -> Result<Payload, Error> {
-    // A task that is gone has answered nothing.
-    payload(pending.await.unwrap_or(Err(Error::Closed))?)
+pub(super) async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {
+    // The sender is dropped if the connection task has exited.
+    into_payload(pending.await.unwrap_or(Err(Error::Closed))?)
 }
 
-/// What a response to a request means.
-pub(super) fn payload(response: Response) -> Result<Payload, Error> {
+pub(super) fn into_payload(response: Response) -> Result<Payload, Error> {
     match response {
         Response::Ok(payload) => Ok(payload),
         Response::Error(reason) => Err(Error::Refused(reason)),
@@ -319,13 +336,13 @@ pub(super) fn payload(response: Response) -> Result<Payload, Error> {
     }
 }
 
-pub(super) fn stored(payload: Payload) -> Result<u32, Error> {
-    let Payload::Stored(count) = payload else { return Err(mismatch()) };
+pub(super) fn stored_count(payload: Payload) -> Result<u32, Error> {
+    let Payload::Stored(count) = payload else { return Err(unexpected_payload()) };
     Ok(count)
 }
 
-pub(super) fn mismatch() -> Error {
-    Error::Protocol("the answer to something else".to_owned())
+pub(super) fn unexpected_payload() -> Error {
+    Error::Protocol("unexpected response type".to_owned())
 }
 
 pub(super) fn string(bytes: &[u8]) -> Str {

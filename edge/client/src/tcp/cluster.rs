@@ -1,4 +1,4 @@
-//! The cluster for administrators: its nodes, its ring, and changes of both.
+//! Admin API for nodes, the metadata ring and feature flags.
 
 use bytes::Bytes;
 use types::NodeId;
@@ -7,35 +7,35 @@ use wire::response::{ClusterStatus, FlagEnabled, Flags, NodeChanged, Rebalancing
 use wire::{Payload, Request};
 
 use super::Client;
-use super::admin::{PAGE, stuck};
-use super::client::mismatch;
+use super::admin::{PAGE_SIZE, pagination_stalled};
+use super::client::unexpected_payload;
 use crate::Error;
 
 impl Client {
-    /// How the cluster is, and some of its nodes, in order of their ids, after one when it is given; `max` 0 takes the
-    /// broker's default.
+    /// Returns the cluster status and one page of nodes, sorted by id. `after` is exclusive; a `max` of 0
+    /// uses the broker's default.
     pub async fn cluster_status(&self, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Error> {
         let payload = self.call(Request::ClusterStatus { after, max }).await?;
-        let Payload::ClusterStatus(status) = payload else { return Err(mismatch()) };
+        let Payload::ClusterStatus(status) = payload else { return Err(unexpected_payload()) };
         Ok(*status)
     }
 
-    /// How the cluster is, with all its nodes, in order of their ids.
+    /// Returns the cluster status with all nodes, sorted by id.
     pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
-        let mut whole = self.cluster_status(None, PAGE).await?;
-        while whole.more {
-            let after = whole.nodes.last().map(|node| node.node);
-            let page = self.cluster_status(after, PAGE).await?;
+        let mut combined = self.cluster_status(None, PAGE_SIZE).await?;
+        while combined.more {
+            let after = combined.nodes.last().map(|node| node.node);
+            let page = self.cluster_status(after, PAGE_SIZE).await?;
             if page.more && page.nodes.last().map(|node| node.node) <= after {
-                return Err(stuck());
+                return Err(pagination_stalled());
             }
-            whole.nodes.extend(page.nodes);
-            whole.more = page.more;
+            combined.nodes.extend(page.nodes);
+            combined.more = page.more;
         }
-        Ok(whole)
+        Ok(combined)
     }
 
-    /// Drains a node, takes that back, or removes it; with `dry_run` only says what would come of it.
+    /// Drains, undrains or removes a node. With `dry_run`, only reports the impact.
     pub async fn change_node(
         &self,
         node: NodeId,
@@ -43,67 +43,73 @@ impl Client {
         dry_run: bool,
     ) -> Result<NodeChanged, Error> {
         let payload = self.call(Request::ChangeNode { node, change, dry_run }).await?;
-        let Payload::NodeChanged(changed) = payload else { return Err(mismatch()) };
+        let Payload::NodeChanged(changed) = payload else { return Err(unexpected_payload()) };
         Ok(changed)
     }
 
-    /// Some vnodes of the ring in order of their tokens, from a token on, inclusive; `max` 0 takes the broker's
-    /// default.
+    /// Returns one page of vnodes (metadata shards), sorted by token. `from_token` is inclusive; a `max` of 0
+    /// uses the broker's default.
     pub async fn describe_ring(&self, from_token: u32, max: u32) -> Result<RingPage, Error> {
         let Payload::Ring(page) = self.call(Request::DescribeRing { from_token, max }).await? else {
-            return Err(mismatch());
+            return Err(unexpected_payload());
         };
         Ok(page)
     }
 
-    /// All vnodes of the ring in order of their tokens. A ring that changes meanwhile is read anew.
+    /// Returns all vnodes, sorted by token. Restarts the listing if the ring changes between pages.
     pub async fn ring(&self) -> Result<RingPage, Error> {
-        let mut whole = self.describe_ring(0, PAGE).await?;
-        while whole.more {
-            let next = whole.vnodes.last().and_then(|last| last.token.checked_add(1)).ok_or_else(stuck)?;
-            let page = self.describe_ring(next, PAGE).await?;
-            if page.version != whole.version {
-                whole = self.describe_ring(0, PAGE).await?;
+        let mut combined = self.describe_ring(0, PAGE_SIZE).await?;
+        while combined.more {
+            let next = combined
+                .vnodes
+                .last()
+                .and_then(|last| last.token.checked_add(1))
+                .ok_or_else(pagination_stalled)?;
+            let page = self.describe_ring(next, PAGE_SIZE).await?;
+            if page.version != combined.version {
+                combined = self.describe_ring(0, PAGE_SIZE).await?;
                 continue;
             }
             if page.vnodes.first().is_none_or(|first| first.token < next) {
-                return Err(stuck());
+                return Err(pagination_stalled());
             }
-            whole.vnodes.extend(page.vnodes);
-            whole.more = page.more;
+            combined.vnodes.extend(page.vnodes);
+            combined.more = page.more;
         }
-        Ok(whole)
+        Ok(combined)
     }
 
-    /// Gives the ring another number of vnodes, which goes on after this returns; with `dry_run` only says what it
-    /// takes. Refused by a node that does not lead the cluster group.
+    /// Starts changing the number of vnodes to `to`; the work continues in the background. With `dry_run`,
+    /// only returns the plan. The broker must be the leader of the cluster Raft group.
     pub async fn reshard(&self, to: u32, dry_run: bool) -> Result<Resharding, Error> {
         let Payload::Resharding(resharding) = self.call(Request::Reshard { to, dry_run }).await? else {
-            return Err(mismatch());
+            return Err(unexpected_payload());
         };
         Ok(resharding)
     }
 
-    /// Brings the members of vnodes to where they would be placed now, which goes on after this returns; with `dry_run`
-    /// only says what it takes. Refused by a node that does not lead the cluster group.
+    /// Starts moving vnode Raft replicas to their target nodes; the work continues in the background. With
+    /// `dry_run`, only returns the plan. The broker must be the leader of the cluster Raft group.
     pub async fn rebalance(&self, dry_run: bool) -> Result<Rebalancing, Error> {
         let Payload::Rebalancing(rebalancing) = self.call(Request::Rebalance { dry_run }).await? else {
-            return Err(mismatch());
+            return Err(unexpected_payload());
         };
         Ok(rebalancing)
     }
 
-    /// The switches of the cluster that the node can honour or that are on.
+    /// Returns the feature flags that the broker supports or that are enabled.
     pub async fn list_flags(&self) -> Result<Flags, Error> {
-        let Payload::Flags(flags) = self.call(Request::ListFlags).await? else { return Err(mismatch()) };
+        let Payload::Flags(flags) = self.call(Request::ListFlags).await? else {
+            return Err(unexpected_payload());
+        };
         Ok(flags)
     }
 
-    /// Puts a switch of the cluster on, for good; with `dry_run` only says whether it would be.
+    /// Permanently enables a feature flag. With `dry_run`, only reports whether it can be enabled.
     pub async fn enable_flag(&self, flag: &str, dry_run: bool) -> Result<FlagEnabled, Error> {
         let flag = Some(Bytes::copy_from_slice(flag.as_bytes()));
         let Payload::FlagEnabled(enabled) = self.call(Request::EnableFlag { flag, dry_run }).await? else {
-            return Err(mismatch());
+            return Err(unexpected_payload());
         };
         Ok(enabled)
     }

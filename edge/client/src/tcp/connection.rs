@@ -1,9 +1,8 @@
-//! The task that owns a client's socket.
+//! The task that owns a client's socket and reconnects lazily on the next request.
 //!
-//! Owns the socket and when to open a new one: lazily, for the next request after the old one was lost.
-//! A connection that is lost with requests on it ends its *session*: everything in flight fails, and so does
-//! every later request that names the ended session, because requests sent one after another must not
-//! overtake a lost one on a new connection. A connection that was idle is replaced without anybody noticing.
+//! Losing a connection with requests in flight ends its *session*. Those requests fail, and so does every
+//! later request tagged with that session, so that it cannot overtake a lost request on the new connection.
+//! An idle connection is replaced transparently.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -23,41 +22,41 @@ use super::socket::Socket;
 use crate::Error;
 use crate::link::Received;
 
-/// An idle connection is given up after this long: brokers close them after 30 s, and a request sent into
-/// that close would be lost.
-const IDLE: Duration = Duration::from_secs(20);
-/// Bytes waiting to be sent before further requests wait in their channel.
+/// Brokers close idle connections after 30 s. The client closes first, so that a request cannot race with
+/// that close.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Send buffer size at which backpressure applies.
 const OUTGOING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Where an answer goes.
+/// The destination of a response.
 #[derive(Debug)]
 pub(super) enum Ticket {
-    /// It is read where the request was sent.
+    /// No channel: the sender reads the response from the link itself.
     None,
-    Answer(oneshot::Sender<Result<Response, Error>>),
-    /// Everything of a stream.
-    Stream(mpsc::Sender<Streamed>),
+    Response(oneshot::Sender<Result<Response, Error>>),
+    /// Receives every message of a stream.
+    Stream(mpsc::Sender<StreamEvent>),
 }
 
-/// What came for a stream, with the number that requests name it by; or why its connection is lost.
-pub(super) type Streamed = Result<(u32, Response), Error>;
+/// A stream id and a message for that stream, or the error that ended the connection.
+pub(super) type StreamEvent = Result<(u32, Response), Error>;
 
 impl Ticket {
-    /// Nobody waits any more when the caller timed out or was dropped.
-    fn settle(self, result: Result<Response, Error>) {
+    /// Delivers the result, unless the caller has timed out or been dropped.
+    fn complete(self, result: Result<Response, Error>) {
         match (self, result) {
-            (Self::Answer(sender), result) => drop(sender.send(result)),
+            (Self::Response(sender), result) => drop(sender.send(result)),
             (Self::Stream(sender), Err(error)) => drop(sender.try_send(Err(error))),
             (Self::Stream(_) | Self::None, _) => {}
         }
     }
 }
 
-/// The time between two losses of a connection with work on it.
+/// A generation number that advances whenever a connection is lost with work in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Session(u64);
 
-/// A request on its way to the task.
+/// A request queued for the connection task.
 #[derive(Debug)]
 pub(super) struct Command {
     request: Request,
@@ -65,92 +64,90 @@ pub(super) struct Command {
     session: Session,
 }
 
-/// The caller's end.
+/// A handle to the connection task.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     commands: mpsc::Sender<Command>,
-    /// Counts connections lost with work on them.
+    /// The current [`Session`] number.
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Option<Hello>>>,
-    /// Told when a connection is to be given up.
-    renew: Arc<Notify>,
+    /// Signals the task to drop the socket.
+    reset: Arc<Notify>,
 }
 
-/// An answer that will come.
-pub(super) type Pending = oneshot::Receiver<Result<Response, Error>>;
+pub(super) type PendingResponse = oneshot::Receiver<Result<Response, Error>>;
 
 impl Connection {
     /// Opens a connection and starts its task, which ends after the last clone is dropped.
     pub(super) async fn open(options: Options) -> Result<Self, Error> {
-        let (at, socket) = open_first(&options, 0).await?;
+        let (address_index, socket) = connect_any(&options, 0).await?;
         let (commands, receiver) = mpsc::channel(options.in_flight_max.max(1));
         let session = Arc::new(AtomicU64::new(0));
         let hello = Arc::new(Mutex::new(socket.hello.clone()));
-        let renew = Arc::new(Notify::new());
+        let reset = Arc::new(Notify::new());
         let task = Task {
             options,
-            at,
-            renew: Arc::clone(&renew),
+            address_index,
+            reset: Arc::clone(&reset),
             commands: receiver,
             session: Arc::clone(&session),
             hello: Arc::clone(&hello),
-            lost: Error::Closed,
+            last_error: Error::Closed,
             streams: BTreeMap::new(),
         };
         tokio::spawn(task.run(Some(socket)));
-        Ok(Self { commands, session, hello, renew })
+        Ok(Self { commands, session, hello, reset })
     }
 
-    /// What the broker of the newest connection said of itself.
+    /// The broker's `hello` response on the latest connection.
     pub(super) fn hello(&self) -> Option<Hello> {
         self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether it has all of these features.
-    pub(super) fn has(&self, features: u64) -> bool {
+    /// Whether the broker supports every bit in `features`.
+    pub(super) fn supports(&self, features: u64) -> bool {
         let hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner);
         hello.as_ref().is_some_and(|hello| hello.features & features == features)
     }
 
-    /// Whether a broker, as it said of itself, takes everything that this one takes.
-    pub(super) fn is_matched_by(&self, other: &Self) -> bool {
+    /// Whether the `other` broker has all of this broker's features and at least its frame limit.
+    pub(super) fn is_subset_of(&self, other: &Self) -> bool {
         let (own, other) = (self.hello(), other.hello());
         own.zip(other).is_some_and(|(own, other)| {
             own.features & !other.features == 0 && own.frame_bytes_max <= other.frame_bytes_max
         })
     }
 
-    /// Whether it is another handle of the same connection.
+    /// Whether both handles refer to the same connection.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.commands.same_channel(&other.commands)
     }
 
-    /// Gives the connection up, if there is one: everything on it fails.
-    pub(super) fn renew(&self) {
-        self.renew.notify_waiters();
+    /// Drops the socket, if one is open, and fails its in-flight requests.
+    pub(super) fn reset(&self) {
+        self.reset.notify_waiters();
     }
 
-    /// Which connection requests go to now, as far as losses with work on them are known.
     pub(super) fn session(&self) -> Session {
         Session(self.session.load(Ordering::Acquire))
     }
 
-    /// Hands a request in, waiting while too many are in flight. It fails when its session is over: whoever
-    /// sends requests that build on one another names the same session for all of them.
-    pub(super) async fn submit(&self, request: Request, session: Session) -> Result<Pending, Error> {
+    /// Queues a request, waiting while too many are in flight. The request fails if `session` has ended, so
+    /// requests that must stay in order should use the same session.
+    pub(super) async fn submit(&self, request: Request, session: Session) -> Result<PendingResponse, Error> {
         let (sender, pending) = oneshot::channel();
-        let command = Command { request, ticket: Ticket::Answer(sender), session };
+        let command = Command { request, ticket: Ticket::Response(sender), session };
         self.commands.send(command).await.map_err(|_| Error::Closed)?;
         Ok(pending)
     }
 
-    /// Asks for a push stream, which lasts as long as its session at most.
-    pub(super) async fn stream(
+    /// Opens a push stream, which ends with its session at the latest.
+    pub(super) async fn open_stream(
         &self,
         subscribe: Subscribe,
         session: Session,
-    ) -> Result<mpsc::Receiver<Streamed>, Error> {
-        // A push has at least one record; besides those there are its beginning and its end.
+    ) -> Result<mpsc::Receiver<StreamEvent>, Error> {
+        // Each push holds at least one record. Two more slots hold the open confirmation and the final error.
         let (sender, receiver) = mpsc::channel(subscribe.window_effective() as usize + 2);
         let command =
             Command { request: Request::OpenStream(subscribe), ticket: Ticket::Stream(sender), session };
@@ -161,16 +158,16 @@ impl Connection {
 
 struct Task {
     options: Options,
-    /// Which of the addresses the connection is to.
-    at: usize,
-    renew: Arc<Notify>,
+    /// The address in use: 0 for the bootstrap address, then the fallback addresses.
+    address_index: usize,
+    reset: Arc<Notify>,
     commands: mpsc::Receiver<Command>,
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Option<Hello>>>,
-    /// Why the last session was lost.
-    lost: Error,
-    /// Open streams: work, like requests in flight.
-    streams: BTreeMap<u32, mpsc::Sender<Streamed>>,
+    /// The error that ended the previous session.
+    last_error: Error,
+    /// Open streams. They count as work in flight.
+    streams: BTreeMap<u32, mpsc::Sender<StreamEvent>>,
 }
 
 impl Task {
@@ -178,69 +175,70 @@ impl Task {
         loop {
             let Some(open) = &mut socket else {
                 let Some(command) = self.commands.recv().await else { return };
-                socket = self.reopen(command).await;
+                socket = self.reconnect(command).await;
                 continue;
             };
             match self.serve(open).await {
                 Ok(()) => return,
                 Err(error) => {
-                    self.give_up(open, error);
+                    self.on_disconnect(open, error);
                     socket = None;
                 }
             }
         }
     }
 
-    /// Runs one connection until it is lost; `Ok` when nobody needs it any more.
+    /// Serves one socket until it fails. Returns `Ok` once all handles are dropped and no request is in
+    /// flight.
     async fn serve(&mut self, socket: &mut Socket) -> Result<(), Error> {
-        let mut used = Instant::now();
-        let mut wanted = true;
-        // A new one for each turn would miss what is told while another branch wins.
-        let renew = Arc::clone(&self.renew);
-        let mut renewed = pin!(renew.notified());
-        // Kept over all turns: to ask for it anew each time costs a lock.
-        let mut idle = pin!(sleep_until(used + IDLE));
+        let mut last_used = Instant::now();
+        let mut has_handles = true;
+        // Created outside the loop, or it would miss a notification sent while another branch runs.
+        let reset = Arc::clone(&self.reset);
+        let mut reset_requested = pin!(reset.notified());
+        // Reused across iterations, because registering a timer takes a lock.
+        let mut idle = pin!(sleep_until(last_used + IDLE_TIMEOUT));
         loop {
             let in_flight = socket.link.in_flight();
-            if !wanted && in_flight == 0 {
+            if !has_handles && in_flight == 0 {
                 return Ok(());
             }
-            let takes_more = wanted && self.has_room(socket);
+            let accepting = has_handles && self.has_capacity(socket);
             tokio::select! {
-                command = self.commands.recv(), if takes_more => match command {
-                    None => wanted = false,
+                command = self.commands.recv(), if accepting => match command {
+                    None => has_handles = false,
                     Some(command) => {
                         self.send(socket, command);
-                        self.send_waiting(socket);
-                        used = Instant::now();
+                        self.send_queued(socket);
+                        last_used = Instant::now();
                     }
                 },
-                moved = socket.transfer() => {
-                    if self.settle(socket)? {
-                        used = Instant::now();
+                transferred = socket.transfer() => {
+                    if self.dispatch_responses(socket)? {
+                        last_used = Instant::now();
                     }
-                    moved?;
+                    transferred?;
                 },
-                () = &mut renewed => return Err(Error::TimedOut),
+                () = &mut reset_requested => return Err(Error::TimedOut),
                 () = &mut idle, if in_flight == 0 && self.streams.is_empty() => {
-                    // It was set when it was used less lately.
-                    if used + IDLE <= Instant::now() {
+                    // The connection may have been used since the timer was armed.
+                    if last_used + IDLE_TIMEOUT <= Instant::now() {
                         return Err(Error::Closed);
                     }
-                    idle.as_mut().reset(used + IDLE);
+                    idle.as_mut().reset(last_used + IDLE_TIMEOUT);
                 }
             }
         }
     }
 
-    fn has_room(&self, socket: &mut Socket) -> bool {
+    fn has_capacity(&self, socket: &mut Socket) -> bool {
         socket.link.in_flight() < self.options.in_flight_max.max(1)
             && socket.link.outgoing().len() < OUTGOING_BYTES_MAX
     }
 
-    /// Takes what else is there already, so that many small requests share a write.
-    fn send_waiting(&mut self, socket: &mut Socket) {
-        while self.has_room(socket) {
+    /// Drains the command queue, so that small requests share one write.
+    fn send_queued(&mut self, socket: &mut Socket) {
+        while self.has_capacity(socket) {
             let Ok(command) = self.commands.try_recv() else { return };
             self.send(socket, command);
         }
@@ -252,98 +250,107 @@ impl Task {
 
     fn send(&mut self, socket: &mut Socket, command: Command) {
         if !self.is_current(&command) {
-            return command.ticket.settle(Err(self.lost.clone()));
+            return command.ticket.complete(Err(self.last_error.clone()));
         }
         match (command.request, command.ticket) {
             (Request::OpenStream(subscribe), Ticket::Stream(sender)) => {
-                self.streams.insert(socket.link.open(subscribe), sender);
+                self.streams.insert(socket.link.open_stream(subscribe), sender);
             }
             (request, ticket) => socket.link.send(&request, ticket),
         }
     }
 
-    /// Hands out what has arrived; whether there was anything.
-    fn settle(&mut self, socket: &mut Socket) -> Result<bool, Error> {
-        let mut any = false;
+    /// Delivers all decoded messages. Returns whether there were any.
+    fn dispatch_responses(&mut self, socket: &mut Socket) -> Result<bool, Error> {
+        let mut received_any = false;
         while let Some(received) = socket.link.receive()? {
             match received {
-                Received::Answer(ticket, response) => ticket.settle(Ok(response)),
-                Received::Streamed(stream, response) => self.streamed(socket, stream, response)?,
-                Received::Push(_) | Received::Ended(..) | Received::AckRefused(..) => {
-                    unreachable!("a `subscribe` has a connection of its own")
+                Received::Response(ticket, response) => ticket.complete(Ok(response)),
+                Received::StreamResponse(stream, response) => {
+                    self.on_stream_response(socket, stream, response)?
+                }
+                Received::Push(_) | Received::StreamEnded(..) | Received::AckRefused(..) => {
+                    unreachable!("`subscribe` uses a dedicated connection")
                 }
             }
-            any = true;
+            received_any = true;
         }
-        Ok(any)
+        Ok(received_any)
     }
 
-    fn streamed(&mut self, socket: &mut Socket, stream: u32, response: Response) -> Result<(), Error> {
+    fn on_stream_response(
+        &mut self,
+        socket: &mut Socket,
+        stream: u32,
+        response: Response,
+    ) -> Result<(), Error> {
         let Some(sender) = self.streams.remove(&stream) else { return Ok(()) };
-        let goes_on = matches!(response, Response::Ok(_));
+        let is_open = matches!(response, Response::Ok(_));
         match sender.try_send(Ok((stream, response))) {
-            _ if !goes_on => {}
+            _ if !is_open => {}
             Ok(()) => drop(self.streams.insert(stream, sender)),
-            // Whoever asked for it gave up before it knew the number.
+            // The subscriber was dropped before it learned the stream id.
             Err(TrySendError::Closed(_)) => socket.link.send(&Request::CloseStream { stream }, Ticket::None),
             Err(TrySendError::Full(_)) => {
-                return Err(Error::Protocol("more records than were asked for".to_owned()));
+                return Err(Error::Protocol("push exceeds the credit window".to_owned()));
             }
         }
         Ok(())
     }
 
-    async fn reopen(&mut self, command: Command) -> Option<Socket> {
+    async fn reconnect(&mut self, command: Command) -> Option<Socket> {
         if !self.is_current(&command) {
-            command.ticket.settle(Err(self.lost.clone()));
+            command.ticket.complete(Err(self.last_error.clone()));
             return None;
         }
-        match open_first(&self.options, self.at).await {
-            Ok((at, mut socket)) => {
-                self.at = at;
+        match connect_any(&self.options, self.address_index).await {
+            Ok((address_index, mut socket)) => {
+                self.address_index = address_index;
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = socket.hello.clone();
                 self.send(&mut socket, command);
                 Some(socket)
             }
             Err(error) => {
                 self.fail_session(error.clone());
-                command.ticket.settle(Err(error));
+                command.ticket.complete(Err(error));
                 None
             }
         }
     }
 
-    fn give_up(&mut self, socket: &mut Socket, error: Error) {
+    fn on_disconnect(&mut self, socket: &mut Socket, error: Error) {
         if socket.link.in_flight() == 0 && self.streams.is_empty() {
             return;
         }
         self.fail_session(error.clone());
-        // Whoever it was, another may be in better health.
-        self.at += 1;
+        // Try the next broker first when reconnecting.
+        self.address_index += 1;
         let streams = std::mem::take(&mut self.streams).into_values().map(Ticket::Stream);
         for ticket in socket.link.abandon().into_iter().chain(streams) {
-            ticket.settle(Err(error.clone()));
+            ticket.complete(Err(error.clone()));
         }
     }
 
     fn fail_session(&mut self, error: Error) {
-        self.lost = error;
+        self.last_error = error;
         self.session.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// Opens a connection to the first of the addresses that answers, beginning with the one of that number.
-async fn open_first(options: &Options, from: usize) -> Result<(usize, Socket), Error> {
-    let count = 1 + options.others.len();
-    let mut failed = Error::Closed;
-    for at in (0..count).map(|step| (from + step) % count) {
-        let address = at.checked_sub(1).map_or(&options.address, |at| &options.others[at]);
+/// Connects to the first reachable address, starting at index `from` and wrapping around.
+async fn connect_any(options: &Options, from: usize) -> Result<(usize, Socket), Error> {
+    let count = 1 + options.fallback_addresses.len();
+    let mut last_error = Error::Closed;
+    for address_index in (0..count).map(|step| (from + step) % count) {
+        let address = address_index
+            .checked_sub(1)
+            .map_or(&options.address, |address_index| &options.fallback_addresses[address_index]);
         match Socket::open(&Options { address: address.clone(), ..options.clone() }).await {
-            Ok(socket) => return Ok((at, socket)),
-            // Whoever answers has judged; the others would say the same.
-            Err(error) if !error.lost_connection() => return Err(error),
-            Err(error) => failed = error,
+            Ok(socket) => return Ok((address_index, socket)),
+            // The broker rejected the client, and the other brokers would too.
+            Err(error) if !error.is_connection_lost() => return Err(error),
+            Err(error) => last_error = error,
         }
     }
-    Err(failed)
+    Err(last_error)
 }

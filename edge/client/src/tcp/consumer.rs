@@ -1,12 +1,13 @@
-//! Reading a topic page by page: from the beginning or a cursor, for a group, or a member's share of it.
+//! The polling consumer.
 //!
-//! What starts where: a member reads its ranges from what its group committed, each time; a group without
-//! members starts from what it committed and then goes on by cursor; anybody else goes by cursor alone.
+//! A group member always fetches its assigned ranges from the group's committed position. A consumer with a
+//! group but no member name starts at the committed position and then follows its cursor. A consumer without
+//! a group uses only its cursor.
 //!
 //! Invariants:
-//! - the place moves only with a page that was given out, so a failed or repeated poll loses nothing;
-//! - fetching commits nothing: whoever does not commit reads the same again after a restart, and a member
-//!   at once.
+//! - The position advances only when a page is returned, so a failed or retried poll skips nothing.
+//! - Fetching never commits. Uncommitted records are redelivered after a restart, or on the next poll for a
+//!   member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use super::{Client, Options};
 use crate::Error;
 use crate::backoff::Backoff;
 
-/// What a consumer reads and how. Made by [`Client::consumer`].
+/// Configures a [`Consumer`]. Created by [`Client::consumer`].
 #[derive(Clone, Debug)]
 pub struct ConsumerBuilder {
     options: Arc<Options>,
@@ -40,54 +41,56 @@ impl ConsumerBuilder {
         Self { options, topic, group: None, member: None, cursor: None, max: 0, wait }
     }
 
-    /// Starts from what this group committed, and can commit for it.
+    /// Sets the consumer group. The consumer starts at the group's committed position and can commit.
     #[must_use]
     pub fn group(mut self, group: impl Into<Bytes>) -> Self {
         self.group = Some(group.into());
         self
     }
 
-    /// Reads this member's share of the group.
+    /// Joins the group under this member name and reads only the assigned ranges. Requires
+    /// [`group`](Self::group).
     #[must_use]
     pub fn member(mut self, member: impl Into<Bytes>) -> Self {
         self.member = Some(member.into());
         self
     }
 
-    /// Starts at a cursor.
+    /// Starts at a saved cursor. Cannot be combined with [`member`](Self::member).
     #[must_use]
     pub fn cursor(mut self, cursor: impl Into<Bytes>) -> Self {
         self.cursor = Some(cursor.into());
         self
     }
 
-    /// Most records of one page, at most 1000; 0 takes the broker's default.
+    /// Sets the maximum records per page, up to 1000. The default, 0, lets the broker choose.
     #[must_use]
     pub fn max(mut self, max: u32) -> Self {
         self.max = max;
         self
     }
 
-    /// How long a poll waits when there is nothing, at most 30 s; 5 s unless set.
+    /// Sets how long a poll waits for records, up to 30 s. Default: 5 s.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// Connects.
+    /// Opens the consumer's connection. Returns [`Error::InvalidUsage`] if a member has no group or has a
+    /// cursor.
     pub async fn open(self) -> Result<Consumer, Error> {
         let Self { options, topic, group, member, cursor, max, wait } = self;
         if member.is_some() && group.is_none() {
-            return Err(Error::Misuse("a member belongs to a consumer group"));
+            return Err(Error::InvalidUsage("a member requires a consumer group"));
         }
         if member.is_some() && cursor.is_some() {
-            return Err(A_MEMBER_HAS_NO_CURSOR);
+            return Err(MEMBER_CANNOT_SEEK);
         }
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         Ok(Consumer {
             backoff: Backoff::new(options.seed),
-            reconnect_for: options.reconnect_for,
+            reconnect_timeout: options.reconnect_timeout,
             client: Client::open(options).await?,
             topic,
             group,
@@ -95,19 +98,19 @@ impl ConsumerBuilder {
             max,
             wait_ms,
             cursor,
-            given: None,
+            uncommitted: None,
             on_retry: Box::new(|_| {}),
         })
     }
 }
 
-const A_MEMBER_HAS_NO_CURSOR: Error =
-    Error::Misuse("a member reads from what its group committed, not from a cursor");
+const MEMBER_CANNOT_SEEK: Error =
+    Error::InvalidUsage("a group member reads from the committed position and cannot seek");
 
-/// A reader of one topic.
+/// Polls one topic for records.
 ///
-/// Refusals that pass by themselves (`not_owner`, `migrating`, `overloaded`) are repeated without end; a lost
-/// connection is replaced for as long as [`Options::reconnect_for`] says. Everything else comes back.
+/// The transient errors `not_owner`, `migrating` and `overloaded` are retried indefinitely. Connection and
+/// failover errors are retried for [`Options::reconnect_timeout`]. All other errors are returned.
 pub struct Consumer {
     client: Client,
     topic: String,
@@ -115,33 +118,33 @@ pub struct Consumer {
     member: Str,
     max: u32,
     wait_ms: u32,
-    /// Where the next page starts, for all but members.
+    /// Start of the next page. Group members do not send it.
     cursor: Str,
-    /// Where the last page given out ended, until it is committed.
-    given: Str,
+    /// End of the last returned page, until it is committed.
+    uncommitted: Str,
     backoff: Backoff,
-    reconnect_for: Duration,
+    reconnect_timeout: Duration,
     on_retry: Box<dyn FnMut(&Error) + Send>,
 }
 
 impl Consumer {
-    /// Calls `hook` before each time that something is tried again, with what went wrong.
+    /// Registers a hook that is called with the error before each retry.
     pub fn on_retry(&mut self, hook: impl FnMut(&Error) + Send + 'static) {
         self.on_retry = Box::new(hook);
     }
 
-    /// The next page; without a record when none came within the wait.
+    /// Returns the next page. It is empty if no record arrives within [`ConsumerBuilder::wait`].
     pub async fn poll(&mut self) -> Result<Page, Error> {
-        let mut trouble = Trouble::default();
+        let mut retry = RetryState::default();
         loop {
             match self.client.read(self.request()).await {
                 Ok(page) => {
                     self.backoff.reset();
                     self.cursor = Some(page.next_cursor.clone());
-                    self.given = self.cursor.clone();
+                    self.uncommitted = self.cursor.clone();
                     return Ok(page);
                 }
-                Err(error) => self.pause(&mut trouble, error).await?,
+                Err(error) => self.wait_before_retry(&mut retry, error).await?,
             }
         }
     }
@@ -154,74 +157,75 @@ impl Consumer {
         Fetch { topic, cursor, group, member: self.member.clone(), max, wait_ms }
     }
 
-    /// Commits everything that was given out. Does nothing when it is committed already.
+    /// Commits all records returned so far. Does nothing if they are already committed.
     pub async fn commit(&mut self) -> Result<(), Error> {
-        let Some(cursor) = self.given.clone() else { return Ok(()) };
+        let Some(cursor) = self.uncommitted.clone() else { return Ok(()) };
         self.commit_cursor(cursor).await?;
-        self.given = None;
+        self.uncommitted = None;
         Ok(())
     }
 
-    /// Commits a cursor of the caller's own: that of an earlier page, or of [`Client::seek_time`].
+    /// Commits a specific cursor, from an earlier page or from [`Client::seek_time`]. Requires a consumer
+    /// group.
     pub async fn commit_cursor(&mut self, cursor: Bytes) -> Result<(), Error> {
         let Some(group) = self.group.clone() else {
-            return Err(Error::Misuse("only a consumer group commits"));
+            return Err(Error::InvalidUsage("commit requires a consumer group"));
         };
-        let mut trouble = Trouble::default();
+        let mut retry = RetryState::default();
         loop {
             match self.client.commit(&self.topic, &group, cursor.clone()).await {
                 Ok(()) => {
                     self.backoff.reset();
                     return Ok(());
                 }
-                // A commit may happen twice: the second says the same.
-                Err(error) => self.pause(&mut trouble, error).await?,
+                // Commits are idempotent, so retrying is safe.
+                Err(error) => self.wait_before_retry(&mut retry, error).await?,
             }
         }
     }
 
-    /// Where the next page starts, to be stored and handed to [`ConsumerBuilder::cursor`] later; `None`
-    /// before the first page, and not to be relied on for a member.
+    /// Returns the cursor of the next page, which [`ConsumerBuilder::cursor`] can resume from. It is `None`
+    /// before the first page, and not meaningful for a group member.
     #[must_use]
     pub fn position(&self) -> Option<&Bytes> {
         self.cursor.as_ref()
     }
 
-    /// Goes on from a cursor.
+    /// Seeks to a cursor. Like every seek, this fails with [`Error::InvalidUsage`] for a group member.
     pub fn seek(&mut self, cursor: impl Into<Bytes>) -> Result<(), Error> {
         if self.member.is_some() {
-            return Err(A_MEMBER_HAS_NO_CURSOR);
+            return Err(MEMBER_CANNOT_SEEK);
         }
         self.cursor = Some(cursor.into());
-        self.given = self.cursor.clone();
+        self.uncommitted = self.cursor.clone();
         Ok(())
     }
 
-    /// Goes on from the first record appended at a time, milliseconds since 1970, or later.
+    /// Seeks to the first record appended at or after `at_ms` (Unix milliseconds).
     pub async fn seek_time(&mut self, at_ms: u64) -> Result<(), Error> {
         if self.member.is_some() {
-            return Err(A_MEMBER_HAS_NO_CURSOR);
+            return Err(MEMBER_CANNOT_SEEK);
         }
-        let mut trouble = Trouble::default();
+        let mut retry = RetryState::default();
         loop {
             match self.client.seek_time(&self.topic, at_ms).await {
                 Ok(cursor) => return self.seek(cursor),
-                Err(error) => self.pause(&mut trouble, error).await?,
+                Err(error) => self.wait_before_retry(&mut retry, error).await?,
             }
         }
     }
 
-    /// Goes back to the first record there is.
+    /// Seeks to the earliest retained record.
     pub async fn seek_beginning(&mut self) -> Result<(), Error> {
         self.seek_time(0).await
     }
 
-    /// Skips everything there is.
+    /// Seeks past the latest record, so that only new records are returned.
     pub async fn seek_end(&mut self) -> Result<(), Error> {
         self.seek_time(u64::MAX).await
     }
 
-    /// Leaves the group, so that others take over this member's share at once. Commits nothing.
+    /// Leaves the group without committing, so that this member's ranges are reassigned immediately.
     pub async fn leave(self) -> Result<(), Error> {
         match (&self.group, &self.member) {
             (Some(group), Some(member)) => self.client.leave_group(&self.topic, group, member).await,
@@ -229,49 +233,50 @@ impl Consumer {
         }
     }
 
-    /// Waits before the next try, or gives the error back.
-    async fn pause(&mut self, trouble: &mut Trouble, error: Error) -> Result<(), Error> {
-        let Some(pause) = trouble.pause_after(&error, self.reconnect_for, &mut self.backoff) else {
+    /// Sleeps until the next attempt, or returns the error if it should not be retried.
+    async fn wait_before_retry(&mut self, retry: &mut RetryState, error: Error) -> Result<(), Error> {
+        let Some(delay) = retry.retry_delay(&error, self.reconnect_timeout, &mut self.backoff) else {
             return Err(error);
         };
         (self.on_retry)(&error);
-        sleep(pause).await;
+        sleep(delay).await;
         Ok(())
     }
 }
 
-/// How long something that does no harm when it happens twice has been failing.
+/// Tracks how long an idempotent operation has been failing, to bound its retries.
 #[derive(Debug, Default)]
-pub struct Trouble {
-    since: Option<Instant>,
+pub struct RetryState {
+    failing_since: Option<Instant>,
 }
 
-impl Trouble {
-    /// The pause before another try; `None` when the error is for the caller.
-    pub fn pause_after(
+impl RetryState {
+    /// Returns the delay before the next attempt, or `None` if the error is permanent or `reconnect_timeout`
+    /// has expired.
+    pub fn retry_delay(
         &mut self,
         error: &Error,
-        reconnect_for: Duration,
+        reconnect_timeout: Duration,
         backoff: &mut Backoff,
     ) -> Option<Duration> {
-        if let Some(pause) = error.reason().and_then(|reason: Reason| backoff.pause_after(reason)) {
-            // The broker is there: whatever was lost before has been replaced.
-            self.since = None;
-            return Some(pause);
+        if let Some(delay) = error.reason().and_then(|reason: Reason| backoff.retry_delay(reason)) {
+            // The broker responded, so any earlier outage is over.
+            self.failing_since = None;
+            return Some(delay);
         }
-        // A failover shows as one of these until it is over.
-        let fails_over =
+        // Brokers return these errors while a failover is in progress.
+        let is_failover =
             matches!(error.reason(), Some(Reason::Unavailable | Reason::NoQuorum | Reason::Timeout));
-        if !error.lost_connection() && !fails_over {
+        if !error.is_connection_lost() && !is_failover {
             return None;
         }
         let now = Instant::now();
-        let since = *self.since.get_or_insert(now);
-        (now - since < reconnect_for).then(|| backoff.pause())
+        let failing_since = *self.failing_since.get_or_insert(now);
+        (now - failing_since < reconnect_timeout).then(|| backoff.next_delay())
     }
 
-    /// It works again.
-    pub fn over(&mut self) {
-        self.since = None;
+    /// Clears the failure timer. Call this after a success.
+    pub fn reset(&mut self) {
+        self.failing_since = None;
     }
 }

@@ -1,4 +1,4 @@
-//! Segments and their copies, and why something does or does not move.
+//! Diagnostic API: segment and replica listings, and `explain`.
 
 use std::time::Duration;
 
@@ -8,18 +8,19 @@ use wire::response::{Explanation, SegmentInfo, SegmentPage};
 use wire::{Payload, Request};
 
 use super::Client;
-use super::admin::{PAGE, stuck, text};
-use super::client::{mismatch, string};
+use super::admin::{PAGE_SIZE, pagination_stalled, text};
+use super::client::{string, unexpected_payload};
 use crate::Error;
 
-/// How long a node may take to hear of every copy of a page, beyond what any request may.
-const COPIES_WITHIN: Duration = Duration::from_secs(15);
-/// The same when copies are read through.
-const VERIFY_WITHIN: Duration = Duration::from_secs(300);
+/// Extra request time for the broker to query every replica on a page.
+const REPLICA_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Extra request time for the broker to read and verify those replicas.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Client {
-    /// Some segments of a topic in the order of ranges and numbers, from one (range and number) on, inclusive; `max` 0
-    /// takes the broker's default. With [`Depth::Verify`] a page is a few segments, and takes as long as reading them.
+    /// Returns one page of a topic's segments, sorted by range and segment id. The start is inclusive; a
+    /// `max` of 0 uses the broker's default. With [`Depth::Verify`], a page holds only a few segments,
+    /// because each is read in full.
     pub async fn list_segments(
         &self,
         topic: &str,
@@ -27,54 +28,56 @@ impl Client {
         max: u32,
         depth: Depth,
     ) -> Result<SegmentPage, Error> {
-        let more = match depth {
-            Depth::Tables => Duration::ZERO,
-            Depth::Copies => COPIES_WITHIN,
-            Depth::Verify => VERIFY_WITHIN,
+        let extra_timeout = match depth {
+            Depth::Metadata => Duration::ZERO,
+            Depth::Replicas => REPLICA_QUERY_TIMEOUT,
+            Depth::Verify => VERIFY_TIMEOUT,
         };
         let request = Request::ListSegments { topic: text(topic), from_range, from_segment, max, depth };
-        let Payload::Segments(page) = self.call_for(request, more).await? else { return Err(mismatch()) };
+        let Payload::Segments(page) = self.call_with_extra_timeout(request, extra_timeout).await? else {
+            return Err(unexpected_payload());
+        };
         Ok(page)
     }
 
-    /// All segments of a topic, in the order of ranges and numbers.
+    /// Returns all segments of a topic, sorted by range and segment id.
     pub async fn segments(&self, topic: &str, depth: Depth) -> Result<Vec<SegmentInfo>, Error> {
         let mut all: Vec<SegmentInfo> = Vec::new();
         let mut from = (0, 0);
         loop {
-            let page = self.list_segments(topic, from, PAGE, depth).await?;
+            let page = self.list_segments(topic, from, PAGE_SIZE, depth).await?;
             let more = page.more;
             all.extend(page.segments);
             if !more {
                 return Ok(all);
             }
-            let last = all.last().ok_or_else(stuck)?;
-            let next = (last.range, last.segment.checked_add(1).ok_or_else(stuck)?);
+            let last = all.last().ok_or_else(pagination_stalled)?;
+            let next = (last.range, last.segment.checked_add(1).ok_or_else(pagination_stalled)?);
             if next <= from {
-                return Err(stuck());
+                return Err(pagination_stalled());
             }
             from = next;
         }
     }
 
-    /// Why a range does or does not take records.
+    /// Diagnoses whether a range accepts writes, and if not, why.
     pub async fn explain_range(&self, topic: &str, range: u64) -> Result<Explanation, Error> {
         self.explain(Subject::Range { topic: text(topic), range }).await
     }
 
-    /// How a node is.
+    /// Diagnoses a node's health.
     pub async fn explain_node(&self, node: NodeId) -> Result<Explanation, Error> {
         self.explain(Subject::Node { node }).await
     }
 
-    /// Why a group does or does not get on, as the broker that is asked knows.
+    /// Diagnoses whether a consumer group is making progress, as seen by the connected broker.
     pub async fn explain_group(&self, topic: &str, group: &[u8]) -> Result<Explanation, Error> {
         self.explain(Subject::Group { topic: text(topic), group: string(group) }).await
     }
 
     async fn explain(&self, subject: Subject) -> Result<Explanation, Error> {
-        let payload = self.call_for(Request::Explain(subject), COPIES_WITHIN).await?;
-        let Payload::Explanation(explanation) = payload else { return Err(mismatch()) };
+        let payload = self.call_with_extra_timeout(Request::Explain(subject), REPLICA_QUERY_TIMEOUT).await?;
+        let Payload::Explanation(explanation) = payload else { return Err(unexpected_payload()) };
         Ok(*explanation)
     }
 }

@@ -1,17 +1,17 @@
-//! The client over TCP: one connection, any number of requests in flight on it.
+//! The Tokio client: pipelined requests over TCP or TLS.
 
 mod admin;
+mod buffered_producer;
 mod client;
 mod cluster;
 mod connection;
 mod consumer;
 mod inspect;
-mod outbox;
+mod multiplexed;
 mod policies;
 mod producer;
 mod progress;
 mod routes;
-mod shared;
 mod socket;
 mod stream;
 mod subscription;
@@ -19,15 +19,15 @@ mod subscription;
 mod tls;
 mod transport;
 
-pub use admin::{GroupMove, GroupTarget};
+pub use admin::{GroupReset, ResetTarget};
+pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
-pub use consumer::{Consumer, ConsumerBuilder, Trouble};
-pub use outbox::{Outbox, OutboxOptions, Receipt};
+pub use consumer::{Consumer, ConsumerBuilder, RetryState};
 pub use producer::Producer;
 pub use progress::Progress;
 pub use subscription::{Push, Subscription, SubscriptionBuilder};
 #[cfg(feature = "tls")]
-pub use tls::{Tls, TlsFiles, TlsUnusable};
+pub use tls::{Tls, TlsConfigError, TlsFiles};
 pub use transport::Transport;
 
 use std::collections::hash_map::RandomState;
@@ -36,71 +36,74 @@ use std::time::Duration;
 
 use types::{Compression, limits};
 
-/// How to reach a broker and as whom.
+/// Connection settings and credentials. Start from [`Options::new`].
 #[derive(Clone)]
 pub struct Options {
-    /// `host:port`.
+    /// The bootstrap broker, as `host:port`.
     pub address: String,
-    /// Further brokers of the same cluster, tried in turn when that one does not answer.
-    pub others: Vec<String>,
-    /// The user.
+    /// Other brokers of the same cluster, tried in order when `address` is unreachable.
+    pub fallback_addresses: Vec<String>,
+    /// The user name to authenticate as.
     pub user: String,
-    /// Its password, sent over this connection: in clear, unless it speaks TLS.
+    /// The user's password. It is sent in plaintext unless TLS is enabled.
     pub password: String,
-    /// Speak TLS.
+    /// TLS configuration. The default, `None`, connects in plaintext.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
-    /// What the client calls itself, for the broker's logs.
-    pub name: String,
-    /// Longest time to connect and authenticate.
+    /// Identifies this client in the broker's logs. Default: `malachi-rust/<version>`.
+    pub client_name: String,
+    /// Timeout for connecting and authenticating. Default: 10 s.
     pub connect_timeout: Duration,
-    /// Longest time for an answer, on top of what a fetch itself waits.
+    /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
-    /// How long a consumer or a subscription that lost its connection tries to get a new one before it
-    /// reports the loss; zero reports it at once. Requests on a [`Client`] always report it.
-    pub reconnect_for: Duration,
-    /// Seed of the jitter between such tries; drawn anew for each `Options`.
+    /// How long a consumer or subscription keeps reconnecting before it returns an error. Zero disables
+    /// reconnecting. Direct [`Client`] calls always return the error. Default: 30 s.
+    pub reconnect_timeout: Duration,
+    /// Seed for the retry jitter. Default: random.
     pub seed: u64,
-    /// Whether records travel with checksums, both ways, when the broker can. Costs one pass over them.
+    /// Whether to checksum produced and fetched records, if the broker supports it. Costs one pass over the
+    /// data. Default: `true`.
     pub checksums: bool,
-    /// How batches are packed, when the broker can. They are stored so; readers need not know.
+    /// Codec for produced batches, if the broker supports it. Batches are stored compressed, transparently to
+    /// consumers. Default: none.
     pub compression: Compression,
-    /// Whether a [`Producer`] and an [`Outbox`] number what they send, when the broker can, so that they may send again
-    /// what was not answered without storing it twice.
+    /// Whether [`Producer`] and [`BufferedProducer`] attach sequence numbers, if the broker supports them, so
+    /// that retries cannot create duplicates. Default: `true`.
     pub idempotent: bool,
-    /// How long they do so, from when a batch was sent first.
-    pub retry_for: Duration,
-    /// Whether a [`Producer`] and an [`Outbox`] send records straight to the brokers that take them, when the broker
-    /// names those. They are logged in to as the same user; where one cannot be reached, its records are passed on.
-    pub routes: bool,
-    /// Requests in flight before the next one waits, at least 1.
+    /// How long an idempotent producer retries a batch, measured from the first attempt. Default: 120 s.
+    pub delivery_timeout: Duration,
+    /// Whether [`Producer`] and [`BufferedProducer`] send records directly to each range's primary, using the
+    /// same credentials. The bootstrap broker forwards records for primaries that the client cannot reach.
+    /// Default: `true`.
+    pub direct_routing: bool,
+    /// Maximum requests in flight per connection, at least 1. Further requests wait. Default: 256.
     pub in_flight_max: usize,
-    /// Largest frame taken from the broker, and largest request sent, bytes.
+    /// Maximum size of a request or response frame in bytes. Default: the protocol limit.
     pub frame_bytes_max: usize,
 }
 
 impl Options {
-    /// The usual bounds.
+    /// Creates options with default settings for the broker at `address` (`host:port`).
     #[must_use]
     pub fn new(address: impl Into<String>, user: impl Into<String>, password: impl Into<String>) -> Self {
         Self {
             address: address.into(),
-            others: Vec::new(),
+            fallback_addresses: Vec::new(),
             user: user.into(),
             password: password.into(),
             #[cfg(feature = "tls")]
             tls: None,
-            name: concat!("malachi-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
+            client_name: concat!("malachi-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
-            reconnect_for: Duration::from_secs(30),
-            // The standard library seeds each of these from the operating system.
+            reconnect_timeout: Duration::from_secs(30),
+            // The standard library seeds `RandomState` from the operating system.
             seed: RandomState::new().build_hasher().finish(),
             checksums: true,
             compression: Compression::None,
             idempotent: true,
-            retry_for: Duration::from_secs(120),
-            routes: true,
+            delivery_timeout: Duration::from_secs(120),
+            direct_routing: true,
             in_flight_max: 256,
             frame_bytes_max: limits::FRAME_BYTES_MAX,
         }
@@ -108,7 +111,7 @@ impl Options {
 }
 
 impl std::fmt::Debug for Options {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Options")
             .field("address", &self.address)

@@ -1,17 +1,19 @@
-//! Many produce requests under way at once, in order, with exact counts.
+//! The pipelined producer, with ordered retries and exact delivery counts.
 //!
 //! Invariants:
-//! - `stored + unknown + refused` records are accounted for after every call that returns;
-//! - the broker applies one connection's produces to a topic in order, so while nothing is refused the topic
-//!   holds the records in the order they were sent;
-//! - after a refusal nothing new is sent until everything under way is settled; what may be sent again is
-//!   sent one request at a time, in order. Each request names the one before it in its range, and is refused
-//!   where that one is missing, so none overtakes another. Without stamps, or with an older broker, requests that were
-//!   already behind the refused one may be stored before it: those are counted in [`Progress::overtaken`].
-//! - Without stamps only what certainly was not stored is sent again. With them also what may have been, and what
-//!   was lost with its connection: the broker tells a repetition from a new request, or says that it cannot.
-//! - Records go straight to the brokers that take them, as far as those are known and can be reached (`routes`), and
-//!   else to the broker the client was told of. Those with one key go one way until everything under way has arrived.
+//! - Whenever a call returns, each completed record is counted as `stored`, `unknown` or `refused`.
+//! - The broker applies one connection's produce requests to a topic in order, so without errors records are
+//!   stored in send order.
+//! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent one at
+//!   a time, in order.
+//! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
+//!   missing. Without idempotence, or with an older broker, later requests can be stored before a failed one;
+//!   [`Progress::reordered`] counts them.
+//! - Without idempotence, only requests that were definitely not stored are retried. With it, unknown
+//!   outcomes and lost connections are retried too: the broker detects the duplicate or reports that it
+//!   cannot.
+//! - Records go directly to their range's primary if it is known and reachable, and otherwise to the
+//!   bootstrap broker. A key's route changes only when nothing is in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,104 +22,103 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use types::{Stamp, limits};
+use types::{ProducerSequence, limits};
 use wire::request::Produce;
 use wire::{Effect, Reason};
 
 use super::Client;
-use super::client::{payload, stored};
-use super::connection::{Pending, Session};
-use super::progress::{Counter, Progress};
-use super::routes::{OfTopic, Ways};
+use super::client::{into_payload, stored_count};
+use super::connection::{PendingResponse, Session};
+use super::progress::{Progress, ProgressTracker};
+use super::routes::{RouteTable, TopicRoutes};
 use crate::backoff::Backoff;
-use crate::identity::Identity;
-use crate::routes::Part;
+use crate::partitioner::SubBatch;
+use crate::sequencer::Sequencer;
 use crate::{Batch, Error};
 
-/// How long an answer is waited for before it is looked whether its records go elsewhere by now.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often to check for a route change while waiting for a response.
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Sends batches to one topic. After an error it sends nothing any more.
+/// Sends batches to one topic with pipelining and retries. Once it returns an error, all further sends fail.
 pub struct Producer {
     client: Client,
-    /// The ways that requests go: the client's own, then those to other brokers.
-    lanes: Vec<Lane>,
-    /// Where those lead; none when everything goes the client's own.
-    ways: Option<Arc<Ways>>,
-    /// What is known of that by now.
-    routes: Arc<OfTopic>,
+    /// Connections by broker index. Index 0 is the bootstrap broker.
+    brokers: Vec<BrokerConnection>,
+    /// The routes in use. With `None`, everything goes to the bootstrap broker.
+    route_table: Option<Arc<RouteTable>>,
+    /// The latest known routes, which may be newer than `route_table`.
+    routes: Arc<TopicRoutes>,
     topic: Bytes,
     in_flight_max: usize,
     in_flight: VecDeque<InFlight>,
-    counter: Counter,
+    tracker: ProgressTracker,
     failed: Option<Error>,
     backoff: Backoff,
-    /// Its name, and when that was given. None with an older broker, or when it is not wanted.
-    identity: Option<(Identity, Instant)>,
-    on_retry: Box<dyn FnMut(Reason) + Send>,
+    /// The producer id and when it was issued. `None` if idempotence is disabled or unsupported.
+    sequencer: Option<(Sequencer, Instant)>,
+    on_retry: Box<dyn FnMut(&Error) + Send>,
 }
 
-/// Who wants to know what became of a batch: one for each of its records, or nobody.
+/// Result channels for a batch: one per record, or empty.
 pub(super) type Receipts = Vec<oneshot::Sender<Result<(), Error>>>;
 
-/// One way to a broker.
-struct Lane {
+struct BrokerConnection {
     client: Client,
-    /// Ends when a request is lost with its connection, and with it everything this producer may send there.
+    /// Ends when the connection is lost with requests in flight. Further sends in this session then fail.
     session: Session,
-    /// The broker's address; none for the client's own.
+    /// `None` for the bootstrap broker.
     address: Option<Bytes>,
 }
 
-/// What was sent: a batch, or what of one goes one way.
+/// A sub-batch that is awaiting its response.
 struct InFlight {
-    sent: Sent,
+    delivery: Delivery,
     receipts: Receipts,
-    answer: Answer,
+    response: ResponseState,
 }
 
-/// A batch on its way, and what it takes to send it again.
-struct Sent {
+/// A produce request and the state needed to retry it.
+struct Delivery {
     produce: Produce,
-    /// Which batch it is of.
-    batch: u64,
-    /// Which of the ways it went.
-    lane: usize,
-    /// Among which requests it keeps its place; see [`Part::slice`].
-    slice: Option<usize>,
-    /// The same in all repetitions.
-    stamp: Option<Stamp>,
-    /// It may be stored already: a repetition must be one, and not a new request.
-    doubtful: bool,
-    /// The last attempt did not come to be sent, for want of a name or of a connection to the broker it was for.
+    /// The caller's batch that this sub-batch came from.
+    batch_id: u64,
+    /// Index into `Producer::brokers`.
+    broker_index: usize,
+    /// Order is preserved among requests with the same range; see [`SubBatch::range`].
+    range: Option<usize>,
+    /// Reused by every retry.
+    sequence: Option<ProducerSequence>,
+    /// An earlier attempt may have been stored, so a retry must not get a new sequence number.
+    maybe_stored: bool,
+    /// The last attempt failed before sending, for lack of a producer id or a connection.
     unsent: bool,
-    /// Not repeated after this.
-    until: Instant,
+    /// No retry starts after this time.
+    deadline: Instant,
 }
 
-enum Answer {
-    Awaited { pending: Pending, until: Instant },
-    Known(Result<u32, Error>),
+enum ResponseState {
+    Waiting { pending: PendingResponse, deadline: Instant },
+    Ready(Result<u32, Error>),
 }
 
-impl Answer {
-    /// Waits until it is known. Cancelling loses nothing.
-    async fn arrive(&mut self) {
-        if let Self::Awaited { pending, until } = self {
-            let answer = match timeout_at(*until, pending).await {
-                // A task that is gone has answered nothing.
-                Ok(answer) => answer.unwrap_or(Err(Error::Closed)),
+impl ResponseState {
+    /// Waits for the response or its timeout. Cancel safe.
+    async fn wait(&mut self) {
+        if let Self::Waiting { pending, deadline } = self {
+            let response = match timeout_at(*deadline, pending).await {
+                // The sender is dropped if the connection task has exited.
+                Ok(response) => response.unwrap_or(Err(Error::Closed)),
                 Err(_) => Err(Error::TimedOut),
             };
-            *self = Self::Known(answer.and_then(payload).and_then(stored));
+            *self = Self::Ready(response.and_then(into_payload).and_then(stored_count));
         }
     }
 
-    async fn known(mut self) -> Result<u32, Error> {
-        self.arrive().await;
+    async fn into_result(mut self) -> Result<u32, Error> {
+        self.wait().await;
         match self {
-            Self::Known(result) => result,
-            Self::Awaited { .. } => unreachable!("it has arrived"),
+            Self::Ready(result) => result,
+            Self::Waiting { .. } => unreachable!("wait() always leaves the state Ready"),
         }
     }
 }
@@ -125,375 +126,389 @@ impl Answer {
 impl Producer {
     pub(super) fn new(client: Client, topic: &str, in_flight_max: usize) -> Self {
         let topic = Bytes::copy_from_slice(topic.as_bytes());
-        let lane = Lane { client: client.clone(), session: client.session(), address: None };
+        let broker = BrokerConnection { client: client.clone(), session: client.session(), address: None };
         Self {
-            lanes: vec![lane],
-            ways: None,
+            brokers: vec![broker],
+            route_table: None,
             routes: client.routes().topic(&topic),
             backoff: Backoff::new(client.options().seed),
-            identity: None,
+            sequencer: None,
             topic,
-            // A broker remembers so many requests of a producer.
+            // The broker's deduplication window holds this many requests per producer.
             in_flight_max: in_flight_max.clamp(1, limits::PRODUCER_REQUESTS_MAX),
             client,
             in_flight: VecDeque::new(),
-            counter: Counter::default(),
+            tracker: ProgressTracker::default(),
             failed: None,
             on_retry: Box::new(|_| {}),
         }
     }
 
-    /// Calls `hook` before each time that a refused request is sent again.
-    pub fn on_retry(&mut self, hook: impl FnMut(Reason) + Send + 'static) {
+    /// Registers a hook that is called with the error before each retry delay.
+    pub fn on_retry(&mut self, hook: impl FnMut(&Error) + Send + 'static) {
         self.on_retry = Box::new(hook);
     }
 
-    /// Where the records of settled requests are.
+    /// Returns the delivery counts of all completed requests.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        self.counter.progress
+        self.tracker.progress
     }
 
-    /// Sends a batch, waiting while as many as allowed are under way. An error may be that of an earlier
-    /// batch; everything under way is then settled and [`progress`](Self::progress) is final.
+    /// Sends a batch, first waiting if the in-flight limit is reached.
+    ///
+    /// An error may come from an earlier batch. After an error nothing is in flight, and
+    /// [`progress`](Self::progress) is final.
     pub async fn send(&mut self, batch: Batch) -> Result<(), Error> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        while !self.has_room() {
-            self.settle_front().await?;
+        while !self.has_capacity() {
+            self.complete_oldest().await?;
         }
-        self.start(batch, Receipts::new()).await;
+        self.dispatch(batch, Receipts::new()).await;
         Ok(())
     }
 
-    /// Whether another batch may be under way. Before records go other ways than they did, all have arrived: of two
-    /// with one key the later might overtake the earlier.
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether another batch may be sent. The pipeline must drain before a route change, or records with the
+    /// same key could be reordered.
+    pub(super) fn has_capacity(&self) -> bool {
         let Some((oldest, newest)) = self.in_flight.front().zip(self.in_flight.back()) else { return true };
-        let batches = newest.sent.batch - oldest.sent.batch + 1;
-        // A request can only follow one that has a stamp, and whose range is known.
-        let can_follow = self.ways.is_some() && newest.sent.stamp.is_some();
+        let batches = newest.delivery.batch_id - oldest.delivery.batch_id + 1;
+        // A request can only name a predecessor that has a sequence number and a known range.
+        let can_chain = self.route_table.is_some() && newest.delivery.sequence.is_some();
         batches < self.in_flight_max as u64
             && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
-            && !self.routes.is_other(self.ways.as_ref())
-            && (can_follow || !self.client.keeps_order())
+            && !self.routes.differs_from(self.route_table.as_ref())
+            && (can_chain || !self.client.enforces_order())
     }
 
-    /// Whether nothing is under way.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// Sends a batch whether there is room or not.
-    pub(super) async fn start(&mut self, batch: Batch, receipts: Receipts) {
-        self.client.look_for_routes(&self.routes);
-        if self.is_idle() && self.routes.is_other(self.ways.as_ref()) {
-            self.take_ways();
+    /// Splits a batch by range and sends it, ignoring the in-flight limit.
+    pub(super) async fn dispatch(&mut self, batch: Batch, receipts: Receipts) {
+        self.client.refresh_routes_if_due(&self.routes);
+        if self.is_idle() && self.routes.differs_from(self.route_table.as_ref()) {
+            self.adopt_routes();
         }
-        let parts = match &self.ways {
-            Some(ways) => ways.table.split(batch, receipts),
-            None => vec![Part { way: 0, slice: Some(0), batch, receipts }],
+        let sub_batches = match &self.route_table {
+            Some(route_table) => route_table.partitioner.split(batch, receipts),
+            None => vec![SubBatch { broker_index: 0, range: Some(0), batch, receipts }],
         };
-        let batch = self.counter.hand_over(parts.len());
-        let until = Instant::now() + self.client.options().retry_for;
-        for Part { way: lane, slice, batch: records, receipts } in parts {
+        let batch_id = self.tracker.register_batch(sub_batches.len());
+        let deadline = Instant::now() + self.client.options().delivery_timeout;
+        for SubBatch { broker_index, range, batch: records, receipts } in sub_batches {
             let produce = records.into_produce(Some(self.topic.clone()));
-            let mut sent =
-                Sent { produce, batch, lane, slice, stamp: None, doubtful: false, unsent: false, until };
-            let answer = self.submit(&mut sent).await;
-            self.in_flight.push_back(InFlight { sent, receipts, answer });
+            let mut delivery = Delivery {
+                produce,
+                batch_id,
+                broker_index,
+                range,
+                sequence: None,
+                maybe_stored: false,
+                unsent: false,
+                deadline,
+            };
+            let response = self.submit(&mut delivery).await;
+            self.in_flight.push_back(InFlight { delivery, receipts, response });
         }
     }
 
-    /// From now on records go as is known by now. With nothing under way.
-    fn take_ways(&mut self) {
-        self.ways = self.routes.ways();
-        self.lanes.truncate(1);
-        let others = self.ways.iter().flat_map(|ways| &ways.others);
-        self.lanes.extend(others.map(|(address, connection)| Lane {
-            client: self.client.over(connection),
+    /// Switches to the latest known routes. Nothing may be in flight.
+    fn adopt_routes(&mut self) {
+        self.route_table = self.routes.route_table();
+        self.brokers.truncate(1);
+        let others = self.route_table.iter().flat_map(|route_table| &route_table.brokers);
+        self.brokers.extend(others.map(|(address, connection)| BrokerConnection {
+            client: self.client.with_connection(connection),
             session: connection.session(),
             address: Some(address.clone()),
         }));
     }
 
-    /// Sends a batch, stamped if that is wanted and possible.
-    async fn submit(&mut self, sent: &mut Sent) -> Answer {
-        let stamped = self.stamp(sent).await.and_then(|()| self.follow(sent));
-        sent.unsent = stamped.is_err();
-        if let Err(error) = stamped {
-            return Answer::Known(Err(error));
+    /// Sends one request, with a sequence number if idempotence is enabled and supported.
+    async fn submit(&mut self, delivery: &mut Delivery) -> ResponseState {
+        let sequenced =
+            self.assign_sequence(delivery).await.and_then(|()| self.link_to_predecessor(delivery));
+        delivery.unsent = sequenced.is_err();
+        if let Err(error) = sequenced {
+            return ResponseState::Ready(Err(error));
         }
-        let until = Instant::now() + self.client.options().request_timeout;
-        let produce = sent.produce.clone();
-        let lane = &self.lanes[sent.lane];
-        let submitted = match sent.stamp {
-            Some(stamp) => lane.client.submit_once(produce, stamp, lane.session).await,
-            None => lane.client.submit_produce(produce, lane.session).await,
+        let deadline = Instant::now() + self.client.options().request_timeout;
+        let produce = delivery.produce.clone();
+        let broker = &self.brokers[delivery.broker_index];
+        let submitted = match delivery.sequence {
+            Some(sequence) => broker.client.submit_idempotent(produce, sequence, broker.session).await,
+            None => broker.client.submit_produce(produce, broker.session).await,
         };
         match submitted {
-            Ok(pending) => Answer::Awaited { pending, until },
-            Err(error) => Answer::Known(Err(error)),
+            Ok(pending) => ResponseState::Waiting { pending, deadline },
+            Err(error) => ResponseState::Ready(Err(error)),
         }
     }
 
-    /// Has a request name the one under way before it in its range. If it cannot, it is held back like one that the broker
-    /// refused for that.
-    fn follow(&self, sent: &mut Sent) -> Result<(), Error> {
-        let mut earlier = self.in_flight.iter().rev().map(|other| &other.sent);
-        let before = earlier.find(|other| other.slice == sent.slice);
-        let before = before.filter(|_| sent.slice.is_some() && self.client.keeps_order());
-        match (&mut sent.stamp, before.map(|before| before.stamp)) {
+    /// Makes the request name its in-flight predecessor in the same range. If it cannot, the request fails
+    /// locally with `out_of_order` and is retried later.
+    fn link_to_predecessor(&self, delivery: &mut Delivery) -> Result<(), Error> {
+        let mut earlier = self.in_flight.iter().rev().map(|other| &other.delivery);
+        let predecessor = earlier.find(|other| other.range == delivery.range);
+        let predecessor = predecessor.filter(|_| delivery.range.is_some() && self.client.enforces_order());
+        match (&mut delivery.sequence, predecessor.map(|predecessor| predecessor.sequence)) {
             (None, None) => {}
-            (Some(stamp), None) => stamp.after = None,
-            (Some(stamp), Some(Some(before))) if before.producer == stamp.producer => {
-                stamp.after = Some(before.first)
+            (Some(sequence), None) => sequence.after = None,
+            (Some(sequence), Some(Some(predecessor))) if predecessor.producer == sequence.producer => {
+                sequence.after = Some(predecessor.first)
             }
             (_, Some(_)) => return Err(Error::Refused(Reason::OutOfOrder)),
         }
         Ok(())
     }
 
-    /// Stamps a batch that has no stamp and that nobody can have stored.
-    async fn stamp(&mut self, sent: &mut Sent) -> Result<(), Error> {
-        let count = sent.produce.count;
-        let wanted = self.client.options().idempotent && count > 0 && self.client.can_stamp(&sent.produce);
-        if sent.stamp.is_some() || sent.doubtful || !wanted {
+    /// Assigns a sequence number, unless the request has one or may already be stored.
+    async fn assign_sequence(&mut self, delivery: &mut Delivery) -> Result<(), Error> {
+        let count = delivery.produce.count;
+        let enabled =
+            self.client.options().idempotent && count > 0 && self.client.can_sequence(&delivery.produce);
+        if delivery.sequence.is_some() || delivery.maybe_stored || !enabled {
             return Ok(());
         }
-        // A name whose numbers are used up makes way for another.
+        // The second iteration uses a new producer id, if the old one was missing or exhausted.
         for _ in 0..2 {
-            if let Some((identity, at)) = &mut self.identity {
-                let stamps = self.in_flight.iter().filter_map(|other| other.sent.stamp);
-                let settled = stamps.filter(|stamp| identity.gave(stamp)).map(|stamp| stamp.first).min();
-                sent.stamp = identity.stamp(count, settled, at.elapsed());
-                if sent.stamp.is_some() {
+            if let Some((sequencer, issued_at)) = &mut self.sequencer {
+                let sequences = self.in_flight.iter().filter_map(|other| other.delivery.sequence);
+                let oldest_unacked = sequences
+                    .filter(|sequence| sequencer.issued(sequence))
+                    .map(|sequence| sequence.first)
+                    .min();
+                delivery.sequence = sequencer.next_sequence(count, oldest_unacked, issued_at.elapsed());
+                if delivery.sequence.is_some() {
                     return Ok(());
                 }
             }
-            let identity = self.client.new_producer(Some(self.topic.clone())).await?;
-            self.identity = Some((identity, Instant::now()));
+            let sequencer = self.client.init_producer_id(Some(self.topic.clone())).await?;
+            self.sequencer = Some((sequencer, Instant::now()));
         }
         Ok(())
     }
 
-    /// Waits until the first batch under way is answered; [`settle_front`](Self::settle_front) then goes on
-    /// at once. Cancelling loses nothing. Waits for ever when nothing is under way.
+    /// Waits for the oldest in-flight request's response, which [`complete_oldest`](Self::complete_oldest)
+    /// then handles. Cancel safe. Never returns if nothing is in flight.
     ///
-    /// Another broker than the client's own may have been cut off from the rest of its cluster, and answer nothing for
-    /// long. It is given up as soon as its records go elsewhere, provided that they can be sent again.
-    pub(super) async fn front_answered(&mut self) {
+    /// A directly connected broker may be partitioned from its cluster and stop responding. Its connection is
+    /// reset as soon as the routes no longer include it, provided that the request is safe to retry.
+    pub(super) async fn wait_for_oldest(&mut self) {
         let Some(front) = self.in_flight.front_mut() else { return std::future::pending().await };
-        let lane = &self.lanes[front.sent.lane];
-        if front.sent.stamp.is_some()
-            && let Some(address) = &lane.address
+        let broker = &self.brokers[front.delivery.broker_index];
+        if front.delivery.sequence.is_some()
+            && let Some(address) = &broker.address
         {
-            while timeout(LOOK_EVERY, front.answer.arrive()).await.is_err() {
-                self.routes.ask_soon();
-                self.client.look_for_routes(&self.routes);
-                if self.routes.leads_past(address) {
-                    lane.client.renew();
+            while timeout(ROUTE_CHECK_INTERVAL, front.response.wait()).await.is_err() {
+                self.routes.request_refresh();
+                self.client.refresh_routes_if_due(&self.routes);
+                if self.routes.excludes(address) {
+                    broker.client.reset_connection();
                 }
             }
         }
-        front.answer.arrive().await;
+        front.response.wait().await;
     }
 
-    /// Waits until everything under way is settled.
+    /// Waits until all in-flight batches are stored, or returns the first permanent failure.
     pub async fn flush(&mut self) -> Result<(), Error> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
         while !self.in_flight.is_empty() {
-            self.settle_front().await?;
+            self.complete_oldest().await?;
         }
         Ok(())
     }
 
-    /// Waits for the first batch under way, and sends again what may be. Not to be cancelled.
-    pub(super) async fn settle_front(&mut self) -> Result<(), Error> {
+    /// Completes the oldest in-flight request, retrying if necessary. Not cancel safe.
+    pub(super) async fn complete_oldest(&mut self) -> Result<(), Error> {
         if self.is_idle() {
             return Ok(());
         }
-        self.front_answered().await;
-        let Some(InFlight { sent, receipts, answer }) = self.in_flight.pop_front() else { return Ok(()) };
-        match answer.known().await {
+        self.wait_for_oldest().await;
+        let Some(InFlight { delivery, receipts, response }) = self.in_flight.pop_front() else {
+            return Ok(());
+        };
+        match response.into_result().await {
             Ok(count) => {
-                self.counter.stored(sent.batch, count, false);
-                acknowledge(receipts, &Ok(()));
+                self.tracker.record_stored(delivery.batch_id, count, false);
+                complete_receipts(receipts, &Ok(()));
                 Ok(())
             }
-            Err(error) => self.recover(Refused::new(sent, receipts, error)).await,
+            Err(error) => self.recover(FailedBatch::new(delivery, receipts, error)).await,
         }
     }
 
-    /// Settles everything under way, then sends again what may be.
-    async fn recover(&mut self, first: Refused) -> Result<(), Error> {
-        let mut refused = VecDeque::from([first]);
+    /// Drains the pipeline after a failure, then retries the failed requests in order.
+    async fn recover(&mut self, first: FailedBatch) -> Result<(), Error> {
+        let mut failed = VecDeque::from([first]);
         while !self.is_idle() {
-            self.front_answered().await;
-            let Some(InFlight { sent, receipts, answer }) = self.in_flight.pop_front() else { break };
-            match answer.known().await {
+            self.wait_for_oldest().await;
+            let Some(InFlight { delivery, receipts, response }) = self.in_flight.pop_front() else { break };
+            match response.into_result().await {
                 Ok(count) => {
-                    let is_behind = |other: &Refused| other.sent.slice == sent.slice;
-                    let overtook = !self.client.keeps_order() && refused.iter().any(is_behind);
-                    self.counter.stored(sent.batch, count, overtook);
-                    acknowledge(receipts, &Ok(()));
+                    let same_range = |other: &FailedBatch| other.delivery.range == delivery.range;
+                    let reordered = !self.client.enforces_order() && failed.iter().any(same_range);
+                    self.tracker.record_stored(delivery.batch_id, count, reordered);
+                    complete_receipts(receipts, &Ok(()));
                 }
-                Err(error) => refused.push_back(Refused::new(sent, receipts, error)),
+                Err(error) => failed.push_back(FailedBatch::new(delivery, receipts, error)),
             }
         }
-        let mut judge = self.backoff.clone();
-        let hopeless = refused.iter().find(|batch| batch.pause(&mut judge).is_none());
-        if let Some(error) = hopeless.map(Refused::told) {
-            return Err(self.fail(refused, error));
+        let mut trial_backoff = self.backoff.clone();
+        let permanent_failure = failed.iter().find(|batch| batch.retry_delay(&mut trial_backoff).is_none());
+        if let Some(error) = permanent_failure.map(FailedBatch::reported_error) {
+            return Err(self.fail(failed, error));
         }
-        self.leave_lanes(&mut refused);
-        self.routes.ask_soon();
-        let mut has_passed = false;
-        while let Some(batch) = refused.pop_front() {
-            // Once one was taken, whatever stood in the way of the others has passed.
-            let at_once =
-                std::mem::replace(&mut has_passed, true) || batch.error.reason() == Some(Reason::OutOfOrder);
-            if let Err(batch) = self.send_again(batch, at_once).await {
-                let error = batch.told();
-                refused.push_front(*batch);
-                return Err(self.fail(refused, error));
+        self.fall_back_to_bootstrap(&mut failed);
+        self.routes.request_refresh();
+        let mut recovered = false;
+        while let Some(batch) = failed.pop_front() {
+            // One successful retry shows that the fault has cleared, so the rest need no delay.
+            let skip_delay =
+                std::mem::replace(&mut recovered, true) || batch.error.reason() == Some(Reason::OutOfOrder);
+            if let Err(batch) = self.retry(batch, skip_delay).await {
+                let error = batch.reported_error();
+                failed.push_front(*batch);
+                return Err(self.fail(failed, error));
             }
         }
         Ok(())
     }
 
-    /// What was refused is sent again the client's own way, whoever refused it: that broker passes on what is not its
-    /// own. Brokers that were lost are not sent anything for a while.
-    fn leave_lanes(&mut self, refused: &mut VecDeque<Refused>) {
-        for batch in refused {
-            let lane = &self.lanes[std::mem::take(&mut batch.sent.lane)];
-            let Some(address) = lane.address.as_ref().filter(|_| batch.error.lost_connection()) else {
+    /// Redirects failed requests to the bootstrap broker, which forwards them. Brokers whose connection was
+    /// lost are temporarily avoided.
+    fn fall_back_to_bootstrap(&mut self, failed: &mut VecDeque<FailedBatch>) {
+        for batch in failed {
+            let broker = &self.brokers[std::mem::take(&mut batch.delivery.broker_index)];
+            let Some(address) = broker.address.as_ref().filter(|_| batch.error.is_connection_lost()) else {
                 continue;
             };
             self.client.routes().avoid(address);
             if matches!(batch.error, Error::TimedOut) {
-                lane.client.renew();
+                broker.client.reset_connection();
             }
         }
-        if self.lanes.len() > 1 {
-            self.lanes.truncate(1);
-            self.ways = None;
-            self.routes.forget();
+        if self.brokers.len() > 1 {
+            self.brokers.truncate(1);
+            self.route_table = None;
+            self.routes.invalidate();
         }
     }
 
-    /// Sends one batch until it is stored, or failed for good.
-    async fn send_again(&mut self, mut batch: Refused, mut at_once: bool) -> Result<(), Box<Refused>> {
+    /// Retries one batch until it is stored or fails permanently.
+    async fn retry(&mut self, mut batch: FailedBatch, mut skip_delay: bool) -> Result<(), Box<FailedBatch>> {
         loop {
-            let Some((reason, pause)) = batch.pause(&mut self.backoff) else {
+            let Some(delay) = batch.retry_delay(&mut self.backoff) else {
                 return Err(Box::new(batch));
             };
-            if !std::mem::take(&mut at_once) {
-                (self.on_retry)(reason);
-                sleep(pause).await;
+            if !std::mem::take(&mut skip_delay) {
+                (self.on_retry)(&batch.error);
+                sleep(delay).await;
 
                 if matches!(batch.error, Error::TimedOut) {
-                    self.client.renew();
+                    self.client.reset_connection();
                 }
             }
-            if batch.sent.stamp.is_some() || batch.sent.unsent {
-                self.prepare_again(&mut batch);
+            if batch.delivery.sequence.is_some() || batch.delivery.unsent {
+                self.prepare_retry(&mut batch);
             }
-            match self.submit(&mut batch.sent).await.known().await {
+            match self.submit(&mut batch.delivery).await.into_result().await {
                 Ok(count) => {
                     self.backoff.reset();
-                    self.counter.stored(batch.sent.batch, count, false);
-                    acknowledge(batch.receipts, &Ok(()));
+                    self.tracker.record_stored(batch.delivery.batch_id, count, false);
+                    complete_receipts(batch.receipts, &Ok(()));
                     return Ok(());
                 }
-                Err(error) => batch.fail(error),
+                Err(error) => batch.record_failure(error),
             }
         }
     }
 
-    /// A batch is about to be sent again, over another connection if the last one was lost.
-    fn prepare_again(&mut self, batch: &mut Refused) {
-        // Nothing is under way that it could overtake.
-        self.lanes[0].session = self.client.session();
+    /// Adopts the current session, so that the retry can use a new connection.
+    fn prepare_retry(&mut self, batch: &mut FailedBatch) {
+        // Safe, because no request is in flight for the retry to overtake.
+        self.brokers[0].session = self.client.session();
         if batch.error.reason() == Some(Reason::ProducerForgotten) {
-            // It was never stored, and is sent as what it is: a new request, of another name and a later time.
-            (self.identity, batch.sent.stamp) = (None, None);
+            // The batch was never stored, so resend it as a new request with a new producer id and timestamp.
+            (self.sequencer, batch.delivery.sequence) = (None, None);
         }
     }
 
-    fn fail(&mut self, failed: VecDeque<Refused>, error: Error) -> Error {
+    fn fail(&mut self, failed: VecDeque<FailedBatch>, error: Error) -> Error {
         for batch in failed {
-            let count = u64::from(batch.sent.produce.count);
-            if batch.sent.doubtful {
-                self.counter.progress.unknown += count;
+            let count = u64::from(batch.delivery.produce.count);
+            if batch.delivery.maybe_stored {
+                self.tracker.progress.unknown += count;
             } else {
-                self.counter.progress.refused += count;
+                self.tracker.progress.refused += count;
             }
-            let (error, receipts) = (batch.told(), batch.receipts);
-            acknowledge(receipts, &Err(error));
+            let (error, receipts) = (batch.reported_error(), batch.receipts);
+            complete_receipts(receipts, &Err(error));
         }
         self.failed = Some(error.clone());
         error
     }
 }
 
-/// A batch that was not stored, or perhaps not.
-struct Refused {
-    sent: Sent,
+/// A batch whose last attempt failed. It may still have been stored.
+struct FailedBatch {
+    delivery: Delivery,
     receipts: Receipts,
     error: Error,
 }
 
-impl Refused {
-    fn new(sent: Sent, receipts: Receipts, error: Error) -> Self {
-        let mut refused = Self { sent, receipts, error: error.clone() };
-        refused.fail(error);
-        refused
+impl FailedBatch {
+    fn new(delivery: Delivery, receipts: Receipts, error: Error) -> Self {
+        let mut failed = Self { delivery, receipts, error: error.clone() };
+        failed.record_failure(error);
+        failed
     }
 
-    /// It was tried and failed.
-    fn fail(&mut self, error: Error) {
-        // The broker the client was told of takes it all the same.
-        self.sent.unsent |= self.sent.lane > 0 && matches!(error, Error::Unconnected(_));
-        self.sent.doubtful |= error.effect() == Effect::Unknown && !self.sent.unsent;
+    fn record_failure(&mut self, error: Error) {
+        // A failed direct connection sent nothing, so the batch can go through the bootstrap broker.
+        self.delivery.unsent |= self.delivery.broker_index > 0 && matches!(error, Error::ConnectFailed(_));
+        self.delivery.maybe_stored |= error.effect() == Effect::Unknown && !self.delivery.unsent;
         self.error = error;
     }
 
-    /// The error as whoever handed it over is told: of all attempts, not of the last alone.
-    fn told(&self) -> Error {
-        if self.sent.doubtful && self.error.effect() == Effect::None {
-            Error::InDoubt(Arc::new(self.error.clone()))
+    /// The error for the caller. It accounts for all attempts, not only the last.
+    fn reported_error(&self) -> Error {
+        if self.delivery.maybe_stored && self.error.effect() == Effect::None {
+            Error::UnknownOutcome(Arc::new(self.error.clone()))
         } else {
             self.error.clone()
         }
     }
 
-    /// When it is sent again, and what for. Without a stamp only when certainly nothing of it was stored and the refusal
-    /// passes by itself.
-    fn pause(&self, backoff: &mut Backoff) -> Option<(Reason, Duration)> {
+    /// Returns the delay before the next attempt, or `None` to give up. Without a sequence number, only
+    /// transient errors that stored nothing are retried.
+    fn retry_delay(&self, backoff: &mut Backoff) -> Option<Duration> {
         let reason = self.error.reason();
-        if self.sent.stamp.is_none() && !self.sent.unsent {
-            let reason = reason?;
-            return backoff.pause_after(reason).map(|pause| (reason, pause));
+        if self.delivery.sequence.is_none() && !self.delivery.unsent {
+            return backoff.retry_delay(reason?);
         }
-        if Instant::now() >= self.sent.until {
+        if Instant::now() >= self.delivery.deadline {
             return None;
         }
-        let again = match reason {
-            Some(Reason::ProducerForgotten) => !self.sent.doubtful,
-            Some(reason) => reason.retry_helps(),
-            None => self.error.lost_connection(),
+        let retriable = match reason {
+            Some(Reason::ProducerForgotten) => !self.delivery.maybe_stored,
+            Some(reason) => reason.is_retriable(),
+            None => self.error.is_connection_lost(),
         };
-        again.then(|| (reason.unwrap_or(Reason::Unreachable), backoff.pause()))
+        retriable.then(|| backoff.next_delay())
     }
 }
 
-fn acknowledge(receipts: Receipts, result: &Result<(), Error>) {
+fn complete_receipts(receipts: Receipts, result: &Result<(), Error>) {
     for receipt in receipts {
-        // Whoever dropped its end does not want to know.
+        // The caller may have dropped the receipt.
         let _ = receipt.send(result.clone());
     }
 }

@@ -1,67 +1,66 @@
-//! How far a producer's records are.
-//!
-//! Owns the count of what is stored, and which of the batches that were handed over are stored whole.
+//! Delivery accounting for a producer.
 
 use std::collections::VecDeque;
 
-/// Where a producer's records are.
+/// A producer's record counts, by delivery outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Records that are stored durably.
+    /// Records acknowledged as durably stored.
     pub stored: u64,
-    /// How many of the first records handed over are stored durably, without a gap. Whole batches.
-    pub stored_in_front: u64,
-    /// Records of failed requests that may have been stored, or may be later.
+    /// Length in records of the longest prefix of the input that is durably stored. Advances by complete
+    /// batches.
+    pub stored_prefix: u64,
+    /// Records in failed requests that may have been stored, or may still be.
     pub unknown: u64,
-    /// Records of failed requests that certainly were not.
+    /// Records in failed requests that were definitely not stored.
     pub refused: u64,
-    /// Records that were stored before earlier ones, because those were refused at first. Only without stamps, or with
-    /// an older broker.
-    pub overtaken: u64,
+    /// Records stored ahead of earlier records whose first attempt failed. Nonzero only without idempotence
+    /// or with an older broker.
+    pub reordered: u64,
 }
 
-/// The same with what it takes to go on counting.
+/// Maintains a [`Progress`] as sub-batches complete.
 #[derive(Debug, Default)]
-pub(super) struct Counter {
+pub(super) struct ProgressTracker {
     pub(super) progress: Progress,
-    /// Batches that are not stored whole, and those behind the first of them.
-    open: VecDeque<Open>,
-    /// Number of the first of them.
-    first: u64,
+    /// All batches from the oldest incomplete one onward.
+    pending: VecDeque<PendingBatch>,
+    /// Id of the batch at the front of `pending`.
+    first_batch_id: u64,
 }
 
-/// A batch that does not count as stored in front yet.
+/// A batch that is not yet part of the stored prefix.
 #[derive(Debug)]
-struct Open {
-    /// Parts that are not stored.
-    left: usize,
-    /// Records that are.
+struct PendingBatch {
+    /// Sub-batches not yet stored.
+    remaining: usize,
+    /// Records stored so far.
     stored: u64,
 }
 
-impl Counter {
-    /// A batch of so many parts was handed over; gives its number.
-    pub(super) fn hand_over(&mut self, parts: usize) -> u64 {
-        self.open.push_back(Open { left: parts, stored: 0 });
-        self.first + self.open.len() as u64 - 1
+impl ProgressTracker {
+    /// Starts tracking a batch and returns its id.
+    pub(super) fn register_batch(&mut self, sub_batches: usize) -> u64 {
+        self.pending.push_back(PendingBatch { remaining: sub_batches, stored: 0 });
+        self.first_batch_id + self.pending.len() as u64 - 1
     }
 
-    /// So many records, a part of a batch, are stored; `overtaking` some that were refused.
-    pub(super) fn stored(&mut self, batch: u64, count: u32, overtaking: bool) {
+    /// Counts a stored sub-batch of `count` records. `reordered` means that it overtook a failed request.
+    pub(super) fn record_stored(&mut self, batch: u64, count: u32, reordered: bool) {
         let count = u64::from(count);
         self.progress.stored += count;
-        if overtaking {
-            self.progress.overtaken += count;
+        if reordered {
+            self.progress.reordered += count;
         }
-        let at = batch.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
-        if let Some(open) = at.and_then(|at| self.open.get_mut(at)) {
-            open.left = open.left.saturating_sub(1);
-            open.stored += count;
+        let index = batch.checked_sub(self.first_batch_id).and_then(|index| usize::try_from(index).ok());
+        if let Some(pending) = index.and_then(|index| self.pending.get_mut(index)) {
+            pending.remaining = pending.remaining.saturating_sub(1);
+            pending.stored += count;
         }
-        while self.open.front().is_some_and(|open| open.left == 0) {
-            let whole = self.open.pop_front();
-            self.progress.stored_in_front += whole.map_or(0, |open| open.stored);
-            self.first += 1;
+        while self.pending.front().is_some_and(|pending| pending.remaining == 0) {
+            let completed = self.pending.pop_front();
+            self.progress.stored_prefix += completed.map_or(0, |pending| pending.stored);
+            self.first_batch_id += 1;
         }
     }
 }
@@ -71,19 +70,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_batches_without_a_gap_before_them_are_in_front() {
-        let mut counter = Counter::default();
-        let (a, b, c) = (counter.hand_over(2), counter.hand_over(1), counter.hand_over(1));
+    fn stored_prefix_counts_only_contiguous_complete_batches() {
+        let mut tracker = ProgressTracker::default();
+        let (a, b, c) = (tracker.register_batch(2), tracker.register_batch(1), tracker.register_batch(1));
         assert_eq!((a, b, c), (0, 1, 2));
-        counter.stored(a, 3, false);
-        counter.stored(b, 5, true);
-        assert_eq!((counter.progress.stored, counter.progress.stored_in_front), (8, 0));
-        counter.stored(a, 1, false);
-        assert_eq!((counter.progress.stored, counter.progress.stored_in_front), (9, 9));
-        let d = counter.hand_over(1);
-        counter.stored(d, 7, false);
-        assert_eq!((counter.progress.stored_in_front, counter.progress.overtaken), (9, 5));
-        counter.stored(c, 2, false);
-        assert_eq!(counter.progress.stored_in_front, 18);
+        tracker.record_stored(a, 3, false);
+        tracker.record_stored(b, 5, true);
+        assert_eq!((tracker.progress.stored, tracker.progress.stored_prefix), (8, 0));
+        tracker.record_stored(a, 1, false);
+        assert_eq!((tracker.progress.stored, tracker.progress.stored_prefix), (9, 9));
+        let d = tracker.register_batch(1);
+        tracker.record_stored(d, 7, false);
+        assert_eq!((tracker.progress.stored_prefix, tracker.progress.reordered), (9, 5));
+        tracker.record_stored(c, 2, false);
+        assert_eq!(tracker.progress.stored_prefix, 18);
     }
 }

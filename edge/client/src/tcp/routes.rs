@@ -1,11 +1,11 @@
-//! What a client knows of the brokers that take its records, and the connections to them.
+//! Caches each topic's routes and the direct connections to range primaries.
 //!
-//! Owns when the broker the client was told of is asked (its *front*), and which of the brokers that one names are of
-//! use. Nobody waits for any of that: until something is known, and wherever another broker cannot be reached, records
-//! go by the front, which passes them on.
+//! Routes are refreshed from the bootstrap broker in the background, and producers never wait for them. Until
+//! routes are known, or when a primary is unreachable, records go to the bootstrap broker, which forwards
+//! them.
 //!
-//! - A way is only told of once there is a connection to its broker.
-//! - What is known may be out of date. That costs time, and never a record: whoever is sent one passes it on.
+//! - A route is published only after its broker is connected.
+//! - A stale route adds latency but loses no records, because any broker forwards to the current primary.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,211 +18,211 @@ use wire::{Payload, Reason, Request, features, response};
 use super::connection::Connection;
 use super::{Client, Options};
 use crate::Error;
-use crate::routes::Table;
+use crate::partitioner::Partitioner;
 
-/// How long what is known is taken for good.
-const ASK_EVERY: Duration = Duration::from_secs(2);
-/// The same after something went wrong.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// Longest time to connect to a broker that was named: it may be named by an address that means nothing here.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// A broker that could not be reached, or was lost, is not tried for so long.
-const AVOID_FOR: Duration = Duration::from_secs(5);
-/// Brokers and topics that are remembered; beyond that everything is forgotten and learned anew.
-const REMEMBERED_MAX: usize = 1024;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const REFRESH_DELAY_AFTER_ERROR: Duration = Duration::from_millis(100);
+/// Kept short, because a broker's advertised address may not be reachable from this client.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to avoid a broker after a failed or lost connection.
+const BROKER_COOLDOWN: Duration = Duration::from_secs(5);
+/// The broker cache and the topic cache are each cleared when they reach this size.
+const CACHE_ENTRIES_MAX: usize = 1024;
 
 /// Shared by the clones of a client.
 #[derive(Debug, Default)]
-pub(super) struct Routes {
-    topics: Mutex<BTreeMap<Bytes, Arc<OfTopic>>>,
+pub(super) struct RouteCache {
+    topics: Mutex<BTreeMap<Bytes, Arc<TopicRoutes>>>,
     brokers: Mutex<BTreeMap<Bytes, Broker>>,
 }
 
-/// A broker that was named.
 #[derive(Debug)]
 enum Broker {
-    Reached(Connection),
+    Connected(Connection),
     AvoidedUntil(Instant),
 }
 
-/// What is known of one topic.
+/// The cached routes of one topic.
 #[derive(Debug)]
-pub(super) struct OfTopic {
+pub(super) struct TopicRoutes {
     topic: Bytes,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    ways: Option<Arc<Ways>>,
-    ask_at: Instant,
-    asking: bool,
+    route_table: Option<Arc<RouteTable>>,
+    refresh_at: Instant,
+    refreshing: bool,
 }
 
-/// How records go.
 #[derive(Debug)]
-pub(super) struct Ways {
-    pub(super) table: Table,
-    /// The brokers of ways 1 and up, by address.
-    pub(super) others: Vec<(Bytes, Connection)>,
+pub(super) struct RouteTable {
+    pub(super) partitioner: Partitioner,
+    /// Address and connection for broker indexes 1 and up.
+    pub(super) brokers: Vec<(Bytes, Connection)>,
 }
 
-impl Ways {
-    fn is_like(&self, other: &Self) -> bool {
+impl RouteTable {
+    fn is_equivalent(&self, other: &Self) -> bool {
         let same = |(a, b): (&(Bytes, Connection), &(Bytes, Connection))| a.0 == b.0 && a.1.is_same(&b.1);
-        self.table == other.table
-            && self.others.len() == other.others.len()
-            && self.others.iter().zip(&other.others).all(same)
+        self.partitioner == other.partitioner
+            && self.brokers.len() == other.brokers.len()
+            && self.brokers.iter().zip(&other.brokers).all(same)
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code that holds one of the locks can panic half-way through a change.
+    // No critical section can panic partway through an update.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Routes {
-    /// What is known of a topic, now and later.
-    pub(super) fn topic(&self, name: &Bytes) -> Arc<OfTopic> {
+impl RouteCache {
+    /// Returns the shared, continuously updated cache entry for a topic.
+    pub(super) fn topic(&self, name: &Bytes) -> Arc<TopicRoutes> {
         let mut topics = lock(&self.topics);
-        if topics.len() >= REMEMBERED_MAX {
-            // Whoever has one keeps it.
+        if topics.len() >= CACHE_ENTRIES_MAX {
+            // Existing producers keep their own `Arc`.
             topics.clear();
         }
         let new = || {
-            let state = State { ways: None, ask_at: Instant::now(), asking: false };
-            Arc::new(OfTopic { topic: name.clone(), state: Mutex::new(state) })
+            let state = State { route_table: None, refresh_at: Instant::now(), refreshing: false };
+            Arc::new(TopicRoutes { topic: name.clone(), state: Mutex::new(state) })
         };
         topics.entry(name.clone()).or_insert_with(new).clone()
     }
 
-    /// The connection to a broker, made if there is none and none has failed lately; `None` if it is of no use.
-    async fn reach(&self, address: &Bytes, client: &Client) -> Option<Connection> {
+    /// Returns a connection to the broker, or `None` if it is unreachable, incompatible or in its cooldown.
+    async fn get_or_connect(&self, address: &Bytes, client: &Client) -> Option<Connection> {
         match lock(&self.brokers).get(address) {
-            Some(Broker::Reached(connection)) => return Some(connection.clone()),
+            Some(Broker::Connected(connection)) => return Some(connection.clone()),
             Some(Broker::AvoidedUntil(until)) if *until > Instant::now() => return None,
             Some(Broker::AvoidedUntil(_)) | None => {}
         }
         let options = client.options();
         let options = Options {
             address: String::from_utf8(address.to_vec()).ok()?,
-            others: Vec::new(),
-            connect_timeout: options.connect_timeout.min(CONNECT_WITHIN),
+            fallback_addresses: Vec::new(),
+            connect_timeout: options.connect_timeout.min(CONNECT_TIMEOUT),
             ..Options::clone(options)
         };
         let connection = Connection::open(options).await.ok();
-        // What fits a request of the front has to fit here.
-        let connection = connection.filter(|connection| client.connection().is_matched_by(connection));
+        // Requests are built for the bootstrap broker's features and frame limit.
+        let connection = connection.filter(|connection| client.connection().is_subset_of(connection));
         let mut brokers = lock(&self.brokers);
-        if brokers.len() >= REMEMBERED_MAX {
+        if brokers.len() >= CACHE_ENTRIES_MAX {
             brokers.clear();
         }
-        let avoided = Broker::AvoidedUntil(Instant::now() + AVOID_FOR);
-        let broker = connection.clone().map_or(avoided, Broker::Reached);
+        let avoided = Broker::AvoidedUntil(Instant::now() + BROKER_COOLDOWN);
+        let broker = connection.clone().map_or(avoided, Broker::Connected);
         brokers.insert(address.clone(), broker);
         connection
     }
 
-    /// A broker was lost: nothing is sent there for a while.
+    /// Starts the cooldown for a broker whose connection was lost.
     pub(super) fn avoid(&self, address: &Bytes) {
-        let until = Instant::now() + AVOID_FOR;
+        let until = Instant::now() + BROKER_COOLDOWN;
         lock(&self.brokers).insert(address.clone(), Broker::AvoidedUntil(until));
     }
 }
 
-impl OfTopic {
-    /// How records go, if anything is known.
-    pub(super) fn ways(&self) -> Option<Arc<Ways>> {
-        lock(&self.state).ways.clone()
+impl TopicRoutes {
+    /// The latest routes, if known.
+    pub(super) fn route_table(&self) -> Option<Arc<RouteTable>> {
+        lock(&self.state).route_table.clone()
     }
 
-    /// Whether that is something else than what is in use.
-    pub(super) fn is_other(&self, used: Option<&Arc<Ways>>) -> bool {
-        match (&lock(&self.state).ways, used) {
+    /// Whether the latest routes differ from `used`.
+    pub(super) fn differs_from(&self, used: Option<&Arc<RouteTable>>) -> bool {
+        match (&lock(&self.state).route_table, used) {
             (None, None) => false,
-            (Some(known), Some(used)) => !Arc::ptr_eq(known, used),
+            (Some(cached), Some(used)) => !Arc::ptr_eq(cached, used),
             (Some(_), None) | (None, Some(_)) => true,
         }
     }
 
-    /// What was known turned out wrong: everything goes by the front until more is.
-    pub(super) fn forget(&self) {
+    /// Discards the routes. Records go to the bootstrap broker until the next refresh.
+    pub(super) fn invalidate(&self) {
         let mut state = lock(&self.state);
-        state.ways = None;
-        state.ask_at = state.ask_at.min(Instant::now() + ASK_AGAIN);
+        state.route_table = None;
+        state.refresh_at = state.refresh_at.min(Instant::now() + REFRESH_DELAY_AFTER_ERROR);
     }
 
-    /// It is time to ask.
-    pub(super) fn ask_soon(&self) {
+    pub(super) fn request_refresh(&self) {
         let mut state = lock(&self.state);
-        state.ask_at = state.ask_at.min(Instant::now());
+        state.refresh_at = state.refresh_at.min(Instant::now());
     }
 
-    /// Whether what is known now leads nothing to a broker.
-    pub(super) fn leads_past(&self, address: &Bytes) -> bool {
-        let ways = self.ways();
-        ways.is_some_and(|ways| ways.others.iter().all(|(other, _)| other != address))
+    /// Whether routes are known and none of them uses `address`.
+    pub(super) fn excludes(&self, address: &Bytes) -> bool {
+        let route_table = self.route_table();
+        route_table.is_some_and(|route_table| route_table.brokers.iter().all(|(other, _)| other != address))
     }
 
-    /// Whether it is time to ask; whoever is told so does, and says what came of it.
-    fn is_due(&self) -> bool {
+    /// Claims a refresh if one is due. On `true`, the caller must call `finish_refresh`.
+    fn try_start_refresh(&self) -> bool {
         let mut state = lock(&self.state);
-        let is_due = !state.asking && state.ask_at <= Instant::now();
-        state.asking |= is_due;
+        let is_due = !state.refreshing && state.refresh_at <= Instant::now();
+        state.refreshing |= is_due;
         is_due
     }
 
-    fn learn(&self, learned: Option<Ways>) {
+    fn finish_refresh(&self, fetched: Option<RouteTable>) {
         let mut state = lock(&self.state);
-        (state.asking, state.ask_at) = (false, Instant::now() + ASK_EVERY);
-        // When nobody answers, what is known stays: it may serve better than the one that was asked.
-        let Some(learned) = learned else { return };
-        if !state.ways.as_ref().is_some_and(|known| known.is_like(&learned)) {
-            state.ways = Some(Arc::new(learned));
+        (state.refreshing, state.refresh_at) = (false, Instant::now() + REFRESH_INTERVAL);
+        // Keep the cached routes if the refresh failed: their brokers may be healthier than the bootstrap
+        // broker.
+        let Some(fetched) = fetched else { return };
+        if !state.route_table.as_ref().is_some_and(|cached| cached.is_equivalent(&fetched)) {
+            state.route_table = Some(Arc::new(fetched));
         }
     }
 }
 
 impl Client {
-    /// The number of the range that holds a key now. [`Reason::Migrating`] when the ranges changed while they were listed.
+    /// Returns the id of the range that currently owns `key`. Fails with [`Reason::Migrating`] if the ranges
+    /// change during the lookup.
     pub async fn range_of(&self, topic: &str, key: &[u8]) -> Result<u64, Error> {
-        let asked = Request::Routes { topic: Some(Bytes::copy_from_slice(topic.as_bytes())) };
-        let Payload::Routes(routes) = self.call(asked).await? else { return Err(super::client::mismatch()) };
-        let position = Table::new(&routes, &[]).ok_or(Error::Refused(Reason::Unsupported))?.position(key);
+        let request = Request::Routes { topic: Some(Bytes::copy_from_slice(topic.as_bytes())) };
+        let Payload::Routes(routes) = self.call(request).await? else {
+            return Err(super::client::unexpected_payload());
+        };
+        let position =
+            Partitioner::new(&routes, &[]).ok_or(Error::Refused(Reason::Unsupported))?.position(key);
         let (_, ranges) = self.topic(topic).await?;
-        let mut present = ranges.iter().filter(|range| range.state != response::RangeState::Replaced);
-        let holder = present.find(|range| (range.key_start..range.key_end).contains(&position));
-        holder.map(|range| range.range).ok_or(Error::Refused(Reason::Migrating))
+        let mut current = ranges.iter().filter(|range| range.state != response::RangeState::Replaced);
+        let owner = current.find(|range| (range.key_start..range.key_end).contains(&position));
+        owner.map(|range| range.range).ok_or(Error::Refused(Reason::Migrating))
     }
 
-    /// Has it found out, now and then, where the records of a topic go.
-    pub(super) fn look_for_routes(&self, of: &Arc<OfTopic>) {
-        let is_wanted = self.options().routes || self.keeps_order();
-        if is_wanted && self.connection().has(features::ROUTES) && of.is_due() {
-            let (client, of) = (self.clone(), Arc::clone(of));
+    /// Spawns a background refresh of the topic's routes if one is due.
+    pub(super) fn refresh_routes_if_due(&self, topic_routes: &Arc<TopicRoutes>) {
+        let needed = self.options().direct_routing || self.enforces_order();
+        if needed && self.connection().supports(features::ROUTES) && topic_routes.try_start_refresh() {
+            let (client, topic_routes) = (self.clone(), Arc::clone(topic_routes));
             tokio::spawn(async move {
-                let learned = client.ask_for_routes(&of.topic).await;
-                of.learn(learned);
+                let fetched = client.fetch_routes(&topic_routes.topic).await;
+                topic_routes.finish_refresh(fetched);
             });
         }
     }
 
-    async fn ask_for_routes(&self, topic: &Bytes) -> Option<Ways> {
-        let asked = self.call(Request::Routes { topic: Some(topic.clone()) }).await;
-        let Ok(Payload::Routes(routes)) = asked else { return None };
-        self.ways(&routes).await
+    async fn fetch_routes(&self, topic: &Bytes) -> Option<RouteTable> {
+        let response = self.call(Request::Routes { topic: Some(topic.clone()) }).await;
+        let Ok(Payload::Routes(routes)) = response else { return None };
+        self.build_route_table(&routes).await
     }
 
-    /// The ways by those of the named brokers that can be reached.
-    async fn ways(&self, routes: &response::Routes) -> Option<Ways> {
-        let (mut others, mut ways) = (Vec::new(), Vec::new());
-        for address in routes.brokers.iter().filter(|_| self.options().routes) {
-            let reached = self.routes().reach(address, self).await;
-            ways.push(reached.map_or(0, |connection| {
-                others.push((address.clone(), connection));
-                others.len()
+    /// Connects to the listed brokers. Unreachable ones map to the bootstrap broker.
+    async fn build_route_table(&self, routes: &response::Routes) -> Option<RouteTable> {
+        let (mut brokers, mut broker_indexes) = (Vec::new(), Vec::new());
+        for address in routes.brokers.iter().filter(|_| self.options().direct_routing) {
+            let connected = self.routes().get_or_connect(address, self).await;
+            broker_indexes.push(connected.map_or(0, |connection| {
+                brokers.push((address.clone(), connection));
+                brokers.len()
             }));
         }
-        Table::new(routes, &ways).map(|table| Ways { table, others })
+        Partitioner::new(routes, &broker_indexes).map(|partitioner| RouteTable { partitioner, brokers })
     }
 }

@@ -1,8 +1,9 @@
-//! The task behind a subscription, and its stream on a socket of its own; on one that is shared, see `shared`.
+//! The background task of a subscription, and streaming over a dedicated socket. See `multiplexed` for shared
+//! connections.
 //!
-//! Owns the stream's life over any number of connections: when to subscribe again, what was acknowledged on
-//! the present one, and the heartbeat of a member. Credit is what bounds it: the broker has never more than a
-//! window of records on their way, so neither does the queue to the reader.
+//! The task resubscribes after failures, tracks acknowledgements on the current connection and sends member
+//! heartbeats. The broker never has more than one credit window outstanding, which also bounds the queue to
+//! the application.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,247 +18,254 @@ use wire::response::Page;
 use wire::{Reason, Response};
 
 use super::Options;
-use super::client::payload;
+use super::client::into_payload;
 use super::connection::{Connection, Ticket};
-use super::consumer::Trouble;
+use super::consumer::RetryState;
 use super::socket::Socket;
 use crate::Error;
 use crate::backoff::Backoff;
 use crate::link::Received;
 
-/// Acknowledgements whose counts are remembered in case they are refused; far more than a round trip holds.
-const ACKS_REMEMBERED_MAX: usize = 1024;
-/// How long the broker is given to take in the last acknowledgements.
-pub(super) const CLOSING: Duration = Duration::from_secs(2);
+/// Acknowledgements whose credit is tracked in case they are refused. Far more than fit in one round trip.
+const TRACKED_ACKS_MAX: usize = 1024;
+/// How long to wait on close for the broker to process the final acknowledgements.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A page and the connection it came on: credit belongs to one connection.
+/// A page and the generation of the connection that delivered it. Credit is valid only on that connection.
 #[derive(Debug)]
-pub(super) struct Arrived {
-    pub(super) connection: u64,
+pub(super) struct ReceivedPage {
+    pub(super) generation: u64,
     pub(super) page: Page,
 }
 
-/// An acknowledgement on its way to the task.
+/// An acknowledgement from the application to the task.
 #[derive(Debug)]
-pub(super) struct Acked {
-    pub(super) connection: u64,
+pub(super) struct PageAck {
+    pub(super) generation: u64,
     pub(super) cursor: Bytes,
     pub(super) count: u32,
 }
 
 pub(super) struct Task {
     pub(super) options: Arc<Options>,
-    /// The connection it shares with others; `None` when it needs one of its own.
+    /// The multiplexed connection, or `None` to use a dedicated one.
     pub(super) shared: Option<Arc<OnceCell<Connection>>>,
     pub(super) subscribe: Subscribe,
-    /// How often it says that it is alive.
+    /// Interval between heartbeats.
     pub(super) heartbeat: Duration,
-    pub(super) pages: mpsc::Sender<Result<Arrived, Error>>,
-    pub(super) acks: mpsc::Receiver<Acked>,
-    /// Number of the present connection, for whoever holds a page of an earlier one.
-    pub(super) connection: Arc<AtomicU64>,
-    pub(super) on_retry: OnRetry,
+    pub(super) pages: mpsc::Sender<Result<ReceivedPage, Error>>,
+    pub(super) acks: mpsc::Receiver<PageAck>,
+    /// Increments on each resubscribe, so that stale pages and acknowledgements can be discarded.
+    pub(super) generation: Arc<AtomicU64>,
+    pub(super) on_retry: RetryHook,
 }
 
-/// What is called before something is tried again, with what went wrong.
-pub(super) type OnRetry = Box<dyn FnMut(&Error) + Send>;
+/// Called with the error before each retry.
+pub(super) type RetryHook = Box<dyn FnMut(&Error) + Send>;
 
-/// What has been acknowledged on one connection.
+/// Acknowledgement state of one connection.
 #[derive(Default)]
-struct Acks {
-    /// Number and count of those that may still be refused, oldest first.
+struct AckState {
+    /// Correlation id and credit of acknowledgements that may still be refused, oldest first.
     sent: VecDeque<(u32, u32)>,
-    /// The newest cursor.
+    /// The latest acknowledged cursor.
     cursor: Option<Bytes>,
-    /// Credit that was refused and is to be returned again.
-    owed: u32,
-    /// When.
-    again_at: Option<Instant>,
+    /// Credit from refused acknowledgements, to be resent.
+    pending_credit: u32,
+    /// When to resend `pending_credit`.
+    retry_at: Option<Instant>,
 }
 
-/// Why a connection is over.
-enum End {
-    /// The reader wants nothing more.
-    Unwanted,
-    /// It failed, or the broker ended the stream.
+enum StreamEnd {
+    /// The application closed the subscription.
+    Closed,
+    /// The connection failed, or the broker ended the stream.
     Failed(Error),
 }
 
 impl Task {
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(self.options.seed);
-        let mut trouble = Trouble::default();
+        let mut retry = RetryState::default();
         loop {
             let end = match self.shared.clone() {
                 Some(shared) => self
-                    .share(&shared, &mut trouble, &mut backoff)
+                    .run_multiplexed(&shared, &mut retry, &mut backoff)
                     .await
-                    .map_or_else(End::Failed, |()| End::Unwanted),
+                    .map_or_else(StreamEnd::Failed, |()| StreamEnd::Closed),
                 None => match Socket::open(&self.options).await {
-                    Ok(socket) => self.stream(socket, &mut trouble, &mut backoff).await,
-                    Err(error) => End::Failed(error),
+                    Ok(socket) => self.run_dedicated(socket, &mut retry, &mut backoff).await,
+                    Err(error) => StreamEnd::Failed(error),
                 },
             };
-            let End::Failed(error) = end else { return };
-            let cannot_share = matches!(error.reason(), Some(Reason::TooManyStreams | Reason::UnknownApiKey));
-            if cannot_share && self.shared.take().is_some() {
+            let StreamEnd::Failed(error) = end else { return };
+            let cannot_multiplex =
+                matches!(error.reason(), Some(Reason::TooManyStreams | Reason::UnknownApiKey));
+            if cannot_multiplex && self.shared.take().is_some() {
                 continue;
             }
-            // Only whoever comes back by itself may be let in again by itself: without a member there is no
-            // other node to find.
-            let settles = self.subscribe.member.is_some() || error.reason() != Some(Reason::NotOwner);
-            let pause = trouble.pause_after(&error, self.options.reconnect_for, &mut backoff);
-            let Some(pause) = pause.filter(|_| settles) else {
-                // A reader that is gone does not want to know.
+            // Only group members retry `not_owner`. Without a member, there is no other coordinator to find.
+            let retriable = self.subscribe.member.is_some() || error.reason() != Some(Reason::NotOwner);
+            let delay = retry.retry_delay(&error, self.options.reconnect_timeout, &mut backoff);
+            let Some(delay) = delay.filter(|_| retriable) else {
+                // The application may have dropped the subscription.
                 let _ = self.pages.send(Err(error)).await;
                 return;
             };
             (self.on_retry)(&error);
-            if self.rest(pause).await.is_err() {
+            if self.wait_before_retry(delay).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Waits, dropping acknowledgements of the connection that is gone; an error when the reader left.
-    async fn rest(&mut self, pause: Duration) -> Result<(), ()> {
-        let until = Instant::now() + pause;
+    /// Sleeps for `delay`, discarding stale acknowledgements. Returns `Err` if the subscription is closed.
+    async fn wait_before_retry(&mut self, delay: Duration) -> Result<(), ()> {
+        let deadline = Instant::now() + delay;
         loop {
             tokio::select! {
-                () = sleep_until(until) => return Ok(()),
+                () = sleep_until(deadline) => return Ok(()),
                 ack = self.acks.recv() => drop(ack.ok_or(())?),
             }
         }
     }
 
-    async fn stream(&mut self, mut socket: Socket, trouble: &mut Trouble, backoff: &mut Backoff) -> End {
-        let connection = self.connection.fetch_add(1, Ordering::AcqRel) + 1;
+    async fn run_dedicated(
+        &mut self,
+        mut socket: Socket,
+        retry: &mut RetryState,
+        backoff: &mut Backoff,
+    ) -> StreamEnd {
+        let generation = self.generation.fetch_add(1, Ordering::AcqRel) + 1;
         socket.link.subscribe(&self.subscribe, Ticket::None);
-        let mut acks = Acks::default();
-        let mut alive_at = Instant::now();
+        let mut acks = AckState::default();
+        let mut last_sent_at = Instant::now();
         loop {
-            let beat_at = self.subscribe.member.is_some().then(|| alive_at + self.heartbeat);
+            let heartbeat_at = self.subscribe.member.is_some().then(|| last_sent_at + self.heartbeat);
             tokio::select! {
                 ack = self.acks.recv() => match ack {
                     None => {
-                        let _ = timeout(CLOSING, socket.close()).await;
-                        return End::Unwanted;
+                        let _ = timeout(CLOSE_TIMEOUT, socket.close()).await;
+                        return StreamEnd::Closed;
                     }
-                    Some(ack) if ack.connection == connection => {
+                    Some(ack) if ack.generation == generation => {
                         acks.send(&mut socket, &self.subscribe, Some(ack.cursor), ack.count);
-                        alive_at = Instant::now();
+                        last_sent_at = Instant::now();
                     }
-                    // What it acknowledges is pushed again on this connection.
+                    // A stale acknowledgement from an earlier connection. Its records are redelivered on this
+                    // one.
                     Some(_) => {}
                 },
-                moved = socket.transfer() => {
-                    match self.take_in(&mut socket, connection, &mut acks, backoff) {
+                transferred = socket.transfer() => {
+                    match self.process_received(&mut socket, generation, &mut acks, backoff) {
                         Ok(false) => {}
                         Ok(true) => {
-                            trouble.over();
+                            retry.reset();
                             backoff.reset();
                         }
-                        Err(error) => return End::Failed(error),
+                        Err(error) => return StreamEnd::Failed(error),
                     }
-                    if let Err(error) = moved {
-                        return End::Failed(error);
+                    if let Err(error) = transferred {
+                        return StreamEnd::Failed(error);
                     }
                 }
-                () = at(acks.again_at) => {
-                    acks.send_owed(&mut socket, &self.subscribe);
-                    alive_at = Instant::now();
+                () = sleep_until_some(acks.retry_at) => {
+                    acks.resend_credit(&mut socket, &self.subscribe);
+                    last_sent_at = Instant::now();
                 }
-                () = at(beat_at) => {
+                () = sleep_until_some(heartbeat_at) => {
                     acks.send(&mut socket, &self.subscribe, None, 0);
-                    alive_at = Instant::now();
+                    last_sent_at = Instant::now();
                 }
             }
         }
     }
 
-    /// Hands a page to the reader. One that is gone is noticed by its acknowledgements.
-    pub(super) fn give(&self, arrived: Arrived) -> Result<(), Error> {
-        match self.pages.try_send(Ok(arrived)) {
+    /// Queues a page for the application. A dropped subscription is detected through the `acks` channel
+    /// instead.
+    pub(super) fn deliver(&self, received: ReceivedPage) -> Result<(), Error> {
+        match self.pages.try_send(Ok(received)) {
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => {
-                Err(Error::Protocol("more records than were asked for".to_owned()))
+                Err(Error::Protocol("push exceeds the credit window".to_owned()))
             }
         }
     }
 
-    /// Passes on what has arrived; whether there were records.
-    fn take_in(
+    /// Handles all decoded messages. Returns whether any contained records.
+    fn process_received(
         &self,
         socket: &mut Socket,
-        connection: u64,
-        acks: &mut Acks,
+        generation: u64,
+        acks: &mut AckState,
         backoff: &mut Backoff,
     ) -> Result<bool, Error> {
-        let mut any = false;
+        let mut received_any = false;
         while let Some(received) = socket.link.receive()? {
             match received {
                 Received::Push(page) => {
-                    any = true;
-                    self.give(Arrived { connection, page })?;
+                    received_any = true;
+                    self.deliver(ReceivedPage { generation, page })?;
                 }
-                Received::AckRefused(id, response) => acks.refused(id, response, backoff)?,
-                Received::Ended(_, response) => {
-                    return Err(failure(response));
+                Received::AckRefused(id, response) => acks.on_refused(id, response, backoff)?,
+                Received::StreamEnded(_, response) => {
+                    return Err(into_error(response));
                 }
-                Received::Answer(..) | Received::Streamed(..) => {
-                    unreachable!("nothing else was asked on this connection")
+                Received::Response(..) | Received::StreamResponse(..) => {
+                    unreachable!("a dedicated stream connection sends no other requests")
                 }
             }
         }
-        Ok(any)
+        Ok(received_any)
     }
 }
 
-impl Acks {
+impl AckState {
     fn send(&mut self, socket: &mut Socket, stream: &Subscribe, cursor: Option<Bytes>, count: u32) {
         let Subscribe { topic, group, member, .. } = stream.clone();
         let id = socket.link.ack(&StreamAck { topic, group, member, cursor: cursor.clone(), count });
         if cursor.is_some() {
             self.cursor = cursor;
         }
-        if self.sent.len() == ACKS_REMEMBERED_MAX {
+        if self.sent.len() == TRACKED_ACKS_MAX {
             self.sent.pop_front();
         }
         self.sent.push_back((id, count));
     }
 
-    fn send_owed(&mut self, socket: &mut Socket, stream: &Subscribe) {
-        self.again_at = None;
-        let (cursor, owed) = (self.cursor.clone(), std::mem::take(&mut self.owed));
-        self.send(socket, stream, cursor, owed);
+    fn resend_credit(&mut self, socket: &mut Socket, stream: &Subscribe) {
+        self.retry_at = None;
+        let (cursor, pending_credit) = (self.cursor.clone(), std::mem::take(&mut self.pending_credit));
+        self.send(socket, stream, cursor, pending_credit);
     }
 
-    /// One gave no credit: it is returned again, with the newest cursor, when that may help.
-    fn refused(&mut self, id: u32, response: Response, backoff: &mut Backoff) -> Result<(), Error> {
-        let error = failure(response);
-        let pause = match error.reason() {
-            Some(reason) if reason.retry_helps() => {
-                backoff.pause_after(reason).unwrap_or_else(|| backoff.pause())
+    /// Schedules a refused acknowledgement's credit to be resent with the latest cursor, if the error is
+    /// retriable.
+    fn on_refused(&mut self, id: u32, response: Response, backoff: &mut Backoff) -> Result<(), Error> {
+        let error = into_error(response);
+        let delay = match error.reason() {
+            Some(reason) if reason.is_retriable() => {
+                backoff.retry_delay(reason).unwrap_or_else(|| backoff.next_delay())
             }
             Some(_) | None => return Err(error),
         };
-        if let Some(at) = self.sent.iter().position(|(sent, _)| *sent == id) {
-            self.owed += self.sent.remove(at).map_or(0, |(_, count)| count);
+        if let Some(index) = self.sent.iter().position(|(sent, _)| *sent == id) {
+            self.pending_credit += self.sent.remove(index).map_or(0, |(_, count)| count);
         }
-        self.again_at.get_or_insert(Instant::now() + pause);
+        self.retry_at.get_or_insert(Instant::now() + delay);
         Ok(())
     }
 }
 
-fn failure(response: Response) -> Error {
-    match payload(response) {
+fn into_error(response: Response) -> Error {
+    match into_payload(response) {
         Err(error) => error,
-        Ok(_) => Error::Protocol("a success where none can be".to_owned()),
+        Ok(_) => Error::Protocol("unexpected success response".to_owned()),
     }
 }
 
-/// Waits until a time, for ever when there is none.
-async fn at(time: Option<Instant>) {
+/// Sleeps until `time`, or forever if it is `None`.
+async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,

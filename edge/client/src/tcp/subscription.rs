@@ -1,10 +1,10 @@
-//! Records the broker pushes, with credit returned as they are dealt with.
+//! Push subscriptions with credit-based flow control.
 //!
 //! Invariants:
-//! - a page is acknowledged, which commits it for the group, only after the reader said so: by asking for the
-//!   next one or by [`Subscription::ack`];
-//! - what was pushed and not acknowledged when a connection was lost is pushed again on the next one, and no
-//!   page of the lost one is given out any more.
+//! - A page is acknowledged, and thereby committed, only when the application requests the next page or calls
+//!   [`Subscription::ack`].
+//! - After a connection loss, unacknowledged records are redelivered, and pages buffered from the old
+//!   connection are discarded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +20,10 @@ use wire::response::Page;
 
 use super::Options;
 use super::connection::Connection;
-use super::stream::{Acked, Arrived, Task};
+use super::stream::{PageAck, ReceivedPage, Task};
 use crate::Error;
 
-/// What is pushed and how. Made by [`Client::subscription`](super::Client::subscription).
+/// Configures a [`Subscription`]. Created by [`Client::subscription`](super::Client::subscription).
 #[derive(Clone, Debug)]
 pub struct SubscriptionBuilder {
     options: Arc<Options>,
@@ -55,43 +55,44 @@ impl SubscriptionBuilder {
         }
     }
 
-    /// Receives this member's share of the group.
+    /// Joins the group under this member name and receives only the assigned ranges.
     #[must_use]
     pub fn member(mut self, member: impl Into<Bytes>) -> Self {
         self.member = Some(member.into());
         self
     }
 
-    /// Records that may be on their way or unacknowledged, at most 10000; 0 takes the broker's default.
+    /// Sets the maximum number of unacknowledged records, up to 10000. The default, 0, lets the broker
+    /// choose.
     #[must_use]
     pub fn window(mut self, window: u32) -> Self {
         self.window = window;
         self
     }
 
-    /// Most records of one page, at most 1000; 0 takes the broker's default.
+    /// Sets the maximum records per push, up to 1000. The default, 0, lets the broker choose.
     #[must_use]
     pub fn max(mut self, max: u32) -> Self {
         self.max = max;
         self
     }
 
-    /// How long a member may be silent before it says that it is alive; 10 s unless set. Brokers take a
-    /// member out after 30 s.
+    /// Sets the heartbeat interval. Brokers evict a member after 30 s of silence. Default: 10 s.
     #[must_use]
     pub fn heartbeat(mut self, heartbeat: Duration) -> Self {
         self.heartbeat = heartbeat;
         self
     }
 
-    /// Begins. What goes wrong, from the first connection on, comes out of [`Subscription::next`].
+    /// Starts the subscription in the background. [`Subscription::next`] reports all errors, including a
+    /// failure to connect.
     #[must_use]
     pub fn open(self) -> Subscription {
         self.open_with(|_| {})
     }
 
-    /// The same, and calls `hook` before each time that a refused stream or a lost connection is tried again,
-    /// with what went wrong.
+    /// Starts the subscription like [`open`](Self::open), and calls `hook` with the error before each
+    /// resubscribe.
     #[must_use]
     pub fn open_with(self, hook: impl FnMut(&Error) + Send + 'static) -> Subscription {
         let Self { options, shared, topic, group, member, window, max, heartbeat } = self;
@@ -99,78 +100,78 @@ impl SubscriptionBuilder {
         let subscribe = Subscribe { topic: Some(topic), group: Some(group), member, window, max };
         // A page has at least one record, so the window bounds pages as well.
         let window = subscribe.window_effective().min(limits::STREAM_WINDOW_MAX) as usize;
-        let (pages_in, pages) = mpsc::channel(window);
-        let (acks, acks_out) = mpsc::channel(window);
-        let connection = Arc::new(AtomicU64::new(0));
+        let (pages_tx, pages) = mpsc::channel(window);
+        let (acks, acks_rx) = mpsc::channel(window);
+        let generation = Arc::new(AtomicU64::new(0));
         let task = Task {
             options,
             shared,
             subscribe,
             heartbeat,
-            pages: pages_in,
-            acks: acks_out,
-            connection: Arc::clone(&connection),
+            pages: pages_tx,
+            acks: acks_rx,
+            generation: Arc::clone(&generation),
             on_retry: Box::new(hook),
         };
-        Subscription { pages, acks, connection, given: None, task: tokio::spawn(task.run()) }
+        Subscription { pages, acks, generation, unacked: None, task: tokio::spawn(task.run()) }
     }
 }
 
-/// Records pushed by the broker.
+/// A stream of records pushed by the broker, with at-least-once delivery.
 #[derive(Debug)]
 pub struct Subscription {
-    pages: mpsc::Receiver<Result<Arrived, Error>>,
-    acks: mpsc::Sender<Acked>,
-    connection: Arc<AtomicU64>,
-    given: Option<Acked>,
+    pages: mpsc::Receiver<Result<ReceivedPage, Error>>,
+    acks: mpsc::Sender<PageAck>,
+    generation: Arc<AtomicU64>,
+    unacked: Option<PageAck>,
     task: JoinHandle<()>,
 }
 
-/// Some pushed records: at least one.
+/// A page of pushed records. It is never empty.
 pub type Push = Page;
 
 impl Subscription {
-    /// The next records, however long it takes; asking says that those given before have been dealt with.
+    /// Acknowledges the previous push and waits indefinitely for the next.
     ///
-    /// An error ends the subscription: refusals that pass by themselves are repeated, and a lost connection
-    /// is replaced for as long as [`Options::reconnect_for`] says, before there is one.
+    /// Transient errors are retried internally, and a lost connection is retried for
+    /// [`Options::reconnect_timeout`]. A returned error ends the subscription.
     pub async fn next(&mut self) -> Result<Push, Error> {
         self.ack().await?;
         loop {
-            let Some(arrived) = self.pages.recv().await else { return Err(Error::Closed) };
-            let Arrived { connection, page } = arrived?;
-            if connection == self.connection.load(Ordering::Acquire) {
+            let Some(received) = self.pages.recv().await else { return Err(Error::Closed) };
+            let ReceivedPage { generation, page } = received?;
+            if generation == self.generation.load(Ordering::Acquire) {
                 let cursor = page.next_cursor.clone();
-                self.given = Some(Acked { connection, cursor, count: page.count });
+                self.unacked = Some(PageAck { generation, cursor, count: page.count });
                 return Ok(page);
             }
         }
     }
 
-    /// Says now that the records given last have been dealt with: commits them, with what follows within 20 ms, and
-    /// asks for more.
+    /// Acknowledges the last push without waiting for the next. This commits its records and returns credit.
+    /// Acknowledgements within 20 ms may be coalesced.
     pub async fn ack(&mut self) -> Result<(), Error> {
-        let Some(ack) = self.given.take() else { return Ok(()) };
+        let Some(ack) = self.unacked.take() else { return Ok(()) };
         if self.acks.send(ack).await.is_err() {
-            // Why the task ended is among the pages.
+            // The task has exited and left its error in the page queue.
             return self.last_error().await;
         }
         Ok(())
     }
 
     async fn last_error(&mut self) -> Result<(), Error> {
-        while let Some(arrived) = self.pages.recv().await {
-            arrived?;
+        while let Some(received) = self.pages.recv().await {
+            received?;
         }
         Err(Error::Closed)
     }
 
-    /// Ends the stream, after what was acknowledged has reached the broker; a member leaves its group.
-    /// Dropping does the same without waiting.
+    /// Sends the outstanding acknowledgements and closes the stream. A member also leaves its group. Dropping
+    /// the subscription does the same without waiting.
     pub async fn close(self) {
         let Self { pages, acks, task, .. } = self;
         drop((pages, acks));
-        // A task that failed has nothing left to do.
+        // A task that panicked needs no further cleanup.
         let _ = task.await;
     }
 }

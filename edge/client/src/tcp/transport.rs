@@ -1,6 +1,4 @@
-//! A connected stream, in plain or inside TLS.
-//!
-//! Owns the socket's options and moving bytes both ways at once. Does not know what they say.
+//! A full-duplex byte stream over TCP or TLS, independent of the wire protocol.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,22 +10,22 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 
 use super::Options;
 use crate::Error;
 
-/// A silent broker is asked for a sign of life after this long, so often, so many times. A subscription has no other
-/// way to notice that its broker's machine is gone.
+/// TCP keepalive idle time, probe interval and probe count. A subscription has no other way to detect that
+/// the broker's host has died.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
 
-/// A connected stream.
+/// A connected TCP or TLS stream, before authentication.
 #[derive(Debug)]
 pub struct Transport {
     stream: Stream,
-    /// Whether bytes that were taken may not have left yet: TLS keeps what it could not send.
+    /// Whether the TLS layer may still be buffering written bytes.
     unflushed: bool,
-    /// Whether sending is looked at first, so that neither way can hold up the other.
+    /// Alternates on each poll, so that neither direction starves the other.
     sends_first: bool,
 }
 
@@ -39,31 +37,33 @@ enum Stream {
 }
 
 impl Transport {
-    /// Connects, and shakes hands when the options say so. Takes as long as it takes: whoever calls bounds the time.
+    /// Connects and, if configured, performs the TLS handshake. The caller must apply a timeout.
     pub async fn open(options: &Options) -> Result<Self, Error> {
-        let unconnected = |error| Error::Unconnected(Arc::new(error));
-        let stream = TcpStream::connect(&options.address).await.map_err(unconnected)?;
-        prepare(&stream);
+        let unconnected = |error| Error::ConnectFailed(Arc::new(error));
+        let unresolved = |error| unconnected(io::Error::new(io::ErrorKind::NotFound, error));
+        let addresses: Vec<_> = lookup_host(&options.address).await.map_err(unresolved)?.collect();
+        let stream = TcpStream::connect(&addresses[..]).await.map_err(unconnected)?;
+        set_socket_options(&stream);
         #[cfg(feature = "tls")]
         if let Some(tls) = &options.tls {
             let stream = tls.connect(&options.address, stream).await?;
-            return Ok(Self::of(Stream::Tls(Box::new(stream))));
+            return Ok(Self::new(Stream::Tls(Box::new(stream))));
         }
-        Ok(Self::of(Stream::Plain(stream)))
+        Ok(Self::new(Stream::Plain(stream)))
     }
 
-    fn of(stream: Stream) -> Self {
+    fn new(stream: Stream) -> Self {
         Self { stream, unflushed: false, sends_first: false }
     }
 
-    /// Sends some of `outgoing` or receives some bytes behind `incoming`, whichever can be done first; gives how
-    /// many bytes were received when it received, 0 at the end. Cancelling it loses nothing.
+    /// Writes from `outgoing` or appends to `incoming`, whichever is ready first. Returns `None` after a
+    /// write and `Some(n)` after reading `n` bytes, where 0 means EOF. Cancel safe.
     pub async fn transfer(
         &mut self,
         outgoing: &mut BytesMut,
         incoming: &mut BytesMut,
     ) -> io::Result<Option<usize>> {
-        let moved = poll_fn(|context| {
+        let transfer = poll_fn(|context| {
             self.sends_first = !self.sends_first;
             if self.sends_first
                 && let Poll::Ready(sent) = self.poll_send(context, outgoing)
@@ -75,10 +75,10 @@ impl Transport {
             }
             self.poll_send(context, outgoing).map(|sent| sent.map(|()| None))
         });
-        moved.await
+        transfer.await
     }
 
-    /// Pending when there is nothing to send, too.
+    /// Also returns `Pending` when there is nothing to send.
     fn poll_send(&mut self, context: &mut Context<'_>, outgoing: &mut BytesMut) -> Poll<io::Result<()>> {
         if !outgoing.is_empty() {
             return pin!(self.write_buf(outgoing)).poll(context).map(|written| written.map(drop));
@@ -87,14 +87,14 @@ impl Transport {
     }
 }
 
-/// Sets what every connection needs. What the system refuses is left: the connection works without.
-fn prepare(stream: &TcpStream) {
-    let (idle, interval, times) = KEEPALIVE;
+/// Enables `TCP_NODELAY` and keepalive. Errors are ignored, because the connection works without them.
+fn set_socket_options(stream: &TcpStream) {
+    let (idle, interval, probes) = KEEPALIVE;
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(stream, true);
     let _ = sockopt::set_tcp_keepidle(stream, idle);
     let _ = sockopt::set_tcp_keepintvl(stream, interval);
-    let _ = sockopt::set_tcp_keepcnt(stream, times);
+    let _ = sockopt::set_tcp_keepcnt(stream, probes);
 }
 
 impl AsyncRead for Transport {

@@ -1,18 +1,18 @@
-//! Topics, ranges, groups and users, against a scripted broker.
+//! Tests the admin API for topics, ranges, consumer groups and users.
 
-use crate::fake::{Fake, Verdict};
+use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Buf;
 use client::{Client, Error, RangeState, Reason, TopicState};
 use wire::response::TopicSummaries;
 use wire::{Payload, Request};
 
-async fn connect(fake: &Fake) -> Client {
+async fn connect(fake: &FakeBroker) -> Client {
     Client::connect(&fake.address, "user", "password").await.unwrap()
 }
 
 #[tokio::test]
-async fn whole_lists_are_put_together_from_pages() {
-    let fake = Fake::start();
+async fn listings_follow_pagination() {
+    let fake = FakeBroker::start();
     fake.with(|state| {
         for n in 0..2500 {
             state.topics.insert(format!("t{n:04}").into(), Vec::new());
@@ -27,27 +27,27 @@ async fn whole_lists_are_put_together_from_pages() {
     assert_eq!(client.topics("").await.unwrap().len(), 2501);
     assert_eq!(client.topics("nothing").await.unwrap(), []);
     assert_eq!(client.groups("t0000").await.unwrap().len(), 2500);
-    let some = client.list_topics("t", Some(b"t2490"), 0).await.unwrap();
-    assert_eq!((some.topics.len(), some.more), (9, false));
+    let page = client.list_topics("t", Some(b"t2490"), 0).await.unwrap();
+    assert_eq!((page.topics.len(), page.more), (9, false));
 }
 
 #[tokio::test]
-async fn a_list_that_does_not_go_on_is_not_asked_for_ever() {
-    let mut out = wire::Gather::new();
-    let none = TopicSummaries { topics: Vec::new(), more: true };
-    // The first request after the password and the greeting has this id.
-    wire::Response::Ok(Payload::Topics(none)).encode(3, &mut out);
+async fn stalled_pagination_is_an_error() {
+    let mut out = wire::VectoredBuf::new();
+    let empty_page = TopicSummaries { topics: Vec::new(), more: true };
+    // Correlation ids 1 and 2 are used by `auth` and `hello`.
+    wire::Response::Ok(Payload::Topics(empty_page)).encode(3, &mut out);
     let bytes = out.copy_to_bytes(out.remaining());
-    let fake = Fake::scripted(move |request| match request {
-        Request::ListTopics { .. } => Verdict::Raw(bytes.to_vec()),
-        _ => Verdict::Serve,
+    let fake = FakeBroker::scripted(move |request| match request {
+        Request::ListTopics { .. } => ScriptAction::Raw(bytes.to_vec()),
+        _ => ScriptAction::Serve,
     });
     assert!(matches!(connect(&fake).await.topics("").await, Err(Error::Protocol(_))));
 }
 
 #[tokio::test]
-async fn topics_and_ranges_live_and_end() {
-    let fake = Fake::start();
+async fn topic_and_range_lifecycle() {
+    let fake = FakeBroker::start();
     let client = connect(&fake).await;
     client.create_topic("t", 0).await.unwrap();
     assert_eq!(client.split_range("t", 0).await.unwrap(), (1, 2));
@@ -69,7 +69,7 @@ async fn topics_and_ranges_live_and_end() {
 
 #[tokio::test]
 async fn groups_are_described() {
-    let fake = Fake::start().topic("t");
+    let fake = FakeBroker::start().topic("t");
     fake.with(|state| state.positions.insert(("t".into(), "g".into()), 0));
     let client = connect(&fake).await;
     let group = client.describe_group("t", b"g").await.unwrap();
@@ -85,19 +85,19 @@ async fn groups_are_described() {
 }
 
 #[tokio::test]
-async fn users_and_their_rights() {
-    let fake = Fake::start();
+async fn user_and_acl_lifecycle() {
+    let fake = FakeBroker::start();
     let client = connect(&fake).await;
     client.create_user("alice", "s3cret-pass-12", &["produce", "consume"]).await.unwrap();
-    let twice = client.create_user("alice", "s3cret-pass-12", &[]).await;
-    assert!(matches!(twice, Err(Error::Refused(Reason::UserExists))));
+    let duplicate = client.create_user("alice", "s3cret-pass-12", &[]).await;
+    assert!(matches!(duplicate, Err(Error::Refused(Reason::UserExists))));
     client.change_password("alice", "another-pass-1").await.unwrap();
     client.set_role("alice", Some("viewer")).await.unwrap();
     assert_eq!(client.list_users().await.unwrap()[0].permissions.len(), 2);
     assert_eq!(client.list_users_v2().await.unwrap()[0].role.as_deref(), Some(&b"viewer"[..]));
     client.grant_acl("alice", "produce", "orders.*").await.unwrap();
-    let wrong = client.grant_acl("alice", "read", "orders.*").await;
-    assert!(matches!(wrong, Err(Error::Refused(Reason::InvalidOperation))));
+    let invalid = client.grant_acl("alice", "read", "orders.*").await;
+    assert!(matches!(invalid, Err(Error::Refused(Reason::InvalidOperation))));
     assert_eq!(client.list_acls("alice").await.unwrap()[0].pattern.as_deref(), Some(&b"orders.*"[..]));
     client.revoke_acl("alice", "produce", "orders.*").await.unwrap();
     assert_eq!(client.list_acls("alice").await.unwrap(), []);
@@ -106,9 +106,9 @@ async fn users_and_their_rights() {
 }
 
 #[tokio::test]
-async fn requests_of_streams_are_not_for_calling() {
-    let fake = Fake::start();
+async fn call_rejects_stream_requests() {
+    let fake = FakeBroker::start();
     let client = connect(&fake).await;
     let ack = wire::request::StreamAck { topic: None, group: None, member: None, cursor: None, count: 0 };
-    assert!(matches!(client.call(Request::StreamAck(ack)).await, Err(Error::Misuse(_))));
+    assert!(matches!(client.call(Request::StreamAck(ack)).await, Err(Error::InvalidUsage(_))));
 }

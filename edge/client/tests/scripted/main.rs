@@ -1,16 +1,16 @@
-//! The client against a scripted broker (`fake`).
+//! Tests the client against a scripted broker (`fake`).
 
 #![cfg(feature = "tcp")]
-#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#![allow(clippy::unwrap_used)]
 
 extern crate malachi_client as client;
 
 mod admin;
+mod buffered_producer;
 mod cluster;
 mod consumer;
 mod fake;
-mod once;
-mod outbox;
+mod idempotence;
 mod routes;
 mod subscription;
 mod tcp;

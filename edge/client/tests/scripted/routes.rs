@@ -1,15 +1,15 @@
-//! Records go straight to the brokers that take them, and arrive whatever becomes of those.
+//! Tests direct routing to range primaries, and the fallback when they fail.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::fake::{Fake, Verdict};
+use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Bytes;
 use client::{Batch, Client, Options, Producer, Record, Request, features};
 use wire::ApiKey;
 use wire::response::{Route, Routes};
 
-const FEATURES: u64 = features::BATCHES | features::ONCE | features::ROUTES;
+const FEATURES: u64 = features::BATCHES | features::IDEMPOTENCE | features::ROUTES;
 
 fn record(key: &str, value: usize) -> Record {
     let (key, value) = (Some(key.to_owned().into()), value.to_string().into());
@@ -20,39 +20,40 @@ fn batch(key: &str, value: usize) -> Batch {
     [&record(key, value)].into_iter().collect()
 }
 
-/// A broker that says where records go: up to each key position, of 16, by the broker of that address.
-fn front(routes: &[(u64, Option<&str>)]) -> Fake {
-    let fake = Fake::start().topic("t").features(FEATURES);
-    say(&fake, routes);
+/// Starts a broker that serves `routes`. Each entry is an exclusive end token (out of 16) and its broker's
+/// address.
+fn bootstrap_broker(routes: &[(u64, Option<&str>)]) -> FakeBroker {
+    let fake = FakeBroker::start().topic("t").features(FEATURES);
+    set_routes(&fake, routes);
     fake
 }
 
-fn say(fake: &Fake, routes: &[(u64, Option<&str>)]) {
-    let mut told = Routes { keyspace_bits: 4, key_hash: 1, ..Routes::default() };
+fn set_routes(fake: &FakeBroker, routes: &[(u64, Option<&str>)]) {
+    let mut response = Routes { keyspace_bits: 4, key_hash: 1, ..Routes::default() };
     for (key_end, address) in routes {
         let broker = address.map(|address| {
-            told.brokers.push(address.to_owned().into());
-            u16::try_from(told.brokers.len() - 1).unwrap()
+            response.brokers.push(address.to_owned().into());
+            u16::try_from(response.brokers.len() - 1).unwrap()
         });
-        told.routes.push(Route { key_end: *key_end, broker });
+        response.routes.push(Route { key_end: *key_end, broker });
     }
-    fake.with(|state| state.routes = Some(told));
+    fake.with(|state| state.routes = Some(response));
 }
 
-fn other() -> Fake {
-    Fake::start().topic("t").features(FEATURES)
+fn plain_broker() -> FakeBroker {
+    FakeBroker::start().topic("t").features(FEATURES)
 }
 
-async fn connect(fake: &Fake) -> Client {
+async fn connect(fake: &FakeBroker) -> Client {
     Client::connect_with(Options::new(&fake.address, "app", "app123")).await.unwrap()
 }
 
-/// Sends single records with a key, numbered from `from` on, until something is so; gives the next number.
-async fn send_until(producer: &mut Producer, from: usize, key: &str, is_so: impl Fn() -> bool) -> usize {
+/// Sends single records numbered from `from` until `condition` holds. Returns the next number.
+async fn send_until(producer: &mut Producer, from: usize, key: &str, condition: impl Fn() -> bool) -> usize {
     let deadline = Instant::now() + Duration::from_secs(20);
     let mut next = from;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "it does not come to that");
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for the condition");
         producer.send(batch(key, next)).await.unwrap();
         next += 1;
         tokio::task::yield_now().await;
@@ -66,102 +67,105 @@ fn numbers(values: Vec<Bytes>) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn records_go_to_whoever_takes_them_once_that_is_known_and_none_overtakes_another() {
-    let primary = other();
-    let front = front(&[(16, Some(&primary.address))]);
-    let mut producer = connect(&front).await.producer("t", 8);
+async fn records_switch_to_the_primary_without_reordering() {
+    let primary = plain_broker();
+    let bootstrap = bootstrap_broker(&[(16, Some(&primary.address))]);
+    let mut producer = connect(&bootstrap).await.producer("t", 8);
     let sent = send_until(&mut producer, 0, "k", || primary.values("t").len() >= 50).await;
-    let first = numbers(front.values("t"));
+    let first = numbers(bootstrap.values("t"));
     let rest = numbers(primary.values("t"));
-    assert!(!first.is_empty(), "nobody waits for routes");
+    assert!(!first.is_empty(), "the producer does not wait for routes");
     assert_eq!([first, rest].concat(), (0..sent).collect::<Vec<_>>());
-    assert_eq!(producer.progress().stored_in_front, sent as u64);
-    let names: BTreeSet<u64> =
-        primary.with(|state| state.stamps.iter().map(|stamp| stamp.producer.0).collect());
-    assert_eq!(names.into_iter().collect::<Vec<_>>(), [1], "it is the same producer everywhere");
+    assert_eq!(producer.progress().stored_prefix, sent as u64);
+    let producer_ids: BTreeSet<u64> =
+        primary.with(|state| state.sequences.iter().map(|sequence| sequence.producer.0).collect());
+    assert_eq!(producer_ids.into_iter().collect::<Vec<_>>(), [1], "all brokers see the same producer id");
 }
 
 #[tokio::test]
-async fn each_key_goes_its_own_way_and_a_batch_of_many_is_divided() {
-    let (low, high) = (other(), other());
-    let front = front(&[(8, Some(&low.address)), (16, Some(&high.address))]);
-    let mut producer = connect(&front).await.producer("t", 4);
+async fn batch_is_split_by_key_across_brokers() {
+    let (low, high) = (plain_broker(), plain_broker());
+    let bootstrap = bootstrap_broker(&[(8, Some(&low.address)), (16, Some(&high.address))]);
+    let mut producer = connect(&bootstrap).await.producer("t", 4);
     let stored = || low.values("t").len() + high.values("t").len() > 0;
     send_until(&mut producer, 0, "k", stored).await;
-    let before = front.values("t").len();
+    let before = bootstrap.values("t").len();
     let records: Vec<Record> = (1000..1100).map(|n| record(&format!("key {}", n % 20), n)).collect();
     producer.send(records.iter().collect()).await.unwrap();
     producer.flush().await.unwrap();
-    let of = |fake: &Fake| -> Vec<usize> {
+    let stored_at = |fake: &FakeBroker| -> Vec<usize> {
         numbers(fake.values("t")).into_iter().filter(|n| *n >= 1000).collect()
     };
-    let (at_low, at_high) = (of(&low), of(&high));
-    assert!(!at_low.is_empty() && !at_high.is_empty() && front.values("t").len() == before);
+    let (at_low, at_high) = (stored_at(&low), stored_at(&high));
+    assert!(!at_low.is_empty() && !at_high.is_empty() && bootstrap.values("t").len() == before);
     assert!(at_low.is_sorted() && at_high.is_sorted());
     let keys = |numbers: &[usize]| -> BTreeSet<usize> { numbers.iter().map(|n| n % 20).collect() };
     assert!(keys(&at_low).is_disjoint(&keys(&at_high)));
     assert_eq!(at_low.len() + at_high.len(), 100);
     let progress = producer.progress();
-    assert_eq!(progress.stored, progress.stored_in_front);
+    assert_eq!(progress.stored, progress.stored_prefix);
 }
 
 #[tokio::test]
-async fn what_was_lost_on_the_way_is_sent_again_by_the_first_broker_with_the_same_stamp() {
+async fn lost_request_is_retried_via_bootstrap_with_the_same_sequence() {
     let mut seen = 0;
-    let lost = Fake::scripted(move |request| match request {
-        Request::ProduceOnce(_) => {
+    let failing = FakeBroker::scripted(move |request| match request {
+        Request::ProduceIdempotent(_) => {
             seen += 1;
-            if seen == 3 { Verdict::ServeAndClose } else { Verdict::Serve }
+            if seen == 3 { ScriptAction::ServeAndClose } else { ScriptAction::Serve }
         }
-        _ => Verdict::Serve,
+        _ => ScriptAction::Serve,
     });
-    let lost = lost.topic("t").features(FEATURES);
-    let front = front(&[(16, Some(&lost.address))]);
-    let mut producer = connect(&front).await.producer("t", 1);
-    let before = send_until(&mut producer, 0, "k", || lost.values("t").len() >= 2).await;
-    // The third is lost; nothing is sent there again for a while.
+    let failing = failing.topic("t").features(FEATURES);
+    let bootstrap = bootstrap_broker(&[(16, Some(&failing.address))]);
+    let mut producer = connect(&bootstrap).await.producer("t", 1);
+    let before = send_until(&mut producer, 0, "k", || failing.values("t").len() >= 2).await;
+    // The third request loses its connection, which starts the broker's cooldown.
     for number in before..before + 10 {
         producer.send(batch("k", number)).await.unwrap();
     }
     producer.flush().await.unwrap();
-    assert_eq!(lost.values("t").len(), 3);
-    let again = lost.with(|state| state.stamps[2]);
-    assert!(front.with(|state| state.stamps.contains(&again)), "it is known again");
-    let mut all = numbers(front.values("t"));
-    all.extend(&numbers(lost.values("t"))[..2]);
+    assert_eq!(failing.values("t").len(), 3);
+    let retried = failing.with(|state| state.sequences[2]);
+    assert!(
+        bootstrap.with(|state| state.sequences.contains(&retried)),
+        "the retry reuses the sequence number"
+    );
+    let mut all = numbers(bootstrap.values("t"));
+    all.extend(&numbers(failing.values("t"))[..2]);
     all.sort_unstable();
     assert_eq!(all, (0..before + 10).collect::<Vec<_>>());
-    assert_eq!(producer.progress().stored_in_front, before as u64 + 10);
+    assert_eq!(producer.progress().stored_prefix, before as u64 + 10);
 }
 
 #[tokio::test]
-async fn a_broker_that_does_not_answer_is_given_up_once_its_records_go_elsewhere() {
+async fn unresponsive_broker_is_abandoned_after_a_route_change() {
     let mut seen = 0;
-    let stuck = Fake::scripted(move |request| match request {
-        Request::ProduceOnce(_) => {
+    let stuck = FakeBroker::scripted(move |request| match request {
+        Request::ProduceIdempotent(_) => {
             seen += 1;
-            if seen > 2 { Verdict::Ignore } else { Verdict::Serve }
+            if seen > 2 { ScriptAction::Ignore } else { ScriptAction::Serve }
         }
-        _ => Verdict::Serve,
+        _ => ScriptAction::Serve,
     });
     let stuck = stuck.topic("t").features(FEATURES);
-    let front = front(&[(16, Some(&stuck.address))]);
-    // An answer would be waited for much longer than this test waits.
+    let bootstrap = bootstrap_broker(&[(16, Some(&stuck.address))]);
+    // Far longer than the test's deadline, so that a request timeout cannot make the test pass.
     let options = Options {
         request_timeout: Duration::from_secs(600),
-        ..Options::new(&front.address, "app", "app123")
+        ..Options::new(&bootstrap.address, "app", "app123")
     };
     let mut producer = Client::connect_with(options).await.unwrap().producer("t", 4);
-    let is_stuck = || stuck.with(|state| state.stamps.len()) == 6;
-    let turn = async {
+    let is_stuck = || stuck.with(|state| state.sequences.len()) == 6;
+    let reroute = async {
         while !is_stuck() {
             tokio::task::yield_now().await;
         }
-        say(&front, &[(16, None)]);
+        set_routes(&bootstrap, &[(16, None)]);
     };
-    let feed = async {
+    let produce = async {
         let mut sent = 0;
-        // The last of these waits for room, which there is none of while nothing is answered.
+        // The last send blocks on the in-flight limit while the broker is unresponsive.
         while !is_stuck() || sent % 10 != 0 {
             producer.send(batch("k", sent)).await.unwrap();
             sent += 1;
@@ -170,63 +174,65 @@ async fn a_broker_that_does_not_answer_is_given_up_once_its_records_go_elsewhere
         producer.flush().await.unwrap();
         sent
     };
-    let both = async { tokio::join!(turn, feed) };
-    let ((), sent) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("it goes on");
-    let mut all = numbers(front.values("t"));
+    let both = async { tokio::join!(reroute, produce) };
+    let ((), sent) =
+        tokio::time::timeout(Duration::from_secs(20), both).await.expect("the producer recovers");
+    let mut all = numbers(bootstrap.values("t"));
     all.extend(numbers(stuck.values("t")));
     all.sort_unstable();
     assert_eq!(all, (0..sent).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn a_broker_that_cannot_be_reached_or_knows_less_is_left_out() {
-    // Nobody listens where this one was.
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let old = Fake::start().topic("t").features(features::BATCHES);
-    let front = front(&[(8, Some(&gone)), (16, Some(&old.address))]);
-    let client = connect(&front).await;
+async fn unreachable_or_older_broker_is_skipped() {
+    // The listener is dropped immediately, which leaves a closed port.
+    let closed_address =
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let old = FakeBroker::start().topic("t").features(features::BATCHES);
+    let bootstrap = bootstrap_broker(&[(8, Some(&closed_address)), (16, Some(&old.address))]);
+    let client = connect(&bootstrap).await;
     let mut producer = client.producer("t", 4);
     let mut sent = send_until(&mut producer, 0, "k", || old.with(|state| state.logins > 0)).await;
-    // By now it is known that neither is of use.
-    say(&front, &[(16, None)]);
+    // The client has now ruled out both brokers.
+    set_routes(&bootstrap, &[(16, None)]);
     sent = send_until(&mut producer, sent, "k", || {
-        let asked =
+        let route_requests =
             |state: &mut crate::fake::State| state.seen.iter().filter(|key| **key == ApiKey::Routes).count();
-        front.with(asked) > 1
+        bootstrap.with(route_requests) > 1
     })
     .await;
-    assert_eq!(numbers(front.values("t")), (0..sent).collect::<Vec<_>>());
+    assert_eq!(numbers(bootstrap.values("t")), (0..sent).collect::<Vec<_>>());
     assert!(old.values("t").is_empty());
 }
 
 #[tokio::test]
-async fn a_stale_route_is_left_once_the_broker_says_another() {
-    let (before, after) = (other(), other());
-    let front = front(&[(16, Some(&before.address))]);
-    let mut producer = connect(&front).await.producer("t", 4);
+async fn stale_route_is_replaced_on_refresh() {
+    let (before, after) = (plain_broker(), plain_broker());
+    let bootstrap = bootstrap_broker(&[(16, Some(&before.address))]);
+    let mut producer = connect(&bootstrap).await.producer("t", 4);
     let sent = send_until(&mut producer, 0, "k", || before.values("t").len() >= 5).await;
-    say(&front, &[(16, Some(&after.address))]);
+    set_routes(&bootstrap, &[(16, Some(&after.address))]);
     let sent = send_until(&mut producer, sent, "k", || after.values("t").len() >= 5).await;
-    let by_way = [&front, &before, &after].map(|fake| numbers(fake.values("t")));
-    assert_eq!(by_way.concat(), (0..sent).collect::<Vec<_>>());
+    let by_broker = [&bootstrap, &before, &after].map(|fake| numbers(fake.values("t")));
+    assert_eq!(by_broker.concat(), (0..sent).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn whoever_does_not_want_it_and_an_outbox_that_does() {
-    let primary = other();
-    let front = front(&[(16, Some(&primary.address))]);
-    let options = Options { routes: false, ..Options::new(&front.address, "app", "app123") };
+async fn direct_routing_is_optional_and_applies_to_buffered_producers() {
+    let primary = plain_broker();
+    let bootstrap = bootstrap_broker(&[(16, Some(&primary.address))]);
+    let options = Options { direct_routing: false, ..Options::new(&bootstrap.address, "app", "app123") };
     let mut producer = Client::connect_with(options).await.unwrap().producer("t", 2);
     for number in 0..20 {
         producer.send(batch("k", number)).await.unwrap();
     }
     producer.flush().await.unwrap();
-    assert!(front.with(|state| !state.seen.contains(&ApiKey::Routes)));
-    assert_eq!(front.values("t").len(), 20);
-    let outbox = connect(&front).await.outbox("t");
+    assert!(bootstrap.with(|state| !state.seen.contains(&ApiKey::Routes)));
+    assert_eq!(bootstrap.values("t").len(), 20);
+    let buffered = connect(&bootstrap).await.buffered_producer("t");
     let deadline = Instant::now() + Duration::from_secs(20);
     while primary.values("t").is_empty() {
         assert!(Instant::now() < deadline);
-        outbox.send(record("k", 99)).await.unwrap().stored().await.unwrap();
+        buffered.send(record("k", 99)).await.unwrap().stored().await.unwrap();
     }
 }

@@ -1,11 +1,11 @@
-//! The client over real sockets, against a scripted broker.
+//! Tests connection handling and the non-idempotent producer over real sockets.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::fake::{Fake, Verdict};
+use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Bytes;
 use client::{Batch, Client, Effect, Error, Fetch, Options, Progress, Reason, Record};
 use wire::Request;
@@ -18,7 +18,7 @@ fn batch(value: &str) -> Batch {
     [&record(value)].into_iter().collect()
 }
 
-async fn connect(fake: &Fake) -> Client {
+async fn connect(fake: &FakeBroker) -> Client {
     Client::connect(&fake.address, "user", "password").await.unwrap()
 }
 
@@ -29,8 +29,8 @@ fn value_of(request: &Request) -> Option<String> {
 }
 
 #[tokio::test]
-async fn records_go_in_and_come_out() {
-    let fake = Fake::start();
+async fn produce_fetch_and_commit_round_trip() {
+    let fake = FakeBroker::start();
     let client = connect(&fake).await;
     client.create_topic("t", 0).await.unwrap();
     assert!(matches!(client.create_topic("t", 0).await, Err(Error::Refused(Reason::AlreadyExists))));
@@ -45,8 +45,8 @@ async fn records_go_in_and_come_out() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_and_a_closed_port_are_told_apart() {
-    let fake = Fake::start();
+async fn wrong_password_and_closed_port_give_distinct_errors() {
+    let fake = FakeBroker::start();
     let refused = Client::connect(&fake.address, "user", "wrong").await;
     assert!(matches!(refused, Err(Error::Refused(Reason::InvalidCredentials))));
 
@@ -57,8 +57,8 @@ async fn a_wrong_password_and_a_closed_port_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_broker_that_never_answers_is_given_up() {
-    let fake = Fake::scripted(|_| Verdict::Ignore).topic("t");
+async fn request_to_an_unresponsive_broker_times_out() {
+    let fake = FakeBroker::scripted(|_| ScriptAction::Ignore).topic("t");
     let mut options = Options::new(&fake.address, "user", "password");
     options.request_timeout = Duration::from_millis(50);
     let client = Client::connect_with(options).await.unwrap();
@@ -68,34 +68,34 @@ async fn a_broker_that_never_answers_is_given_up() {
 
 #[tokio::test]
 async fn a_pipelined_producer_keeps_the_order_and_counts() {
-    let fake = Fake::start().topic("t");
+    let fake = FakeBroker::start().topic("t");
     let mut producer = connect(&fake).await.producer("t", 8);
     let values: Vec<String> = (0..500).map(|n| n.to_string()).collect();
     for value in &values {
         producer.send(batch(value)).await.unwrap();
     }
     producer.flush().await.unwrap();
-    let expected = Progress { stored: 500, stored_in_front: 500, ..Progress::default() };
+    let expected = Progress { stored: 500, stored_prefix: 500, ..Progress::default() };
     assert_eq!(producer.progress(), expected);
     assert_eq!(fake.values("t"), values);
 }
 
 #[tokio::test]
-async fn what_the_broker_had_no_room_for_is_sent_again() {
+async fn overloaded_request_is_retried() {
     let mut refusals = 2;
-    let fake = Fake::scripted(move |request| {
+    let fake = FakeBroker::scripted(move |request| {
         if value_of(request).as_deref() == Some("1") && refusals > 0 {
             refusals -= 1;
-            return Verdict::Refuse(Reason::Overloaded);
+            return ScriptAction::Refuse(Reason::Overloaded);
         }
-        Verdict::Serve
+        ScriptAction::Serve
     })
     .topic("t");
     let mut producer = connect(&fake).await.producer("t", 1);
     let retries = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&retries);
-    producer.on_retry(move |reason| {
-        assert_eq!(reason, Reason::Overloaded);
+    producer.on_retry(move |error| {
+        assert_eq!(error.reason(), Some(Reason::Overloaded));
         counter.fetch_add(1, Ordering::Relaxed);
     });
     for value in ["0", "1", "2", "3"] {
@@ -104,19 +104,19 @@ async fn what_the_broker_had_no_room_for_is_sent_again() {
     producer.flush().await.unwrap();
     assert_eq!(retries.load(Ordering::Relaxed), 2);
     assert_eq!(fake.values("t"), ["0", "1", "2", "3"]);
-    let expected = Progress { stored: 4, stored_in_front: 4, ..Progress::default() };
+    let expected = Progress { stored: 4, stored_prefix: 4, ..Progress::default() };
     assert_eq!(producer.progress(), expected);
 }
 
 #[tokio::test]
-async fn overtaking_by_pipelining_is_counted() {
+async fn reordering_caused_by_pipelining_is_counted() {
     let mut refused = false;
-    let fake = Fake::scripted(move |request| {
+    let fake = FakeBroker::scripted(move |request| {
         if value_of(request).as_deref() == Some("1") && !refused {
             refused = true;
-            return Verdict::Refuse(Reason::Overloaded);
+            return ScriptAction::Refuse(Reason::Overloaded);
         }
-        Verdict::Serve
+        ScriptAction::Serve
     })
     .topic("t");
     let mut producer = connect(&fake).await.producer("t", 4);
@@ -125,16 +125,16 @@ async fn overtaking_by_pipelining_is_counted() {
     }
     producer.flush().await.unwrap();
     assert_eq!(fake.values("t"), ["0", "2", "3", "1"]);
-    let expected = Progress { stored: 4, stored_in_front: 4, overtaken: 2, ..Progress::default() };
+    let expected = Progress { stored: 4, stored_prefix: 4, reordered: 2, ..Progress::default() };
     assert_eq!(producer.progress(), expected);
 }
 
 #[tokio::test]
-async fn a_failure_says_what_is_certainly_stored() {
-    let fake = Fake::scripted(|request| match value_of(request).as_deref() {
-        Some("1") => Verdict::Refuse(Reason::NoQuorum),
-        Some("3") => Verdict::Refuse(Reason::PermissionDenied),
-        Some(_) | None => Verdict::Serve,
+async fn progress_is_exact_after_a_failure() {
+    let fake = FakeBroker::scripted(|request| match value_of(request).as_deref() {
+        Some("1") => ScriptAction::Refuse(Reason::NoQuorum),
+        Some("3") => ScriptAction::Refuse(Reason::PermissionDenied),
+        Some(_) | None => ScriptAction::Serve,
     })
     .topic("t");
     let mut producer = connect(&fake).await.producer("t", 4);
@@ -142,7 +142,7 @@ async fn a_failure_says_what_is_certainly_stored() {
         producer.send(batch(value)).await.unwrap();
     }
     assert!(matches!(producer.flush().await, Err(Error::Refused(Reason::NoQuorum))));
-    let expected = Progress { stored: 2, stored_in_front: 1, unknown: 1, refused: 1, overtaken: 1 };
+    let expected = Progress { stored: 2, stored_prefix: 1, unknown: 1, refused: 1, reordered: 1 };
     assert_eq!(producer.progress(), expected);
     assert!(producer.send(batch("4")).await.is_err(), "nothing is sent after a failure");
     assert_eq!(fake.values("t"), ["0", "2"]);
@@ -150,29 +150,29 @@ async fn a_failure_says_what_is_certainly_stored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_overtakes_a_lost_request_on_a_new_connection() {
-    let fake = Fake::scripted(|request| match value_of(request).as_deref() {
-        Some("1") => Verdict::Close,
-        Some(_) | None => Verdict::Serve,
+    let fake = FakeBroker::scripted(|request| match value_of(request).as_deref() {
+        Some("1") => ScriptAction::Close,
+        Some(_) | None => ScriptAction::Serve,
     })
     .topic("t");
     let mut producer = connect(&fake).await.producer("t", 64);
     let mut failed = false;
     for n in 0..200 {
         failed |= producer.send(batch(&n.to_string())).await.is_err();
-        // Lets the loss become known between two requests.
+        // Let the connection task detect the disconnect between two requests.
         tokio::task::yield_now().await;
     }
     failed |= producer.flush().await.is_err();
     assert!(failed);
     assert_eq!(fake.values("t"), ["0"]);
     let progress = producer.progress();
-    // Whether the answer to the first one was read before the connection broke is a matter of luck.
-    assert!(progress.stored <= 1 && progress.stored_in_front == progress.stored, "{progress:?}");
+    // The first response races with the disconnect.
+    assert!(progress.stored <= 1 && progress.stored_prefix == progress.stored, "{progress:?}");
 }
 
 #[tokio::test]
-async fn the_brokers_last_word_is_the_reason_of_everything_in_flight() {
-    let fake = Fake::scripted(|_| Verdict::LastWord(Reason::ServerShutdown)).topic("t");
+async fn connection_error_fails_all_in_flight_requests() {
+    let fake = FakeBroker::scripted(|_| ScriptAction::CloseWithError(Reason::ServerShutdown)).topic("t");
     let client = connect(&fake).await;
     let (a, b) = ([record("a")], [record("b")]);
     let (first, second) = tokio::join!(client.produce("t", &a), client.produce("t", &b));
@@ -184,13 +184,10 @@ async fn the_brokers_last_word_is_the_reason_of_everything_in_flight() {
 #[tokio::test]
 async fn a_lost_connection_is_replaced_for_the_next_request() {
     let mut first = true;
-    let fake =
-        Fake::scripted(
-            move |_| {
-                if std::mem::take(&mut first) { Verdict::ServeAndClose } else { Verdict::Serve }
-            },
-        )
-        .topic("t");
+    let fake = FakeBroker::scripted(move |_| {
+        if std::mem::take(&mut first) { ScriptAction::ServeAndClose } else { ScriptAction::Serve }
+    })
+    .topic("t");
     let client = connect(&fake).await;
     let lost = client.produce("t", &[record("a")]).await.unwrap_err();
     assert!(lost.is_network() && lost.effect() == Effect::Unknown, "{lost}");
@@ -200,10 +197,10 @@ async fn a_lost_connection_is_replaced_for_the_next_request() {
 }
 
 #[tokio::test]
-async fn nonsense_ends_the_connection_and_not_the_client() {
+async fn client_reconnects_after_a_protocol_error() {
     let mut first = true;
-    let fake = Fake::scripted(move |_| {
-        if std::mem::take(&mut first) { Verdict::Raw(vec![0, 0, 0, 1, 9]) } else { Verdict::Serve }
+    let fake = FakeBroker::scripted(move |_| {
+        if std::mem::take(&mut first) { ScriptAction::Raw(vec![0, 0, 0, 1, 9]) } else { ScriptAction::Serve }
     })
     .topic("t");
     let client = connect(&fake).await;
@@ -214,9 +211,9 @@ async fn nonsense_ends_the_connection_and_not_the_client() {
 #[tokio::test]
 async fn requests_in_flight_are_bounded() {
     let (arrived, arrivals) = mpsc::channel();
-    let fake = Fake::scripted(move |_| {
+    let fake = FakeBroker::scripted(move |_| {
         arrived.send(()).unwrap();
-        Verdict::Ignore
+        ScriptAction::Ignore
     })
     .topic("t");
     let mut options = Options::new(&fake.address, "user", "password");
@@ -228,7 +225,7 @@ async fn requests_in_flight_are_bounded() {
     }
     let count = tokio::task::spawn_blocking(move || {
         let mut count = 0;
-        // Three arrive; that no fourth does can only be seen by waiting a little.
+        // Three requests arrive. A short wait confirms that no fourth follows.
         while arrivals.recv_timeout(Duration::from_millis(if count < 3 { 5000 } else { 100 })).is_ok() {
             count += 1;
         }

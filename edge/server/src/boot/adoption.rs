@@ -1,9 +1,9 @@
-//! A log directory whose metadata is lost, taken over on the operator's word.
+//! Adopts a log directory whose metadata is lost (`MALACHI_ADOPT_ORPHANED_LOG_DIR`).
 //!
-//! The node begins as a new one: under its old id it could vote again on what it has voted on. What the old one left is
-//! moved aside and never deleted, because a Raft volume that is merely not mounted looks the same as one that is lost.
+//! The node takes a new id, because under its old id it could vote twice in one term. The old data is moved
+//! to a subdirectory and never deleted: an unmounted Raft volume looks the same as a lost one.
 //!
-//! The log directory's marker goes last, so a start that ends half-way is followed by one that does the rest.
+//! The log directory's marker moves last, so the next startup completes an interrupted adoption.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,47 +11,50 @@ use std::path::Path;
 
 use storage::segment::layout;
 
-use super::{MARKER, Refusal, belonging, has_raft_log, judge, read_marker};
+use super::{FatalError, MARKER, check_ownership, cluster_id_file, has_raft_log, read_marker};
 
-/// Whether a start would be refused for want of a Raft log. Only looks.
-pub(super) fn is_needed(log_dir: &Path, raft_dir: &Path) -> Result<bool, Refusal> {
-    // What a later build wrote is not touched on anybody's word.
+/// Whether startup would be refused because the Raft log is missing. Read-only.
+pub(super) fn is_needed(log_dir: &Path, raft_dir: &Path) -> Result<bool, FatalError> {
+    // Never touch data written by a newer build, even if the operator asks for adoption.
     read_marker(log_dir)?;
     read_marker(raft_dir)?;
-    let is_refused =
-        || judge(log_dir, raft_dir).is_err() || belonging::judge(log_dir, raft_dir, false).is_err();
+    let is_refused = || {
+        check_ownership(log_dir, raft_dir).is_err()
+            || cluster_id_file::load(log_dir, raft_dir, false).is_err()
+    };
     Ok(!has_raft_log(raft_dir)? && is_refused())
 }
 
-/// Leaves both directories as those of a new node. They must be locked.
-pub(super) fn adopt(log_dir: &Path, raft_dir: &Path) -> Result<(), Refusal> {
-    let former = read_marker(log_dir)?.map_or_else(|| "unknown".to_owned(), |node| node.to_string());
-    let aside = log_dir.join(format!("orphaned-{former}"));
-    set_aside(log_dir, raft_dir, &aside).map_err(|error| {
-        Refusal::Fix(format!("cannot move what was found to {}: {error}", aside.display()))
+/// Resets both directories to those of a new node. The caller must hold their locks.
+pub(super) fn adopt(log_dir: &Path, raft_dir: &Path) -> Result<(), FatalError> {
+    let previous_node = read_marker(log_dir)?.map_or_else(|| "unknown".to_owned(), |node| node.to_string());
+    let archive_dir = log_dir.join(format!("orphaned-{previous_node}"));
+    archive(log_dir, raft_dir, &archive_dir).map_err(|error| {
+        FatalError::General(format!("cannot move existing data to {}: {error}", archive_dir.display()))
     })?;
-    tracing::warn!(former, kept_in = %aside.display(), "log directory adopted: this is a new node");
+    tracing::warn!(previous_node, moved_to = %archive_dir.display(), "log directory adopted; starting as a new node");
     Ok(())
 }
 
-fn set_aside(log_dir: &Path, raft_dir: &Path, aside: &Path) -> io::Result<()> {
-    let sync = || [aside, log_dir, raft_dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all());
-    fs::create_dir_all(aside)?;
+fn archive(log_dir: &Path, raft_dir: &Path, archive_dir: &Path) -> io::Result<()> {
+    let sync =
+        || [archive_dir, log_dir, raft_dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all());
+    fs::create_dir_all(archive_dir)?;
     for entry in fs::read_dir(log_dir)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if layout::parse_dir(&name).or_else(|| layout::parse_mark(&name)).is_some() || name == "journal" {
-            fs::rename(entry.path(), aside.join(&name))?;
-            tracing::warn!(name, "directory set aside");
+        if layout::parse_dir(&name).or_else(|| layout::parse_marker(&name)).is_some() || name == "journal" {
+            fs::rename(entry.path(), archive_dir.join(&name))?;
+            tracing::warn!(directory = name, "moved orphaned directory");
         }
     }
-    for name in [belonging::FILE, MARKER] {
-        if_there(fs::remove_file(raft_dir.join(name)))?;
+    for name in [cluster_id_file::FILE, MARKER] {
+        ignore_not_found(fs::remove_file(raft_dir.join(name)))?;
         sync()?;
-        if_there(fs::rename(log_dir.join(name), aside.join(name)))?;
+        ignore_not_found(fs::rename(log_dir.join(name), archive_dir.join(name)))?;
     }
     sync()
 }
 
-fn if_there(done: io::Result<()>) -> io::Result<()> {
-    done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

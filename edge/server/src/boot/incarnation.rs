@@ -1,5 +1,5 @@
-//! The file `malachi.incarnation`: which numbers this life of the node may use. The arithmetic is the `membership`
-//! crate's.
+//! Reads and writes `malachi.incarnation`, which reserves incarnation numbers for this process. The
+//! `membership` crate defines the format and the reservation rules.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,31 +7,31 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use membership::incarnation::{self, FILE_NAME, Reservation};
 use types::Incarnation;
 
-use super::{Refusal, small};
+use super::{FatalError, atomic_file};
 
-/// Reserves numbers no earlier life of this node used; durable when it returns.
-pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, Refusal> {
+/// Durably reserves incarnation numbers that no earlier process of this node has used.
+pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, FatalError> {
     let path = log_dir.join(FILE_NAME);
-    let refuse = |why: String| Refusal::Data(format!("{}: {why}", path.display()));
-    let bytes = small::read(&path).map_err(|error| refuse(format!("cannot be read: {error}")))?;
-    let damaged = |error: incarnation::Error| refuse(format!("{error}; restore it from a backup"));
-    let recorded = bytes.map(|bytes| incarnation::decode(&bytes)).transpose().map_err(damaged)?;
+    let refuse = |reason: String| FatalError::UnsafeData(format!("{}: {reason}", path.display()));
+    let bytes = atomic_file::read(&path).map_err(|error| refuse(format!("cannot be read: {error}")))?;
+    let corrupt = |error: incarnation::Error| refuse(format!("{error}; restore it from a backup"));
+    let recorded = bytes.map(|bytes| incarnation::decode(&bytes)).transpose().map_err(corrupt)?;
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let reserved = incarnation::start(recorded, seconds).map_err(|error| refuse(error.to_string()))?;
-    raise(log_dir, reserved.ceiling)
-        .map_err(|error| refuse(format!("cannot be written, and no number may be used before: {error}")))?;
+    persist_ceiling(log_dir, reserved.ceiling)
+        .map_err(|error| refuse(format!("cannot be written, so no incarnation can be reserved: {error}")))?;
     Ok(reserved)
 }
 
-/// Records a ceiling; durable when it returns.
-pub(crate) fn raise(log_dir: &Path, ceiling: Incarnation) -> std::io::Result<()> {
-    small::replace(log_dir, FILE_NAME, &incarnation::encode(ceiling))?;
-    // A node on a full volume must start: only then can anything be read, or deleted.
-    small::keep_room(log_dir, FILE_NAME);
+/// Durably records the highest reserved incarnation.
+pub(crate) fn persist_ceiling(log_dir: &Path, ceiling: Incarnation) -> std::io::Result<()> {
+    atomic_file::replace(log_dir, FILE_NAME, &incarnation::encode(ceiling))?;
+    // The node must be able to start on a full volume, or its data could be neither read nor deleted.
+    atomic_file::reserve_space(log_dir, FILE_NAME);
     Ok(())
 }
 
-/// The file, for people.
+/// The file's path, for error messages.
 pub(crate) fn path(log_dir: &Path) -> PathBuf {
     log_dir.join(FILE_NAME)
 }
@@ -42,17 +42,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_start_is_above_the_one_before_and_damage_is_not_guessed_at() {
+    fn incarnation_increases_and_corrupt_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let first = reserve(dir.path()).unwrap();
         let second = reserve(dir.path()).unwrap();
         assert!(second.first > first.ceiling);
-        raise(dir.path(), Incarnation(1 << 40)).unwrap();
+        persist_ceiling(dir.path(), Incarnation(1 << 40)).unwrap();
         assert_eq!(reserve(dir.path()).unwrap().first, Incarnation((1 << 40) + 1));
         std::fs::write(path(dir.path()), "MINC").unwrap();
-        let refusal = reserve(dir.path()).unwrap_err();
-        assert!(refusal.code() == 78 && refusal.to_string().contains(FILE_NAME), "{refusal}");
+        let error = reserve(dir.path()).unwrap_err();
+        assert!(error.exit_code() == 78 && error.to_string().contains(FILE_NAME), "{error}");
         assert_eq!(std::fs::read(path(dir.path())).unwrap(), b"MINC", "a refusal changes nothing");
-        assert_eq!(reserve(&dir.path().join("none")).unwrap_err().code(), 78);
+        assert_eq!(reserve(&dir.path().join("none")).unwrap_err().exit_code(), 78);
     }
 }

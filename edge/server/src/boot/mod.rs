@@ -1,11 +1,9 @@
-//! Every check made before the node serves.
+//! Startup checks on the data directories.
 //!
-//! Owns the order of the start, the marker file of each data directory, and what a refusal looks like. A
-//! refusal changes nothing in the directories it found, and makes none: a start that was refused leaves the next
-//! one the same to decide on.
+//! A refused startup neither creates nor modifies a directory, so the next attempt sees the same state.
 //!
-//! The marker `malachi.format` names the on-disk format and whose data it is. It is text, so that a person
-//! can read it, and is written aside, synced and renamed:
+//! Each directory has a marker file, `malachi.format`, with the on-disk format version and the owning node's
+//! id. It is plain text and is replaced atomically (write, fsync, rename):
 //!
 //! ```text
 //! malachi 1
@@ -13,145 +11,158 @@
 //! ```
 
 mod adoption;
-pub(crate) mod anew;
-mod belonging;
+mod atomic_file;
+mod cluster_id_file;
 pub(crate) mod incarnation;
-mod small;
+pub(crate) mod restart_on_free_space;
 
 use std::io::ErrorKind;
 use std::path::Path;
 
-use broker::forming;
+use broker::control::bootstrap;
 use membership::incarnation::Reservation;
 use storage::segment::layout;
 use types::NodeId;
 
-pub(crate) use broker::forming::Belonging;
+pub(crate) use broker::control::bootstrap::ClusterIdentity;
 
 use crate::config::{Config, Storage};
 use crate::disk;
 use crate::driver::{Disks, Queues};
 
-/// Name of the marker.
 const MARKER: &str = "malachi.format";
-/// How the names of a Raft log's files end.
+/// File name suffixes of the Raft log.
 const RAFT_SUFFIXES: [&str; 2] = [".wal", ".snap"];
-/// The on-disk format of this build.
+/// The on-disk format version of this build.
 const FORMAT: u32 = 1;
-/// A marker is shorter than this.
+/// Maximum size of a marker file.
 const MARKER_BYTES_MAX: u64 = 4096;
 
-/// Why the node does not start. Shown as one line.
+/// An error that prevents startup or terminates the node. Displayed as one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
-    /// Something an operator can change; exit status 1.
+pub(crate) enum FatalError {
+    /// A configuration or environment problem; exit status 1.
     #[error("{0}")]
-    Fix(String),
-    /// The node must not run over the data it found; exit status 78.
+    General(String),
+    /// Running on these data directories would be unsafe; exit status 78.
     #[error("REFUSING TO START (exit 78): {0}")]
-    Data(String),
+    UnsafeData(String),
 }
 
-impl Refusal {
-    /// The exit status.
-    pub(crate) fn code(&self) -> u8 {
+impl FatalError {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
-            Self::Fix(_) => 1,
-            Self::Data(_) => 78,
+            Self::General(_) => 1,
+            Self::UnsafeData(_) => 78,
         }
     }
 }
 
-/// Both data directories, locked, and whose they are.
+/// Both data directories, open and locked, and the identity stored in them.
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct DataDirs {
     pub(crate) disks: Disks,
     pub(crate) node: NodeId,
-    /// The numbers of this life of it.
-    pub(crate) life: Reservation,
-    /// The cluster its data is of; `None` when there is none yet.
-    pub(crate) belonging: Option<Belonging>,
+    /// The incarnation numbers reserved for this process.
+    pub(crate) incarnations: Reservation,
+    /// The cluster that the data belongs to, or `None` before the node has joined one.
+    pub(crate) cluster_identity: Option<ClusterIdentity>,
 }
 
 /// Opens, locks and identifies both data directories.
-pub(crate) fn open(config: &Config, queues: &Queues) -> Result<Opened, Refusal> {
+pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalError> {
     let storage = &config.storage;
     let Storage { log_dir, raft_dir, .. } = storage;
-    let fix = |error: std::io::Error| Refusal::Fix(error.to_string());
-    // Opening makes what is missing, which a refusal must not.
-    let adopts = || Ok::<_, Refusal>(storage.adopts && adoption::is_needed(log_dir, raft_dir)?);
-    if !adopts()? {
-        judge(log_dir, raft_dir)?;
-        belonging::judge(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
-    } else if config.cluster.meets && config.cluster.others.is_empty() {
-        return Err(Refusal::Data("adopted, this node would form a second cluster; name another node of its cluster in MALACHI_LOG_NODES".to_owned()));
+    let to_fatal = |error: std::io::Error| FatalError::General(error.to_string());
+    // Check first: opening creates missing directories, and a refused startup must not.
+    let should_adopt =
+        || Ok::<_, FatalError>(storage.adopt_orphaned_log_dir && adoption::is_needed(log_dir, raft_dir)?);
+    if !should_adopt()? {
+        check_ownership(log_dir, raft_dir)?;
+        cluster_id_file::load(log_dir, raft_dir, has_raft_log(raft_dir)?)?;
+    } else if config.cluster.peering_enabled && config.cluster.seeds.is_empty() {
+        return Err(FatalError::UnsafeData(
+            "adopting this log directory would bootstrap a second cluster; list another node of the \
+             existing cluster in MALACHI_LOG_NODES"
+                .to_owned(),
+        ));
     }
     let options = disk::Options {
-        direct: storage.direct,
+        direct_io: storage.direct_io,
         headroom_bytes: types::limits::HEADROOM_BYTES,
         ..disk::Options::default()
     };
-    let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(fix)?;
-    // Its log is not written in whole blocks: zeros that passed the cache would have to be read before each append.
-    let options = disk::Options { direct: false, ..disk::Options::default() };
-    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(fix)?;
-    if adopts()? {
+    let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(to_fatal)?;
+    // Raft appends are not block-aligned. Zeros preallocated with direct I/O would have to be read into the
+    // page cache before each append.
+    let options = disk::Options { direct_io: false, ..disk::Options::default() };
+    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
+    if should_adopt()? {
         adoption::adopt(log_dir, raft_dir)?;
     }
-    let node = identify(log_dir, raft_dir)?;
-    // Again, because now nobody else changes them.
+    let node = load_or_create_node_id(log_dir, raft_dir)?;
+    // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
-    let known = belonging::judge(log_dir, raft_dir, has_log)?;
-    let life = incarnation::reserve(log_dir)?;
-    let belonging = match known {
-        // Data from before there was such a file: a node of its own has formed a cluster of its own.
-        None if has_log => Some(belonging::drawn()?),
+    let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
+    let incarnations = incarnation::reserve(log_dir)?;
+    let cluster_identity = match known {
+        // The data predates the cluster id file, so it belongs to a single-node cluster.
+        None if has_log => Some(cluster_id_file::generate()?),
         known => known,
     };
-    let belonging = belonging.map(|known| Belonging { settled: known.settled || has_log, ..known });
-    if let Some(known) = belonging {
-        belonging::record(log_dir, raft_dir, known)?;
+    let cluster_identity =
+        cluster_identity.map(|known| ClusterIdentity { initialized: known.initialized || has_log, ..known });
+    if let Some(known) = cluster_identity {
+        cluster_id_file::persist(log_dir, raft_dir, known)?;
     }
-    Ok(Opened { disks: Disks { log, raft }, node, life, belonging })
+    Ok(DataDirs { disks: Disks { log, raft }, node, incarnations, cluster_identity })
 }
 
-/// The cluster that was found, or a new one; recorded before anything of it is.
-pub(crate) fn belong(storage: &Storage, found: forming::Found) -> Result<Belonging, Refusal> {
-    let belonging = match found {
-        forming::Found::Nobody => belonging::drawn()?,
-        forming::Found::Own(begun) => begun,
-        forming::Found::Cluster(control_plane) => Belonging::joined(control_plane),
+/// Persists the identity of the discovered cluster, or of a new one. Must run before any cluster data is
+/// written.
+pub(crate) fn persist_cluster_identity(
+    storage: &Storage,
+    found: bootstrap::Discovery,
+) -> Result<ClusterIdentity, FatalError> {
+    let cluster_identity = match found {
+        bootstrap::Discovery::Create => cluster_id_file::generate()?,
+        bootstrap::Discovery::ResumeCreate(identity) => identity,
+        bootstrap::Discovery::Join(control_plane) => ClusterIdentity::joined(control_plane),
     };
-    belonging::record(&storage.log_dir, &storage.raft_dir, belonging)?;
-    Ok(belonging)
+    cluster_id_file::persist(&storage.log_dir, &storage.raft_dir, cluster_identity)?;
+    Ok(cluster_identity)
 }
 
-/// The node serves: its Raft directory is not to be without a log again.
-pub(crate) fn settle(storage: &Storage, belonging: Belonging) -> Result<(), Refusal> {
-    let settled = Belonging { settled: true, ..belonging };
-    belonging::record(&storage.log_dir, &storage.raft_dir, settled)
+/// Records that a Raft log exists. From now on, a missing Raft log prevents startup.
+pub(crate) fn mark_initialized(
+    storage: &Storage,
+    cluster_identity: ClusterIdentity,
+) -> Result<(), FatalError> {
+    let initialized = ClusterIdentity { initialized: true, ..cluster_identity };
+    cluster_id_file::persist(&storage.log_dir, &storage.raft_dir, initialized)
 }
 
-fn has_raft_log(raft_dir: &Path) -> Result<bool, Refusal> {
-    look(raft_dir, is_raft_file).map(|found| found.has_data)
+fn has_raft_log(raft_dir: &Path) -> Result<bool, FatalError> {
+    inspect_dir(raft_dir, is_raft_file).map(|found| found.has_data)
 }
 
 fn is_raft_file(name: &str) -> bool {
     RAFT_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// Whose directories they are. Fresh ones get a new identity.
+/// Returns the id of the node that owns the directories, generating one if they are new.
 ///
-/// The marker of the Raft directory is written first: a log directory with a marker has had a Raft directory,
-/// so one that is missing was lost.
-fn identify(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, Refusal> {
-    // Again, because now nobody else changes them.
-    let node = match judge(log_dir, raft_dir)? {
-        Whose::Node(node) => return Ok(node),
-        Whose::Begun(node) => node,
-        Whose::Nobody => {
+/// The Raft directory's marker is written first. A marker in the log directory therefore proves that a Raft
+/// directory existed.
+fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, FatalError> {
+    // Check again now that the directories are locked.
+    let node = match check_ownership(log_dir, raft_dir)? {
+        Ownership::Node(node) => return Ok(node),
+        Ownership::PartiallyClaimed(node) => node,
+        Ownership::Unclaimed => {
             let mut bytes = [0; 16];
-            getrandom::fill(&mut bytes).map_err(|error| Refusal::Fix(format!("no randomness: {error}")))?;
+            getrandom::fill(&mut bytes)
+                .map_err(|error| FatalError::General(format!("cannot generate random bytes: {error}")))?;
             let node = NodeId(u128::from_be_bytes(bytes));
             write_marker(raft_dir, node)?;
             node
@@ -161,108 +172,114 @@ fn identify(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, Refusal> {
     Ok(node)
 }
 
-/// Whose the directories are.
+/// Which node owns the data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
+enum Ownership {
     Node(NodeId),
-    /// The first start ended before it had written both markers.
-    Begun(NodeId),
-    Nobody,
+    /// The first startup was interrupted before it wrote both markers.
+    PartiallyClaimed(NodeId),
+    Unclaimed,
 }
 
-/// Whether a node may run over these directories. Only looks; either may be missing.
-fn judge(log_dir: &Path, raft_dir: &Path) -> Result<Whose, Refusal> {
-    let log = look(log_dir, |name| layout::parse_dir(name).is_some())?;
-    let raft = look(raft_dir, is_raft_file)?;
-    let (log_shown, raft_shown) = (log_dir.display(), raft_dir.display());
-    let refuse = |why: String| Err(Refusal::Data(why));
+/// Checks that the directories are safe to run on. Read-only; either directory may be missing.
+fn check_ownership(log_dir: &Path, raft_dir: &Path) -> Result<Ownership, FatalError> {
+    let log = inspect_dir(log_dir, |name| layout::parse_dir(name).is_some())?;
+    let raft = inspect_dir(raft_dir, is_raft_file)?;
+    let (log_path, raft_path) = (log_dir.display(), raft_dir.display());
+    let refuse = |reason: String| Err(FatalError::UnsafeData(reason));
     match (log.marker, raft.marker) {
         (Some(log), Some(raft)) if log != raft && log_dir.join(format!("orphaned-{raft}")).exists() => {
             refuse(format!(
-                "{log_shown} was adopted by node {log}; the log directory of {raft_shown} is orphaned-{raft} inside it"
+                "{log_path} was adopted by node {log}; the log directory of {raft_path} is orphaned-{raft} inside it"
             ))
         }
         (Some(log), Some(raft)) if log != raft => refuse(format!(
-            "{log_shown} belongs to node {log} and {raft_shown} to node {raft}; start with two directories of \
-             one node"
+            "{log_path} belongs to node {log} but {raft_path} belongs to node {raft}; use directories \
+             from the same node"
         )),
-        // Metadata that began anew would list none of them.
+        // Starting with empty metadata would orphan every segment.
         _ if log.has_data && !raft.has_data => refuse(format!(
-            "{log_shown} holds records that {raft_shown} knows nothing of; bring the right Raft directory back{}",
-            as_another(log_dir)
+            "{log_path} holds records that are unknown to {raft_path}; restore the matching Raft \
+             directory{}",
+            rejoin_hint(log_dir)
         )),
-        (Some(node), Some(_)) => Ok(Whose::Node(node)),
+        (Some(node), Some(_)) => Ok(Ownership::Node(node)),
         (Some(node), None) if !raft.has_data => refuse(format!(
-            "{log_shown} belongs to node {node}, but {raft_shown} knows nothing of it; bring the right Raft \
-             directory back, or start with two new directories{}",
-            as_another(log_dir)
+            "{log_path} belongs to node {node}, which is unknown to {raft_path}; restore the matching \
+             Raft directory, or start with two empty directories{}",
+            rejoin_hint(log_dir)
         )),
-        (None, Some(node)) if !log.has_data && !raft.has_data => Ok(Whose::Begun(node)),
+        (None, Some(node)) if !log.has_data && !raft.has_data => Ok(Ownership::PartiallyClaimed(node)),
         (None, Some(node)) => refuse(format!(
-            "{log_shown} has no marker, but {raft_shown} belongs to node {node}, whose records are elsewhere or \
-             lost; bring the log directory back, or start with two new directories"
+            "{log_path} has no marker, but {raft_path} belongs to node {node}, whose records are \
+             missing; restore the log directory, or start with two empty directories"
         )),
         (Some(_) | None, None) if raft.has_data => refuse(format!(
-            "{raft_shown} holds a Raft log, but no {MARKER} that says whose; restore it from a backup"
+            "{raft_path} holds a Raft log but no {MARKER} to identify its owner; restore it from a backup"
         )),
-        (Some(_) | None, None) => Ok(Whose::Nobody),
+        (Some(_) | None, None) => Ok(Ownership::Unclaimed),
     }
 }
 
-/// The way out of a node whose cluster has other nodes; nothing when it never belonged to one.
-pub(crate) fn as_another(log_dir: &Path) -> String {
+/// An error suffix that explains how to rejoin as a new node. Empty if the node never belonged to a cluster.
+pub(crate) fn rejoin_hint(log_dir: &Path) -> String {
     let marker = read_marker(log_dir).ok().flatten();
-    let Some(node) = marker.filter(|_| log_dir.join(belonging::FILE).exists()) else { return String::new() };
+    let Some(node) = marker.filter(|_| log_dir.join(cluster_id_file::FILE).exists()) else {
+        return String::new();
+    };
     format!(
-        "; or, when other nodes of its cluster hold its segments too, start with two new directories, it joins as a \
-         new node, and take this one off the list with `malachi cluster remove {node} --force`"
+        "; or, if its segments are replicated on other nodes, start with two empty directories to join \
+         as a new node, then run `malachi cluster remove {node} --force`"
     )
 }
 
-/// What a data directory holds.
 #[derive(Clone, Copy, Debug, Default)]
-struct Found {
+struct DirContents {
     marker: Option<NodeId>,
-    /// Any name that stands for records, or for metadata.
+    /// Whether the directory contains a segment replica or a Raft log file.
     has_data: bool,
 }
 
-/// A directory that is missing holds nothing.
-fn look(dir: &Path, is_data: impl Fn(&str) -> bool) -> Result<Found, Refusal> {
-    let fix = |error| Refusal::Fix(format!("cannot look at the data directory {}: {error}", dir.display()));
+/// Reads a directory's marker and checks for data. A missing directory counts as empty.
+fn inspect_dir(dir: &Path, is_data: impl Fn(&str) -> bool) -> Result<DirContents, FatalError> {
+    let to_fatal =
+        |error| FatalError::General(format!("cannot read the data directory {}: {error}", dir.display()));
     let mut entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::default()),
-        Err(error) => return Err(fix(error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DirContents::default()),
+        Err(error) => return Err(to_fatal(error)),
     };
     let has_data = entries
         .try_fold(false, |found, entry| Ok(found || entry?.file_name().to_str().is_some_and(&is_data)));
-    Ok(Found { marker: read_marker(dir)?, has_data: has_data.map_err(fix)? })
+    Ok(DirContents { marker: read_marker(dir)?, has_data: has_data.map_err(to_fatal)? })
 }
 
-fn read_marker(dir: &Path) -> Result<Option<NodeId>, Refusal> {
+fn read_marker(dir: &Path) -> Result<Option<NodeId>, FatalError> {
     let path = dir.join(MARKER);
     let text = match std::fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Refusal::Data(format!("cannot read {}: {error}", path.display()))),
+        Err(error) => return Err(FatalError::UnsafeData(format!("cannot read {}: {error}", path.display()))),
         Ok(metadata) if metadata.len() > MARKER_BYTES_MAX => return Err(unparsable(&path)),
         Ok(_) => match std::fs::read_to_string(&path) {
             Ok(text) => text,
-            Err(error) => return Err(Refusal::Data(format!("cannot read {}: {error}", path.display()))),
+            Err(error) => {
+                return Err(FatalError::UnsafeData(format!("cannot read {}: {error}", path.display())));
+            }
         },
     };
     parse_marker(&text, &path).map(Some)
 }
 
-fn parse_marker(text: &str, path: &Path) -> Result<NodeId, Refusal> {
+fn parse_marker(text: &str, path: &Path) -> Result<NodeId, FatalError> {
     let mut lines = text.lines();
     let format =
         lines.next().and_then(|line| line.strip_prefix("malachi ")).and_then(|n| n.parse::<u32>().ok());
     match format {
         Some(FORMAT) => {}
-        Some(later) if later > FORMAT => {
-            return Err(Refusal::Data(format!(
-                "{} says format {later}, this build knows {FORMAT}; start the release that wrote it or a later one",
+        Some(newer) if newer > FORMAT => {
+            return Err(FatalError::UnsafeData(format!(
+                "{} has format {newer}, but this build supports {FORMAT}; run the release that wrote it \
+                 or a newer one",
                 path.display()
             )));
         }
@@ -273,14 +290,19 @@ fn parse_marker(text: &str, path: &Path) -> Result<NodeId, Refusal> {
     node.filter(|_| lines.next().is_none()).map(NodeId).ok_or_else(|| unparsable(path))
 }
 
-fn unparsable(path: &Path) -> Refusal {
-    Refusal::Data(format!("{} is not a marker of this product; restore it from a backup", path.display()))
+fn unparsable(path: &Path) -> FatalError {
+    FatalError::UnsafeData(format!("{} is not a valid marker file; restore it from a backup", path.display()))
 }
 
-fn write_marker(dir: &Path, node: NodeId) -> Result<(), Refusal> {
-    small::replace(dir, MARKER, format!("malachi {FORMAT}\nnode {node}\n").as_bytes()).map_err(|error| {
-        Refusal::Data(format!("cannot write {}: {error}; make room for it", dir.join(MARKER).display()))
-    })
+fn write_marker(dir: &Path, node: NodeId) -> Result<(), FatalError> {
+    atomic_file::replace(dir, MARKER, format!("malachi {FORMAT}\nnode {node}\n").as_bytes()).map_err(
+        |error| {
+            FatalError::UnsafeData(format!(
+                "cannot write {}: {error}; check free space and permissions",
+                dir.join(MARKER).display()
+            ))
+        },
+    )
 }
 
 #[cfg(test)]
@@ -295,40 +317,44 @@ mod tests {
     #[test]
     fn fresh_directories_get_one_identity_and_keep_it() {
         let (log, raft) = dirs();
-        let node = identify(log.path(), raft.path()).unwrap();
-        assert_eq!(identify(log.path(), raft.path()), Ok(node));
+        let node = load_or_create_node_id(log.path(), raft.path()).unwrap();
+        assert_eq!(load_or_create_node_id(log.path(), raft.path()), Ok(node));
         std::fs::remove_file(log.path().join(MARKER)).unwrap();
         std::fs::write(log.path().join("malachi.format.new"), "mal").unwrap();
-        assert_eq!(identify(log.path(), raft.path()), Ok(node), "a start that ended half-way goes on");
-        assert_eq!(judge(log.path(), raft.path()), Ok(Whose::Node(node)));
+        assert_eq!(
+            load_or_create_node_id(log.path(), raft.path()),
+            Ok(node),
+            "an interrupted startup resumes"
+        );
+        assert_eq!(check_ownership(log.path(), raft.path()), Ok(Ownership::Node(node)));
     }
 
-    /// Every combination of markers and data; none of those that are refused may be served.
+    /// Covers every combination of markers and data.
     #[test]
-    fn what_would_begin_anew_beside_data_is_refused() {
-        let copy = "0123456789abcdef0123456789abcdef-r0-s0";
+    fn inconsistent_markers_and_data_are_refused() {
+        let replica = "0123456789abcdef0123456789abcdef-r0-s0";
         let wal = "00000000000000000001-0000abcd.wal";
         let (marker, none, node) = ("malachi 1\nnode 00000000000000000000000000000007\n", "", NodeId(7));
-        // Log directory: marker, a copy; Raft directory: marker, a log.
+        // Columns: log marker, has a replica, Raft marker, has a Raft log, expected result.
         let cases = [
-            (none, false, none, false, Ok(Whose::Nobody)),
-            (none, false, marker, false, Ok(Whose::Begun(node))),
-            (marker, false, marker, false, Ok(Whose::Node(node))),
-            (marker, false, marker, true, Ok(Whose::Node(node))),
-            (marker, true, marker, true, Ok(Whose::Node(node))),
-            (marker, true, marker, false, Err("knows nothing of")),
-            (marker, true, none, false, Err("knows nothing of")),
-            (marker, false, none, false, Err("knows nothing of")),
-            (none, true, none, false, Err("knows nothing of")),
-            (none, true, marker, false, Err("knows nothing of")),
+            (none, false, none, false, Ok(Ownership::Unclaimed)),
+            (none, false, marker, false, Ok(Ownership::PartiallyClaimed(node))),
+            (marker, false, marker, false, Ok(Ownership::Node(node))),
+            (marker, false, marker, true, Ok(Ownership::Node(node))),
+            (marker, true, marker, true, Ok(Ownership::Node(node))),
+            (marker, true, marker, false, Err("unknown to")),
+            (marker, true, none, false, Err("unknown to")),
+            (marker, false, none, false, Err("unknown to")),
+            (none, true, none, false, Err("unknown to")),
+            (none, true, marker, false, Err("unknown to")),
             (none, false, marker, true, Err("no marker")),
             (none, true, marker, true, Err("no marker")),
-            (marker, true, none, true, Err("that says whose")),
-            (marker, false, none, true, Err("that says whose")),
-            (none, true, none, true, Err("that says whose")),
-            (none, false, none, true, Err("that says whose")),
+            (marker, true, none, true, Err("identify its owner")),
+            (marker, false, none, true, Err("identify its owner")),
+            (none, true, none, true, Err("identify its owner")),
+            (none, false, none, true, Err("identify its owner")),
         ];
-        for (log_marker, has_copy, raft_marker, has_wal, expected) in cases {
+        for (log_marker, has_replica, raft_marker, has_wal, expected) in cases {
             let (log, raft) = dirs();
             for (dir, text) in [(&log, log_marker), (&raft, raft_marker)] {
                 std::fs::create_dir(dir.path().join("lost+found")).unwrap();
@@ -336,75 +362,77 @@ mod tests {
                     std::fs::write(dir.path().join(MARKER), text).unwrap();
                 }
             }
-            if has_copy {
-                std::fs::create_dir(log.path().join(copy)).unwrap();
+            if has_replica {
+                std::fs::create_dir(log.path().join(replica)).unwrap();
             }
             if has_wal {
                 std::fs::write(raft.path().join(wal), "").unwrap();
             }
-            let case = (log_marker, has_copy, raft_marker, has_wal);
-            match (judge(log.path(), raft.path()), expected) {
-                (Err(refusal), Err(part)) => {
-                    assert!(
-                        refusal.code() == 78 && refusal.to_string().contains(part),
-                        "{case:?}: {refusal}"
+            let case = (log_marker, has_replica, raft_marker, has_wal);
+            match (check_ownership(log.path(), raft.path()), expected) {
+                (Err(error), Err(part)) => {
+                    assert!(error.exit_code() == 78 && error.to_string().contains(part), "{case:?}: {error}");
+                    assert_eq!(
+                        load_or_create_node_id(log.path(), raft.path()),
+                        Err(error),
+                        "{case:?}: nothing changed"
                     );
-                    assert_eq!(identify(log.path(), raft.path()), Err(refusal), "{case:?}: nothing changed");
                 }
-                (judged, expected) => assert_eq!(judged.ok(), expected.ok(), "{case:?}"),
+                (actual, expected) => assert_eq!(actual.ok(), expected.ok(), "{case:?}"),
             }
         }
     }
 
     #[test]
-    fn a_member_of_a_cluster_is_told_that_it_can_come_back_as_another_node() {
+    fn cluster_member_gets_the_rejoin_hint() {
         let (log, raft) = dirs();
-        let node = identify(log.path(), raft.path()).unwrap();
-        let line = |raft: &Path| judge(log.path(), raft).unwrap_err().to_string();
+        let node = load_or_create_node_id(log.path(), raft.path()).unwrap();
+        let line = |raft: &Path| check_ownership(log.path(), raft).unwrap_err().to_string();
         let empty = tempfile::tempdir().unwrap();
-        assert!(!line(empty.path()).contains("cluster remove"), "it never belonged to one");
-        let belonging = Belonging { settled: true, ..Belonging::joined(types::ControlPlaneId(1)) };
-        belonging::record(log.path(), raft.path(), belonging).unwrap();
-        let way_out = format!("malachi cluster remove {node} --force");
-        assert!(line(empty.path()).contains(&way_out), "{}", line(empty.path()));
+        assert!(!line(empty.path()).contains("cluster remove"), "the node never joined a cluster");
+        let cluster_identity =
+            ClusterIdentity { initialized: true, ..ClusterIdentity::joined(types::ControlPlaneId(1)) };
+        cluster_id_file::persist(log.path(), raft.path(), cluster_identity).unwrap();
+        let remedy = format!("malachi cluster remove {node} --force");
+        assert!(line(empty.path()).contains(&remedy), "{}", line(empty.path()));
         std::fs::create_dir(log.path().join("0123456789abcdef0123456789abcdef-r0-s0")).unwrap();
-        assert!(line(empty.path()).contains(&way_out), "with segments, too");
+        assert!(line(empty.path()).contains(&remedy), "with segments, too");
         assert_eq!(line(empty.path()).lines().count(), 1);
     }
 
     #[test]
-    fn directories_that_do_not_belong_together_are_refused() {
+    fn directories_of_different_nodes_are_refused() {
         let ((log, raft), (other_log, other_raft)) = (dirs(), dirs());
-        identify(log.path(), raft.path()).unwrap();
-        identify(other_log.path(), other_raft.path()).unwrap();
-        assert_eq!(identify(log.path(), other_raft.path()).unwrap_err().code(), 78);
+        load_or_create_node_id(log.path(), raft.path()).unwrap();
+        load_or_create_node_id(other_log.path(), other_raft.path()).unwrap();
+        assert_eq!(load_or_create_node_id(log.path(), other_raft.path()).unwrap_err().exit_code(), 78);
         std::fs::write(raft.path().join("00000000000000000001-0000abcd.wal"), "").unwrap();
         let empty = tempfile::tempdir().unwrap();
-        let refusal = identify(empty.path(), raft.path()).unwrap_err();
-        assert_eq!(refusal.code(), 78);
-        assert!(refusal.to_string().starts_with("REFUSING TO START (exit 78): "));
+        let error = load_or_create_node_id(empty.path(), raft.path()).unwrap_err();
+        assert_eq!(error.exit_code(), 78);
+        assert!(error.to_string().starts_with("REFUSING TO START (exit 78): "));
         assert!(!empty.path().join(MARKER).exists(), "a refusal writes nothing");
     }
 
     #[test]
-    fn a_marker_that_can_neither_be_read_nor_written_is_refused_with_78() {
+    fn unreadable_or_unwritable_marker_exits_78() {
         let (log, raft) = dirs();
         std::fs::create_dir(raft.path().join("malachi.format.new")).unwrap();
-        let refusal = identify(log.path(), raft.path()).unwrap_err();
-        assert!(refusal.code() == 78 && refusal.to_string().contains("cannot write"), "{refusal}");
+        let error = load_or_create_node_id(log.path(), raft.path()).unwrap_err();
+        assert!(error.exit_code() == 78 && error.to_string().contains("cannot write"), "{error}");
         assert!(!raft.path().join(MARKER).exists() && !log.path().join(MARKER).exists());
         std::fs::create_dir(log.path().join(MARKER)).unwrap();
-        let refusal = judge(log.path(), raft.path()).unwrap_err();
-        assert!(refusal.code() == 78 && refusal.to_string().contains("cannot read"), "{refusal}");
+        let error = check_ownership(log.path(), raft.path()).unwrap_err();
+        assert!(error.exit_code() == 78 && error.to_string().contains("cannot read"), "{error}");
     }
 
     #[test]
-    fn a_later_format_and_garbage_are_never_guessed_at() {
+    fn newer_or_malformed_marker_is_refused() {
         let path = Path::new("dir/malachi.format");
         let node = "0123456789abcdef0123456789abcdef";
         assert!(parse_marker(&format!("malachi 1\nnode {node}\n"), path).is_ok());
-        let later = parse_marker(&format!("malachi 2\nwhatever {node}\n"), path).unwrap_err();
-        assert!(later.code() == 78 && later.to_string().contains("format 2"));
+        let newer = parse_marker(&format!("malachi 2\nwhatever {node}\n"), path).unwrap_err();
+        assert!(newer.exit_code() == 78 && newer.to_string().contains("format 2"));
         for garbage in [
             "",
             "malachi",
@@ -414,7 +442,7 @@ mod tests {
             "\u{0}\u{0}",
             &format!("malachi 1\nnode {node}\nmore\n"),
         ] {
-            assert_eq!(parse_marker(garbage, path).unwrap_err().code(), 78, "{garbage:?}");
+            assert_eq!(parse_marker(garbage, path).unwrap_err().exit_code(), 78, "{garbage:?}");
         }
     }
 }

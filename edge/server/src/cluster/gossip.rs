@@ -1,7 +1,7 @@
-//! Who is alive: the membership machine on the UDP socket of the peer port.
+//! Drives the membership (failure detection) state machine over the peer port's UDP socket.
 //!
-//! Owns the socket, the machine's clock and the file of its ceiling. Begins once another node has been connected for a
-//! moment, so that a process that is about to be refused spreads no word of itself.
+//! The task owns the socket, the timer and the incarnation file. It starts only after a peer has stayed
+//! connected for `START_DELAY`, so a process that the cluster is about to reject never announces itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,20 +16,20 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use types::{Incarnation, NodeId, limits};
 
-use super::{End, Identity};
-use crate::boot::{Refusal, incarnation};
+use super::{FatalSender, Identity};
+use crate::boot::{FatalError, incarnation};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::driver::FromPeers;
+use crate::driver::PeerInput;
+use crate::peer::Peers;
 
-/// How long another node has to be connected before anything is said.
-const AFTER_FIRST: Duration = Duration::from_secs(1);
-/// For a name to be looked up.
-const LOOK_UP: Duration = Duration::from_secs(2);
-/// Names that are looked up at a time; a packet for one more is dropped, as packets may be.
-const LOOK_UPS_MAX: usize = 64;
+/// How long a peer must stay connected before gossip starts.
+const START_DELAY: Duration = Duration::from_secs(1);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum concurrent DNS lookups. A packet that needs another is dropped, which the protocol tolerates.
+const DNS_LOOKUPS_MAX: usize = 64;
 
-/// The socket of that port on every address, IPv6 included when the host has it. Needs a runtime.
+/// Binds `port` on all interfaces, dual-stack if the host has IPv6. Must be called inside a runtime.
 pub(super) fn bind(port: u16) -> std::io::Result<UdpSocket> {
     let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
     let any4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -41,131 +41,153 @@ pub(super) fn bind(port: u16) -> std::io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-/// What the machine is made with.
-pub(super) fn settings(config: &Config, own: &Identity) -> membership::Config {
-    let control_plane = own.control_plane.0;
-    let address =
-        Address::new(config.cluster.peer.as_bytes()).expect("its form was checked with the settings");
+/// Builds the configuration of the membership state machine.
+pub(super) fn settings(config: &Config, identity: &Identity) -> membership::Config {
+    let control_plane = identity.control_plane.0;
+    let address = Address::new(config.cluster.peer.as_bytes())
+        .expect("the address was validated with the configuration");
     let key = match &config.peer.secret {
-        Some(secret) => Key::of_secret(secret.expose(), control_plane),
+        Some(secret) => Key::from_secret(secret.expose(), control_plane),
         None => Key::without_secret(control_plane),
     };
-    let lives = (own.life.first, own.life.ceiling);
-    membership::Config::new(own.node, Arc::clone(&config.cluster.name), address, lives, control_plane, key)
+    let incarnations = (identity.incarnations.first, identity.incarnations.ceiling);
+    membership::Config::new(
+        identity.node,
+        Arc::clone(&config.cluster.name),
+        address,
+        incarnations,
+        control_plane,
+        key,
+    )
 }
 
-/// The task.
+/// The inputs of the gossip task.
 pub(super) struct Gossip {
     pub(super) socket: UdpSocket,
+    pub(super) peers: Peers,
     pub(super) config: membership::Config,
     pub(super) log_dir: PathBuf,
     pub(super) clock: Clock,
     pub(super) seeds: Vec<String>,
-    pub(super) listed: watch::Receiver<Vec<(NodeId, String)>>,
-    /// Since when another node is connected.
-    pub(super) met: watch::Receiver<Option<Instant>>,
-    pub(super) core: mpsc::Sender<FromPeers>,
-    pub(super) end: End,
+    pub(super) registered_nodes: watch::Receiver<Vec<(NodeId, String)>>,
+    /// The time since which at least one peer has been connected.
+    pub(super) connected_since: watch::Receiver<Option<Instant>>,
+    pub(super) core: mpsc::Sender<PeerInput>,
+    pub(super) fatal_tx: FatalSender,
     pub(super) stop: watch::Receiver<bool>,
 }
 
 impl Gossip {
-    /// Runs until it is told to stop, or the core is gone, or this node must not go on.
+    /// Runs until shutdown, until the core stops, or until a fatal error.
     pub(super) async fn run(mut self) {
         let mut stop = self.stop.clone();
         tokio::select! {
-            () = first_met(&mut self.met) => {}
+            () = wait_for_stable_peer(&mut self.connected_since) => {}
             () = stopped(&mut stop) => return,
         }
         let mut seed = [0; 8];
-        // Without randomness the order of probes is that of every node; that is no reason not to probe.
+        // On failure the seed stays zero. That only makes the probe order predictable, so continue.
         let _ = getrandom::fill(&mut seed);
         let machine = Membership::new(self.config.clone(), u64::from_be_bytes(seed));
         let socket = Arc::new(self.socket);
-        let running = Running {
+        let gossip_loop = GossipLoop {
             machine,
-            sender: Sender { socket: Arc::clone(&socket), look_ups: Arc::new(Semaphore::new(LOOK_UPS_MAX)) },
+            sender: Sender {
+                socket: Arc::clone(&socket),
+                dns_permits: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
+            },
             log_dir: self.log_dir,
             clock: self.clock,
             seeds: self.seeds,
             known: BTreeSet::new(),
-            seen: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            peers: self.peers,
             core: self.core,
-            end: self.end,
+            fatal_tx: self.fatal_tx,
             wake_at: None,
-            goes_on: true,
+            is_running: true,
         };
-        running.run(&socket, self.listed, stop).await;
+        gossip_loop.run(&socket, self.registered_nodes, stop).await;
     }
 }
 
-/// Ends when the node shuts down.
+fn status_label(status: Status) -> &'static str {
+    match status {
+        Status::Alive => "alive",
+        Status::Suspect => "suspect",
+        Status::Down => "down",
+    }
+}
+
+/// Waits for shutdown.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that whoever could say so is gone: the same.
+    // A dropped sender also means shutdown.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
-async fn first_met(met: &mut watch::Receiver<Option<Instant>>) {
+async fn wait_for_stable_peer(connected_since: &mut watch::Receiver<Option<Instant>>) {
     loop {
-        let since = *met.borrow_and_update();
-        let long_enough = async {
+        let since = *connected_since.borrow_and_update();
+        let delay = async {
             match since {
-                Some(since) => sleep_until(since + AFTER_FIRST).await,
+                Some(since) => sleep_until(since + START_DELAY).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = long_enough => return,
-            changed = met.changed() => if changed.is_err() { std::future::pending::<()>().await },
+            () = delay => return,
+            changed = connected_since.changed() => if changed.is_err() { std::future::pending::<()>().await },
         }
     }
 }
 
-struct Running {
+struct GossipLoop {
     machine: Membership,
     sender: Sender,
     log_dir: PathBuf,
     clock: Clock,
     seeds: Vec<String>,
-    /// Nodes the cluster listed last.
+    /// The nodes most recently registered in the cluster metadata.
     known: BTreeSet<NodeId>,
-    /// What the core was told last.
-    seen: BTreeMap<NodeId, (Incarnation, Status)>,
-    core: mpsc::Sender<FromPeers>,
-    end: End,
+    /// The last status reported to the core for each node.
+    reported: BTreeMap<NodeId, (Incarnation, Status)>,
+    /// Resolves node names: gossip can report a member before it has learned its name.
+    peers: Peers,
+    core: mpsc::Sender<PeerInput>,
+    fatal_tx: FatalSender,
     wake_at: Option<Instant>,
-    goes_on: bool,
+    is_running: bool,
 }
 
-impl Running {
+impl GossipLoop {
     async fn run(
         mut self,
         socket: &UdpSocket,
-        mut listed: watch::Receiver<Vec<(NodeId, String)>>,
+        mut registered_nodes: watch::Receiver<Vec<(NodeId, String)>>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let nodes = listed.borrow_and_update().clone();
-        self.listed(nodes).await;
+        let nodes = registered_nodes.borrow_and_update().clone();
+        self.on_nodes_changed(nodes).await;
         self.step(Event::Start).await;
         let mut buffer = vec![0; limits::MEMBER_PACKET_BYTES_MAX + 1];
-        while self.goes_on {
+        while self.is_running {
             let wake = self.wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(60));
             tokio::select! {
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok((count, _)) => self.step(Event::Packet(Bytes::copy_from_slice(&buffer[..count]))).await,
-                    // A port that is not there answers; that it is gone is found out otherwise.
-                    Err(error) => tracing::debug!(%error, "membership packet not received"),
+                    // Typically ICMP port unreachable. Probe timeouts detect the dead peer.
+                    Err(error) => tracing::debug!(%error, "failed to receive membership packet"),
                 },
                 () = sleep_until(wake) => {
                     self.wake_at = None;
                     self.step(Event::Timer).await;
                 }
-                changed = listed.changed() => {
+                changed = registered_nodes.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    let nodes = listed.borrow_and_update().clone();
-                    self.listed(nodes).await;
+                    let nodes = registered_nodes.borrow_and_update().clone();
+                    self.on_nodes_changed(nodes).await;
                 }
                 () = stopped(&mut stop) => {
                     self.step(Event::Leave).await;
@@ -175,16 +197,16 @@ impl Running {
         }
     }
 
-    /// Others are looked for where the cluster says they are, and where the list says.
-    async fn listed(&mut self, nodes: Vec<(NodeId, String)>) {
+    /// Sets the gossip seeds to the registered and configured addresses, and forgets removed nodes.
+    async fn on_nodes_changed(&mut self, nodes: Vec<(NodeId, String)>) {
         let known: BTreeSet<NodeId> = nodes.iter().map(|(node, _)| *node).collect();
-        let gone: Vec<NodeId> = self.known.difference(&known).copied().collect();
+        let removed: Vec<NodeId> = self.known.difference(&known).copied().collect();
         self.known = known;
-        let places = nodes.into_iter().map(|(_, address)| address).chain(self.seeds.iter().cloned());
-        let places: BTreeSet<String> = places.collect();
-        let seeds = places.iter().filter_map(|place| Address::new(place.as_bytes()).ok()).collect();
-        self.step(Event::Seeds(seeds)).await;
-        for node in gone {
+        let addresses = nodes.into_iter().map(|(_, address)| address).chain(self.seeds.iter().cloned());
+        let addresses: BTreeSet<String> = addresses.collect();
+        let seeds = addresses.iter().filter_map(|address| Address::new(address.as_bytes()).ok()).collect();
+        self.step(Event::SetSeeds(seeds)).await;
+        for node in removed {
             self.step(Event::Forget(node)).await;
         }
     }
@@ -202,35 +224,44 @@ impl Running {
         }
     }
 
-    /// Gives what comes of it, if that is known at once.
+    /// Performs an action and returns its completion event, if it has one.
     async fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
             Action::Send { to, bytes } => self.sender.send(&to, bytes).await,
-            Action::WakeAt(at) => self.wake_at = Some(self.clock.at(at)),
+            Action::WakeAt(at) => self.wake_at = Some(self.clock.to_tokio(at)),
             Action::Changed(view) => {
                 let (node, incarnation, status) = (view.node, view.incarnation, view.status);
-                if self.seen.insert(node, (incarnation, status)) == Some((incarnation, status)) {
+                if self.reported.insert(node, (incarnation, status)) == Some((incarnation, status)) {
                     return None;
                 }
-                tracing::info!(%node, name = &*view.name, incarnation = incarnation.0, ?status, "member seen");
-                self.goes_on &= self.core.send(FromPeers::Seen { node, incarnation, status }).await.is_ok();
+                let node_name = self.peers.resolve_name(node, Some(&view.name));
+                tracing::info!(
+                    %node, node_name, incarnation = incarnation.0, status = status_label(status),
+                    "member status changed"
+                );
+                self.is_running &=
+                    self.core.send(PeerInput::StatusChanged { node, incarnation, status }).await.is_ok();
             }
             Action::Forgotten(node) => {
-                self.seen.remove(&node);
-                tracing::info!(%node, "member forgotten");
+                self.reported.remove(&node);
+                let node_name = self.peers.resolve_name(node, None);
+                tracing::info!(%node, node_name, "member removed from gossip");
             }
             Action::Reserve(ceiling) => return self.reserve(ceiling).await,
             Action::Renewed(incarnation) => {
                 tracing::info!(
                     incarnation = incarnation.0,
-                    "taken for dead, going on as a later incarnation"
+                    "peers declared this node dead; rejoining with a higher incarnation"
                 );
             }
             Action::Duplicate { node, kept, refused } => {
-                tracing::warn!(%node, %kept, %refused, "two processes claim to be one node");
+                tracing::warn!(
+                    %node, node_name = self.peers.resolve_name(node, None), %kept, %refused,
+                    "two processes claim the same node id"
+                );
             }
-            Action::Superseded { by, incarnation } => self.end_with(format!(
-                "another process of this node is at {by}, incarnation {}; end one of the two",
+            Action::Superseded { by, incarnation } => self.fail(format!(
+                "another process with this node id is running at {by} (incarnation {}); stop one of them",
                 incarnation.0
             )),
         }
@@ -239,27 +270,27 @@ impl Running {
 
     async fn reserve(&mut self, ceiling: Incarnation) -> Option<Event> {
         let dir = self.log_dir.clone();
-        let raised = tokio::task::spawn_blocking(move || incarnation::raise(&dir, ceiling)).await;
-        match raised {
-            Ok(Ok(())) => Some(Event::Reserved(ceiling)),
-            failed => {
+        let result = tokio::task::spawn_blocking(move || incarnation::persist_ceiling(&dir, ceiling)).await;
+        match result.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => Some(Event::Reserved(ceiling)),
+            Err(error) => {
                 let path = incarnation::path(&self.log_dir);
-                self.end_with(format!("{} cannot be written: {failed:?}", path.display()));
+                self.fail(format!("{} cannot be written: {error}", path.display()));
                 None
             }
         }
     }
 
-    fn end_with(&mut self, why: String) {
-        self.goes_on = false;
-        self.end.now(Refusal::Fix(why));
+    fn fail(&mut self, reason: String) {
+        self.is_running = false;
+        self.fatal_tx.send(FatalError::General(reason));
     }
 }
 
-/// Sends packets to addresses as they are told, names included.
+/// Sends packets to IP addresses or host names.
 struct Sender {
     socket: Arc<UdpSocket>,
-    look_ups: Arc<Semaphore>,
+    dns_permits: Arc<Semaphore>,
 }
 
 impl Sender {
@@ -267,11 +298,11 @@ impl Sender {
         if let Ok(address) = to.as_str().parse::<SocketAddr>() {
             return send(&self.socket, address, &bytes).await;
         }
-        // A name is looked up aside: whoever resolves it may take its time.
-        let Ok(permit) = Arc::clone(&self.look_ups).try_acquire_owned() else { return };
+        // Resolve in a separate task so that slow DNS cannot stall gossip.
+        let Ok(permit) = Arc::clone(&self.dns_permits).try_acquire_owned() else { return };
         let (socket, name) = (Arc::clone(&self.socket), to.as_str().to_owned());
         tokio::spawn(async move {
-            if let Ok(Ok(mut addresses)) = timeout(LOOK_UP, lookup_host(name)).await
+            if let Ok(Ok(mut addresses)) = timeout(DNS_TIMEOUT, lookup_host(name)).await
                 && let Some(address) = addresses.next()
             {
                 send(&socket, address, &bytes).await;
@@ -282,12 +313,12 @@ impl Sender {
 }
 
 async fn send(socket: &UdpSocket, to: SocketAddr, bytes: &[u8]) {
-    let is_six = socket.local_addr().is_ok_and(|own| own.is_ipv6());
+    let is_ipv6 = socket.local_addr().is_ok_and(|local| local.is_ipv6());
     let to = match to {
-        SocketAddr::V4(four) if is_six => SocketAddr::from((four.ip().to_ipv6_mapped(), four.port())),
+        SocketAddr::V4(v4) if is_ipv6 => SocketAddr::from((v4.ip().to_ipv6_mapped(), v4.port())),
         to @ (SocketAddr::V4(_) | SocketAddr::V6(_)) => to,
     };
     if let Err(error) = socket.send_to(bytes, to).await {
-        tracing::debug!(%error, %to, "membership packet not sent");
+        tracing::debug!(%error, %to, "failed to send membership packet");
     }
 }

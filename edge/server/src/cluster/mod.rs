@@ -1,49 +1,49 @@
-//! This node among the others: from the peer port to the core and back.
+//! Connects the core to the other nodes of the cluster.
 //!
-//! Owns the order in which a node gets to know its cluster, the tasks that carry what happens between nodes, and how
-//! they end. The connections themselves are `peer`'s, who is alive is told by the `membership` crate, and what any of
-//! it means the core decides.
+//! This module runs cluster discovery, then starts and stops the tasks that deliver peer events. The `peer`
+//! module owns the connections, the `membership` crate detects failures, and the core decides how to react.
 //!
 //! ```text
-//! peer connections ─▶ carry ─▶ (bounded queue) ─▶ driver: Others ─▶ core      gossip: UDP ⇄ membership ─▶ the same
-//!        ▲────────────────────────────────────────── Others ◀─ actions            queue
+//! peer connections ─▶ forward ─┐
+//! UDP ⇄ gossip (membership) ───┴─▶ bounded queue ─▶ PeerRouter ─▶ core
+//! peer connections ◀─────────────────────────────── PeerRouter ◀─ actions
 //! ```
 //!
 //! Invariants:
-//! - nothing of a cluster is written before the data directories say that they are of it;
-//! - the core hears of a node only while that node says it is of the same cluster, or of none yet;
-//! - whatever ends this node by itself is told once, as a refusal.
+//! - No cluster data is written before the data directories record the cluster id.
+//! - The core receives events only from nodes that claim the same cluster id, or none yet.
+//! - At most one fatal error is reported.
 
-mod carry;
+mod discovery;
+mod forward;
 mod gossip;
-mod meet;
-mod others;
+mod router;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::forming::{self, Forming, Found, Start};
-use peer::{Claim, Trust};
+use broker::control::bootstrap::{self, Bootstrap, Discovery, StartupPlan};
+use peer::{PeerIdentity, Trust};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use types::{ControlPlaneId, NodeId};
 
-use crate::boot::{Belonging, Opened, Refusal};
+use crate::boot::{ClusterIdentity, DataDirs, FatalError};
 use crate::clock::Clock;
 use crate::config::{Config, Storage};
-use crate::driver::FromPeers;
-use crate::peer::{PeerEvent, Peers, Running, Settings, Target};
+use crate::driver::PeerInput;
+use crate::peer::{PeerEvent, PeerTasks, Peers, Settings, Target};
 use crate::tcp;
 use gossip::Gossip;
-pub(crate) use others::Others;
+pub(crate) use router::PeerRouter;
 
-/// Events between the connections and whoever carries them on.
+/// Capacity of the event queue between the connections and the forwarding task.
 const EVENTS_MAX: usize = 64;
-/// Commands that wait for one connection.
+/// Capacity of each connection's command queue.
 const COMMANDS_MAX: usize = 16 * 1024;
 
-/// The peer port's sockets; bound early, so that a port in use is found before anything else is touched.
+/// The peer port's sockets. They are bound early to detect a port conflict before anything is modified.
 #[derive(Debug)]
 pub(crate) struct Sockets {
     peers: TcpSocket,
@@ -51,14 +51,14 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// `None` for a node that meets nobody.
-    pub(crate) fn bind(config: &Config) -> Result<Option<Self>, Refusal> {
+    /// Returns `None` if peer networking is disabled.
+    pub(crate) fn bind(config: &Config) -> Result<Option<Self>, FatalError> {
         let port = config.peer.port;
-        if !config.cluster.meets {
+        if !config.cluster.peering_enabled {
             return Ok(None);
         }
         let failed = |error: std::io::Error| {
-            Refusal::Fix(format!("MALACHI_PEER_PORT: cannot use port {port}: {error}"))
+            FatalError::General(format!("MALACHI_PEER_PORT: cannot use port {port}: {error}"))
         };
         let peers = tcp::bind(port).map_err(failed)?;
         let gossip = gossip::bind(port).map_err(failed)?;
@@ -66,209 +66,237 @@ impl Sockets {
     }
 }
 
-/// This node's place among others, before the core runs.
+/// Peer networking state before the core starts.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     peers: Peers,
-    running: Running,
+    peer_tasks: PeerTasks,
     events: mpsc::Receiver<PeerEvent>,
     gossip: UdpSocket,
-    end: End,
+    fatal_tx: FatalSender,
     stop: watch::Sender<bool>,
     seeds: Vec<String>,
-    listed: watch::Sender<Vec<(NodeId, String)>>,
+    registered_nodes: watch::Sender<Vec<(NodeId, String)>>,
 }
 
-/// How a node that must not go on says so.
+/// Reports an error that must terminate the node.
 #[derive(Clone, Debug)]
-pub(crate) struct End(mpsc::Sender<Refusal>);
+pub(crate) struct FatalSender(mpsc::Sender<FatalError>);
 
-impl End {
-    fn now(&self, refusal: Refusal) {
-        // One is enough.
-        drop(self.0.try_send(refusal));
+impl FatalSender {
+    fn send(&self, error: FatalError) {
+        // Only the first error matters.
+        drop(self.0.try_send(error));
     }
 }
 
-/// Gives the one reason for which the node must not go on, if there ever is one.
-pub(crate) type Ends = mpsc::Receiver<Refusal>;
+/// Receives the error that terminates the node, if one occurs.
+pub(crate) type FatalReceiver = mpsc::Receiver<FatalError>;
 
-/// Makes the way in which a node says that it must not go on.
-pub(crate) fn end() -> (End, Ends) {
-    let (end, ends) = mpsc::channel(1);
-    (End(end), ends)
+pub(crate) fn fatal_channel() -> (FatalSender, FatalReceiver) {
+    let (fatal_tx, fatal_rx) = mpsc::channel(1);
+    (FatalSender(fatal_tx), fatal_rx)
 }
 
 impl Cluster {
-    /// Begins to listen and to look for the nodes of the list; `known` is the cluster this node is of, if it is of one.
+    /// Starts listening and dials the seed nodes. `known` is this node's cluster, if it already has one.
     pub(crate) fn start(
         config: &Config,
-        opened: &Opened,
-        known: Option<Belonging>,
+        data_dirs: &DataDirs,
+        known: Option<ClusterIdentity>,
         sockets: Sockets,
-        end: End,
-    ) -> Result<Self, Refusal> {
+        fatal_tx: FatalSender,
+    ) -> Result<Self, FatalError> {
         let listener = tcp::listen(sockets.peers).map_err(|error| {
-            Refusal::Fix(format!("MALACHI_PEER_PORT: cannot listen on port {}: {error}", config.peer.port))
+            FatalError::General(format!(
+                "MALACHI_PEER_PORT: cannot listen on port {}: {error}",
+                config.peer.port
+            ))
         })?;
         let trust = match (&config.peer.secret, &config.peer.tls) {
             (Some(secret), _) => Trust::Secret(secret.clone()),
             (None, Some(_)) => Trust::Certificate,
-            (None, None) => Trust::Anybody,
+            (None, None) => Trust::Insecure,
         };
-        let claim = Claim {
+        let claim = PeerIdentity {
             control_plane: known.map(|known| known.control_plane),
-            node: opened.node,
-            incarnation: opened.life.first,
+            node: data_dirs.node,
+            incarnation: data_dirs.incarnations.first,
             features: 0,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),
         };
         let settings = Settings { claim, trust, tls: config.peer.tls.clone(), queue_max: COMMANDS_MAX };
-        tokio::spawn(look_up_own(config.cluster.peer.to_string()));
+        tokio::spawn(check_advertised_address(config.cluster.peer.to_string()));
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let (peers, running) = Peers::start(settings, listener, sender);
-        let seeds: Vec<String> = config.cluster.others.iter().map(|seed| seed.address.clone()).collect();
+        let (peers, peer_tasks) = Peers::start(settings, listener, sender);
+        let seeds: Vec<String> = config.cluster.seeds.iter().map(|seed| seed.address.clone()).collect();
         peers.dial(seeds.iter().map(|address| Target { address: address.clone(), node: None }).collect());
         let (stop, _) = watch::channel(false);
-        let (listed, _) = watch::channel(Vec::new());
-        Ok(Self { peers, running, events, gossip: sockets.gossip, end, stop, seeds, listed })
+        let (registered_nodes, _) = watch::channel(Vec::new());
+        Ok(Self {
+            peers,
+            peer_tasks,
+            events,
+            gossip: sockets.gossip,
+            fatal_tx,
+            stop,
+            seeds,
+            registered_nodes,
+        })
     }
 
-    /// Waits until it is clear which cluster this node is of: one it finds, or a new one.
-    pub(crate) async fn meet(&mut self, config: &Config, opened: &Opened) -> Result<Belonging, Refusal> {
-        let list = &config.cluster.others;
-        tracing::info!(name = &*config.cluster.name, nodes = list.len(), "looking for the cluster");
+    /// Waits until the node has found an existing cluster or decided to bootstrap a new one.
+    pub(crate) async fn discover(
+        &mut self,
+        config: &Config,
+        data_dirs: &DataDirs,
+    ) -> Result<ClusterIdentity, FatalError> {
+        let list = &config.cluster.seeds;
+        tracing::info!(node_name = &*config.cluster.name, nodes = list.len(), "discovering the cluster");
         let names = list.iter().map(|seed| seed.name.clone()).collect();
-        let forming = Forming::new(config.cluster.role, names, opened.belonging);
-        let found = meet::decide(forming, &mut self.events).await?;
-        let belonging = belong(&config.storage, found).await?;
-        self.peers.join(belonging.control_plane);
-        self.peers.renew();
-        Ok(belonging)
+        let bootstrap = Bootstrap::new(config.cluster.role, names, data_dirs.cluster_identity);
+        let found = discovery::run(bootstrap, &mut self.events).await?;
+        let cluster_identity = persist_identity(&config.storage, found).await?;
+        self.peers.set_cluster_id(cluster_identity.control_plane);
+        self.peers.reconnect_all();
+        Ok(cluster_identity)
     }
 
-    /// What the core reaches other nodes by.
-    pub(crate) fn others(&self) -> Others {
-        Others::new(self.peers.clone(), self.seeds.clone(), self.listed.clone())
+    /// Returns the router through which the core reaches other nodes.
+    pub(crate) fn router(&self) -> PeerRouter {
+        PeerRouter::new(self.peers.clone(), self.seeds.clone(), self.registered_nodes.clone())
     }
 
-    /// Carries what happens between nodes to the core, from now until [`Joined::leave`].
+    /// Starts gossip and forwards peer events to the core until [`ClusterTasks::leave`].
     pub(crate) fn run(
         self,
         config: &Config,
-        opened: Identity,
+        identity: Identity,
         clock: Clock,
-        core: mpsc::Sender<FromPeers>,
-    ) -> Joined {
-        let Self { peers, running, events, gossip, end, stop, seeds, listed } = self;
-        let (met_in, met) = watch::channel(None);
+        core: mpsc::Sender<PeerInput>,
+    ) -> ClusterTasks {
+        let Self { peers, peer_tasks, events, gossip, fatal_tx, stop, seeds, registered_nodes } = self;
+        let (connected_tx, connected_since) = watch::channel(None);
         let gossip = Gossip {
             socket: gossip,
-            config: gossip::settings(config, &opened),
+            peers: peers.clone(),
+            config: gossip::settings(config, &identity),
             log_dir: config.storage.log_dir.clone(),
             clock,
             seeds,
-            listed: listed.subscribe(),
-            met,
+            registered_nodes: registered_nodes.subscribe(),
+            connected_since,
             core: core.clone(),
-            end: end.clone(),
+            fatal_tx: fatal_tx.clone(),
             stop: stop.subscribe(),
         };
         let gossip = tokio::spawn(gossip.run());
-        let carry = tokio::spawn(carry::run(events, opened.control_plane, core, met_in, end));
-        Joined { peers, running, carry, gossip, stop }
+        let forwarder =
+            tokio::spawn(forward::run(events, identity.control_plane, core, connected_tx, fatal_tx));
+        ClusterTasks { peers, peer_tasks, forwarder, gossip, stop }
     }
 }
 
-/// Who this node is, once it belongs to a cluster.
+/// This node's identity as a cluster member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
-    pub(crate) life: membership::incarnation::Reservation,
+    pub(crate) incarnations: membership::incarnation::Reservation,
     pub(crate) control_plane: ControlPlaneId,
 }
 
-/// The tasks of a node that belongs to a cluster.
+/// The background tasks of a cluster member.
 #[derive(Debug)]
-pub(crate) struct Joined {
+pub(crate) struct ClusterTasks {
     peers: Peers,
-    running: Running,
-    carry: JoinHandle<()>,
+    peer_tasks: PeerTasks,
+    forwarder: JoinHandle<()>,
     gossip: JoinHandle<()>,
     stop: watch::Sender<bool>,
 }
 
-impl Joined {
-    /// Tells the others, closes every connection and waits for that, within bounds.
+impl ClusterTasks {
+    /// Announces the departure, closes all connections and waits up to 5 s for the tasks to finish.
     pub(crate) async fn leave(self) {
-        let Self { peers, running, carry, gossip, stop } = self;
+        let Self { peers, peer_tasks, forwarder, gossip, stop } = self;
         stop.send_replace(true);
         peers.stop();
-        let ended = async {
+        let join_all = async {
             drop(gossip.await);
-            running.ended().await;
+            peer_tasks.join().await;
         };
-        if tokio::time::timeout(Duration::from_secs(5), ended).await.is_err() {
-            tracing::warn!("peer connections did not end in time");
+        if tokio::time::timeout(Duration::from_secs(5), join_all).await.is_err() {
+            tracing::warn!("timed out closing peer connections");
         }
-        // It has carried what they told of their ends, and would wait for more.
-        carry.abort();
+        // The forwarder has delivered the disconnect events and would otherwise wait forever.
+        forwarder.abort();
     }
 }
 
-/// Says so when the address that others are told cannot be found from here. A name that only they can look up is none
-/// of this node's business, so it goes on.
-async fn look_up_own(address: String) {
+/// Warns if the advertised peer address does not resolve locally. This is not fatal, because it may resolve
+/// on other nodes.
+async fn check_advertised_address(address: String) {
     let found = tokio::net::lookup_host(&address).await;
     let reason = match found.map(|mut found| found.next()) {
         Ok(Some(_)) => return,
-        Ok(None) => "the name has no address".to_owned(),
+        Ok(None) => "the host name resolves to no address".to_owned(),
         Err(error) => error.to_string(),
     };
     tracing::warn!(
         address,
         reason,
-        set = "MALACHI_PEER_ADDRESS",
-        "own peer address cannot be looked up, others may not find this node"
+        setting = "MALACHI_PEER_ADDRESS",
+        "advertised peer address does not resolve; other nodes may be unable to connect"
     );
 }
 
-/// Which cluster a node without data is of, durably.
-async fn belong(storage: &Storage, found: Found) -> Result<Belonging, Refusal> {
+/// Durably records the cluster that a new node belongs to.
+async fn persist_identity(storage: &Storage, found: Discovery) -> Result<ClusterIdentity, FatalError> {
     let storage = storage.clone();
-    let recorded = tokio::task::spawn_blocking(move || crate::boot::belong(&storage, found)).await;
-    recorded.map_err(|error| Refusal::Fix(format!("the cluster could not be recorded: {error}")))?
+    let recorded =
+        tokio::task::spawn_blocking(move || crate::boot::persist_cluster_identity(&storage, found)).await;
+    recorded.map_err(|error| FatalError::General(format!("cannot persist the cluster id: {error}")))?
 }
 
-/// The cluster of a node that meets nobody, or forms one at once.
-pub(crate) fn own(config: &Config, opened: &Opened) -> Result<Option<Belonging>, Refusal> {
-    match forming::start(opened.belonging, config.cluster.role, config.cluster.meets) {
-        Start::Unmet => Err(unmet("was formed by another node")),
-        Start::Of(known) => Ok(Some(known)),
-        Start::Form => crate::boot::belong(&config.storage, Found::Nobody).map(Some),
-        Start::Look => Ok(None),
+/// Returns the stored cluster identity, or bootstraps one if there are no seeds. Returns `None` if discovery
+/// is needed.
+pub(crate) fn local_identity(
+    config: &Config,
+    data_dirs: &DataDirs,
+) -> Result<Option<ClusterIdentity>, FatalError> {
+    match bootstrap::plan_startup(
+        data_dirs.cluster_identity,
+        config.cluster.role,
+        config.cluster.peering_enabled,
+    ) {
+        StartupPlan::PeersRequired => Err(peering_disabled_error("was bootstrapped by another node")),
+        StartupPlan::Resume(known) => Ok(Some(known)),
+        StartupPlan::Create => {
+            crate::boot::persist_cluster_identity(&config.storage, Discovery::Create).map(Some)
+        }
+        StartupPlan::Discover => Ok(None),
     }
 }
 
-/// Why a node must not go on that no setting tells how to meet the others of its cluster.
-fn unmet(why: &str) -> Refusal {
-    Refusal::Data(format!(
-        "this data belongs to a cluster that {why}, and nothing is set about meeting them; set \
-         MALACHI_CLUSTER_SECRET, or MALACHI_DIST_TLS, and MALACHI_PEER_ADDRESS as they were"
+/// The error for a member of a multi-node cluster that was started without peer settings.
+fn peering_disabled_error(reason: &str) -> FatalError {
+    FatalError::UnsafeData(format!(
+        "this data belongs to a cluster that {reason}, but peer networking is not configured; restore \
+         MALACHI_PEER_ADDRESS and either MALACHI_CLUSTER_SECRET or MALACHI_DIST_TLS"
     ))
 }
 
-/// What the core is told about this node.
-pub(crate) fn own_words(config: &Config, opened: &Opened) -> broker::Own {
+/// Describes this node to the core.
+pub(crate) fn local_node_info(config: &Config, data_dirs: &DataDirs) -> broker::NodeIdentity {
     let cluster = &config.cluster;
-    broker::Own {
+    broker::NodeIdentity {
         name: Arc::clone(&cluster.name),
         peer: Arc::clone(&cluster.peer),
         client: Some(Arc::clone(&cluster.client)),
         attributes: cluster.attributes.clone(),
         flags: broker::FLAGS.iter().map(|flag| Arc::from(*flag)).collect(),
-        incarnation: opened.life.first,
+        incarnation: data_dirs.incarnations.first,
     }
 }

@@ -1,28 +1,28 @@
-//! The values put together into the one struct, and what they have to do with each other.
+//! Builds `Config` from the parsed values and validates them together.
 //!
-//! Owns every check that needs more than one value or the world around it. A part that is refused still gives a
-//! value, so that all problems are found in one go; nobody uses it then.
+//! Checks that involve several settings or the file system live here. An invalid section still yields a
+//! placeholder value, so one run reports every problem.
 
 use std::num::NonZeroU32;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use broker::Sweep;
+use broker::OrphanPolicy;
 use storage::store::Interval;
 use types::limits;
 
 use super::{Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values};
-use super::{cluster, peer, tls, upkeep};
+use super::{cluster, maintenance, peer, tls};
 use crate::http::HeadLimits;
 use crate::identity::{self, Rate};
 
-/// No age of a segment counts beyond this, so that a deadline never overflows a clock.
+/// Cap on the segment age, so that deadlines cannot overflow the clock.
 const SEGMENT_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Logins from one address in one window, in development unless it is set.
-const ATTEMPTS_IN_DEVELOPMENT: u32 = 1000;
+/// Default logins per address and window in development.
+const DEV_LOGIN_RATE_LIMIT: u32 = 1000;
 
-/// The configuration the values stand for; worth nothing when they have problems afterwards.
+/// Builds the configuration. The result must be discarded if `values.problems` is not empty afterwards.
 pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
     refuse_unsupported(values);
     refuse_contradictions(values);
@@ -41,11 +41,11 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
     }
 }
 
-/// What would be less secure or less durable than its operator believes.
+/// Rejects unimplemented settings that would silently weaken security or durability.
 fn refuse_unsupported(values: &mut Values) {
     for (name, problem) in [
-        ("MTLS_AUTH", "cannot be had: this build has no login by certificate"),
-        ("OIDC_AUTH", "cannot be had: this build has no login by token"),
+        ("MTLS_AUTH", "is not supported: this build has no certificate authentication"),
+        ("OIDC_AUTH", "is not supported: this build has no token authentication"),
     ] {
         if values.flag(name) {
             values.refuse(name, problem);
@@ -57,22 +57,22 @@ fn refuse_contradictions(values: &mut Values) {
     let [lease, deadline, retry] = ["LEASE_DURATION_MS", "LEASE_RENEW_DEADLINE_MS", "LEASE_RETRY_PERIOD_MS"]
         .map(|name| values.number(name));
     if lease <= deadline {
-        values.refuse("LEASE_DURATION_MS", "is not above MALACHI_LEASE_RENEW_DEADLINE_MS");
+        values.refuse("LEASE_DURATION_MS", "must be greater than MALACHI_LEASE_RENEW_DEADLINE_MS");
     }
     if deadline <= retry {
-        values.refuse("LEASE_RENEW_DEADLINE_MS", "is not above MALACHI_LEASE_RETRY_PERIOD_MS");
+        values.refuse("LEASE_RENEW_DEADLINE_MS", "must be greater than MALACHI_LEASE_RETRY_PERIOD_MS");
     }
     let missing = |values: &Values, name| values.text(name).is_none_or(str::is_empty);
     match values.text("CLUSTER_STRATEGY") {
         Some("kubernetes") => {
             for name in ["CLUSTER_KUBERNETES_SELECTOR", "CLUSTER_KUBERNETES_NODE_BASENAME"] {
                 if missing(values, name) {
-                    values.refuse(name, "is needed by MALACHI_CLUSTER_STRATEGY=kubernetes");
+                    values.refuse(name, "is required by MALACHI_CLUSTER_STRATEGY=kubernetes");
                 }
             }
         }
         Some("epmd") if values.list("LOG_NODES").is_empty() => {
-            values.refuse("LOG_NODES", "is needed by MALACHI_CLUSTER_STRATEGY=epmd");
+            values.refuse("LOG_NODES", "is required by MALACHI_CLUSTER_STRATEGY=epmd");
         }
         Some(_) | None => {}
     }
@@ -83,13 +83,13 @@ fn ports(values: &mut Values) -> Ports {
     let ports = Ports { tcp: port("TCP_PORT"), dashboard: port("DASHBOARD_PORT") };
     if ports.tcp == ports.dashboard {
         let name = if values.is_set("DASHBOARD_PORT") { "DASHBOARD_PORT" } else { "TCP_PORT" };
-        values.refuse(name, "is the port of both the clients and the dashboard");
+        values.refuse(name, "is used for both the client port and the HTTP port");
     }
     ports
 }
 
 fn connection_threads(values: &Values) -> usize {
-    if let Some(count) = values.bound("CONNECTION_THREADS") {
+    if let Some(count) = values.optional_number("CONNECTION_THREADS") {
         return usize::try_from(count).unwrap_or(usize::MAX);
     }
     std::thread::available_parallelism().map_or(0, |count| if count.get() > 2 { count.get() } else { 0 })
@@ -118,17 +118,17 @@ fn rate(values: &Values, action: &str) -> Option<Rate> {
 
 fn identity(values: &mut Values, environment: Environment) -> Identity {
     Identity {
-        passwords: identity::passwords(values, environment),
+        passwords: identity::password_policy(values, environment),
         defaults: identity::defaults(values, environment),
         lockout: Lockout {
             attempts_max: attempts(values.number("MAX_AUTH_ATTEMPTS")),
             base: values.millis("LOCKOUT_DURATION_MS"),
             progressive: values.flag("PROGRESSIVE_LOCKOUT"),
         },
-        sessions: identity::session_rules(values),
-        attempts: attempts_rate(values, environment),
-        http_attempts: rate(values, "DASHBOARD_AUTH"),
-        sweep_every: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
+        sessions: identity::session_policy(values),
+        login_rate: login_rate(values, environment),
+        http_login_rate: rate(values, "DASHBOARD_AUTH"),
+        sweep_interval: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
         http_login: http_login(values, environment),
         head_limits: HeadLimits {
             headers_max: values.count("DASHBOARD_MAX_HEADER_COUNT"),
@@ -142,21 +142,23 @@ fn attempts(number: u64) -> NonZeroU32 {
     u32::try_from(number).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MAX)
 }
 
-/// A load generator on a laptop logs in as often as it has connections.
-fn attempts_rate(values: &Values, environment: Environment) -> Option<Rate> {
+/// The development default is higher because a local load generator logs in once per connection.
+fn login_rate(values: &Values, environment: Environment) -> Option<Rate> {
     let rate = rate(values, "AUTH");
     if environment == Environment::Development && !values.is_set("AUTH_RATE_LIMIT") {
-        return rate.map(|rate| Rate { limit: ATTEMPTS_IN_DEVELOPMENT, ..rate });
+        return rate.map(|rate| Rate { limit: DEV_LOGIN_RATE_LIMIT, ..rate });
     }
     rate
 }
 
 fn http_login(values: &mut Values, environment: Environment) -> bool {
-    let needed = values.flag("DASHBOARD_AUTH_ENABLED");
-    if !needed && environment == Environment::Production {
-        values.warnings.push("MALACHI_DASHBOARD_AUTH_ENABLED: /metrics is open to everybody".to_owned());
+    let required = values.flag("DASHBOARD_AUTH_ENABLED");
+    if !required && environment == Environment::Production {
+        values
+            .warnings
+            .push("MALACHI_DASHBOARD_AUTH_ENABLED: /metrics is served without authentication".to_owned());
     }
-    needed
+    required
 }
 
 fn storage(values: &mut Values, environment: Environment) -> Storage {
@@ -164,48 +166,50 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
     let raft_dir = directory(values, environment, "RA_DATA_DIR");
     if log_dir.starts_with(&raft_dir) || raft_dir.starts_with(&log_dir) {
         let name = if values.is_set("RA_DATA_DIR") { "RA_DATA_DIR" } else { "LOG_DATA_DIR" };
-        values.refuse(name, "is wrong: the two data directories contain one another");
+        values.refuse(name, "is invalid: the two data directories must not contain one another");
     }
     Storage {
         log_dir,
         raft_dir,
         segment_bytes: values.number("SEGMENT_MAX_BYTES"),
         prepares_segments: values.flag("SEGMENT_PREPARE"),
-        adopts: values.flag("ADOPT_ORPHANED_LOG_DIR"),
-        balances: values.flag("SEGMENT_BALANCE"),
-        direct: values.flag("LOG_DIRECT_IO"),
-        interval: interval(values),
-        records_waiting_max: values.bound("GROUP_COMMIT_MAX_INFLIGHT"),
+        adopt_orphaned_log_dir: values.flag("ADOPT_ORPHANED_LOG_DIR"),
+        balance_replicas: values.flag("SEGMENT_BALANCE"),
+        direct_io: values.flag("LOG_DIRECT_IO"),
+        flush_interval: interval(values),
+        in_flight_records_max: values.optional_number("GROUP_COMMIT_MAX_INFLIGHT"),
         segment_age: values.millis("SEGMENT_MAX_AGE_MS").min(SEGMENT_AGE_MAX),
         orphans: match values.text("RETENTION_ORPHAN_SWEEP") {
-            Some("report") => Sweep::Report,
-            Some("off") => Sweep::Off,
-            Some("delete") => Sweep::Delete,
-            Some(_) | None => Sweep::Known,
+            Some("report") => OrphanPolicy::Report,
+            Some("off") => OrphanPolicy::Off,
+            Some("delete") => OrphanPolicy::Delete,
+            Some(_) | None => OrphanPolicy::Known,
         },
-        upkeep: upkeep::upkeep(values),
+        maintenance: maintenance::maintenance(values),
     }
 }
 
 fn interval(values: &mut Values) -> Option<Interval> {
     const REPLICATED: &str = "REPLICATION_GROUP_COMMIT_INTERVAL_MS";
-    let is_replicated = values.number("LOG_REPLICATION_FACTOR") > 1 && values.bound(REPLICATED).is_some();
+    let is_replicated =
+        values.number("LOG_REPLICATION_FACTOR") > 1 && values.optional_number(REPLICATED).is_some();
     let name = if is_replicated { REPLICATED } else { "GROUP_COMMIT_INTERVAL_MS" };
-    let (millis, most) = (values.bound(name)?, limits::FLUSH_INTERVAL_MS_MAX);
-    if millis > most {
-        values
-            .warnings
-            .push(format!("MALACHI_{name}: {millis} counts as {most}, or the disk would pass for slow"));
+    let (millis, max) = (values.optional_number(name)?, limits::FLUSH_INTERVAL_MS_MAX);
+    if millis > max {
+        values.warnings.push(format!(
+            "MALACHI_{name}: {millis} is capped at {max}; a longer interval would trigger slow-disk \
+                 detection"
+        ));
     }
     let records_max = values.number("GROUP_COMMIT_FLUSH_MAX_RECORDS");
-    Some(Interval { period: Duration::from_millis(millis.min(most)), records_max })
+    Some(Interval { period: Duration::from_millis(millis.min(max)), records_max })
 }
 
 fn directory(values: &mut Values, environment: Environment, name: &str) -> PathBuf {
     let dir = PathBuf::from(values.text(name).expect("directories have defaults"));
     if environment == Environment::Production {
         if !values.is_set(name) {
-            let warning = format!("MALACHI_{name} is not set: data goes to {}", dir.display());
+            let warning = format!("MALACHI_{name} is not set; using {}", dir.display());
             values.warnings.push(warning);
         } else if dir.is_relative() {
             values.refuse(name, "is a relative path; production needs an absolute one");
@@ -217,7 +221,7 @@ fn directory(values: &mut Values, environment: Environment, name: &str) -> PathB
     })
 }
 
-/// Absolute, without `.` and `..` where they can be resolved by their text, so that nesting can be seen.
+/// Makes `dir` absolute and resolves `.` and `..` lexically, so that nesting can be detected.
 fn absolute(dir: &Path) -> std::io::Result<PathBuf> {
     let mut resolved = PathBuf::new();
     for part in std::path::absolute(dir)?.components() {
@@ -236,25 +240,25 @@ fn absolute(dir: &Path) -> std::io::Result<PathBuf> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::sources::Sources;
-    use super::super::{Invalid, Loaded, load_from};
+    use super::super::{ConfigError, LoadedConfig, load_from};
     use super::*;
 
-    fn load(pairs: &[(&str, &str)]) -> Result<Loaded, Vec<Invalid>> {
+    fn load(pairs: &[(&str, &str)]) -> Result<LoadedConfig, Vec<ConfigError>> {
         let pairs = pairs.iter().map(|(name, text)| (format!("MALACHI_{name}"), (*text).to_owned()));
         let dev = [("MALACHI_CONFIG_ENV".to_owned(), "dev".to_owned())];
         load_from(Sources::read(dev.into_iter().chain(pairs), None))
     }
 
-    /// The one line that refuses.
-    fn refused(pairs: &[(&str, &str)]) -> String {
+    /// Loads a configuration that has exactly one problem and returns its message.
+    fn load_error(pairs: &[(&str, &str)]) -> String {
         let problems = load(pairs).unwrap_err();
         assert_eq!(problems.len(), 1, "{problems:?}");
         problems[0].to_string()
     }
 
     #[test]
-    fn nothing_set_gives_the_documented_defaults() {
-        let Loaded { config, warnings } = load(&[]).unwrap();
+    fn empty_configuration_uses_documented_defaults() {
+        let LoadedConfig { config, warnings } = load(&[]).unwrap();
         assert_eq!(config.ports, Ports { tcp: 4040, dashboard: 4041 });
         assert_eq!(config.connections.auth_timeout, Duration::from_secs(10));
         assert_eq!(
@@ -267,16 +271,16 @@ mod tests {
         );
         assert_eq!(config.storage.segment_bytes, 64 * 1024 * 1024);
         assert!(config.storage.log_dir.is_absolute() && config.storage.log_dir.ends_with("data/log"));
-        assert_eq!(config.identity.attempts, Some(Rate { limit: 1000, window: Duration::from_secs(60) }));
+        assert_eq!(config.identity.login_rate, Some(Rate { limit: 1000, window: Duration::from_secs(60) }));
         assert!(config.identity.http_login && !config.identity.acl_strict);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 
     #[test]
-    fn flushes_keep_an_interval_only_where_one_is_set() {
+    fn flush_interval_applies_only_when_set() {
         let period = |pairs: &[(&str, &str)]| {
-            let Loaded { config, warnings } = load(pairs).unwrap();
-            (config.storage.interval.map(|interval| interval.period.as_millis()), warnings.len())
+            let LoadedConfig { config, warnings } = load(pairs).unwrap();
+            (config.storage.flush_interval.map(|interval| interval.period.as_millis()), warnings.len())
         };
         let (plain, replicated) = ("GROUP_COMMIT_INTERVAL_MS", "REPLICATION_GROUP_COMMIT_INTERVAL_MS");
         assert_eq!(period(&[("GROUP_COMMIT_FLUSH_MAX_RECORDS", "10")]), (None, 0));
@@ -287,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_outside_its_class_is_one_line_with_name_value_and_what_is_accepted() {
+    fn invalid_value_error_names_setting_value_and_accepted_range() {
         for (name, text, accepted) in [
             ("TCP_PORT", "99999", "a port from 1 to 65535"),
             ("AUTH_TIMEOUT_MS", "10s", "an integer from 1"),
@@ -299,14 +303,14 @@ mod tests {
             ("CLUSTER_STRATEGY", "dns", "one of gossip, kubernetes, epmd, empty"),
             ("TLS_VERIFY", "yes", "verify_peer"),
         ] {
-            let line = refused(&[(name, text)]);
+            let line = load_error(&[(name, text)]);
             let parts = [&format!("MALACHI_{name}: {text:?} from the environment is not "), accepted];
             assert!(parts.iter().all(|part| line.contains(*part)), "{line}");
         }
     }
 
     #[test]
-    fn every_problem_is_found_and_no_secret_is_shown() {
+    fn all_problems_are_reported_with_secrets_masked() {
         let problems =
             load(&[("TCP_PORT", "x"), ("LOG_NODES", "a@h,a@h"), ("DEFAULT_USERS", "alice:s3cret")]);
         let lines: Vec<String> = problems.unwrap_err().iter().map(ToString::to_string).collect();
@@ -316,38 +320,38 @@ mod tests {
     }
 
     #[test]
-    fn what_does_nothing_is_told_once_and_what_would_deceive_is_refused() {
+    fn ignored_settings_warn_and_unsupported_auth_is_refused() {
         let warnings = load(&[("LOCALE", "pt_BR"), ("GROUP_COMMIT", "true"), ("USER", "me")]);
         let warnings = warnings.unwrap().warnings;
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("MALACHI_LOCALE, MALACHI_GROUP_COMMIT"), "{warnings:?}");
-        assert!(refused(&[("OIDC_AUTH", "true")]).contains("token"));
-        assert!(refused(&[("MTLS_AUTH", "true")]).contains("certificate"));
+        assert!(load_error(&[("OIDC_AUTH", "true")]).contains("token"));
+        assert!(load_error(&[("MTLS_AUTH", "true")]).contains("certificate"));
     }
 
     #[test]
     fn values_that_contradict_each_other_are_refused() {
-        assert!(refused(&[("DASHBOARD_PORT", "4040")]).contains("both"));
-        assert!(refused(&[("LEASE_RENEW_DEADLINE_MS", "15000")]).contains("LEASE_DURATION_MS"));
-        assert!(refused(&[("LEASE_RETRY_PERIOD_MS", "12000")]).contains("LEASE_RENEW_DEADLINE_MS"));
-        assert!(refused(&[("CLUSTER_STRATEGY", "epmd")]).contains("LOG_NODES"));
+        assert!(load_error(&[("DASHBOARD_PORT", "4040")]).contains("both"));
+        assert!(load_error(&[("LEASE_RENEW_DEADLINE_MS", "15000")]).contains("LEASE_DURATION_MS"));
+        assert!(load_error(&[("LEASE_RETRY_PERIOD_MS", "12000")]).contains("LEASE_RENEW_DEADLINE_MS"));
+        assert!(load_error(&[("CLUSTER_STRATEGY", "epmd")]).contains("LOG_NODES"));
         let both = load(&[("CLUSTER_STRATEGY", "kubernetes")]).unwrap_err();
         assert_eq!(both.len(), 2, "{both:?}");
     }
 
     #[test]
-    fn directories_may_not_contain_one_another_however_they_are_spelled() {
+    fn nested_data_directories_are_refused() {
         for (log, raft) in
             [("/d/log", "/d/log"), ("/d", "/d/raft"), ("/d/log/x/..", "/d/log/raft"), ("/a/./b", "/a")]
         {
-            let line = refused(&[("LOG_DATA_DIR", log), ("RA_DATA_DIR", raft)]);
+            let line = load_error(&[("LOG_DATA_DIR", log), ("RA_DATA_DIR", raft)]);
             assert!(line.contains("contain one another"), "{line}");
         }
         assert!(load(&[("LOG_DATA_DIR", "/d/log"), ("RA_DATA_DIR", "/d/log2")]).is_ok());
     }
 
     #[test]
-    fn production_takes_no_relative_path_and_no_plaintext_by_accident() {
+    fn production_requires_absolute_paths_and_explicit_plaintext() {
         let production = |pairs: &[(&str, &str)]| {
             let mut all = vec![("CONFIG_ENV", "prod")];
             all.extend(pairs);
@@ -365,24 +369,27 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_checked_whole_before_anything_starts() {
+    fn tls_is_validated_before_startup() {
         let on = ("ENABLE_TLS", "true");
         let lines = |pairs: &[(&str, &str)]| -> Vec<String> {
             load(pairs).unwrap_err().iter().map(ToString::to_string).collect()
         };
         assert_eq!(lines(&[on]).len(), 2, "certificate and key");
         let files = [on, ("TLS_CERTFILE", "none.pem"), ("TLS_KEYFILE", "none.pem")];
-        assert!(refused(&files).contains("none.pem"));
+        assert!(load_error(&files).contains("none.pem"));
         let with = |pair| [files[0], files[1], files[2], pair];
-        assert!(refused(&with(("TLS_VERSIONS", "tlsv1.4"))).contains("tlsv1.4"));
-        assert!(refused(&with(("TLS_VERSIONS", "tlsv1.1"))).contains("leaves no version"));
-        assert!(refused(&with(("TLS_VERIFY", "verify_peer"))).contains("TLS_CACERTFILE"));
+        assert!(load_error(&with(("TLS_VERSIONS", "tlsv1.4"))).contains("tlsv1.4"));
+        assert!(load_error(&with(("TLS_VERSIONS", "tlsv1.1"))).contains("contains no supported version"));
+        assert!(load_error(&with(("TLS_VERIFY", "verify_peer"))).contains("TLS_CACERTFILE"));
         let warnings = load(&[("REQUIRE_TLS", "true")]).unwrap().warnings;
-        assert!(warnings[0].contains("plaintext"), "outside production it turns nothing on: {warnings:?}");
+        assert!(
+            warnings[0].contains("plaintext"),
+            "REQUIRE_TLS alone does not enable TLS outside production: {warnings:?}"
+        );
     }
 
     #[test]
-    fn a_rate_of_nothing_or_with_all_limits_lifted_is_no_limit() {
+    fn zero_or_disabled_rate_limit_is_unlimited() {
         let publish = |pairs: &[(&str, &str)]| load(pairs).unwrap().config.connections.publish;
         assert_eq!(publish(&[("PUBLISH_RATE_LIMIT", "0")]), None);
         let limit = ("PUBLISH_RATE_LIMIT", "50");

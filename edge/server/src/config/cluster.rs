@@ -1,74 +1,72 @@
-//! Which cluster this node is meant for: its name, where it is reached, the nodes it looks for at its first start, and
-//! what it says about itself.
+//! Cluster settings: the node's name and addresses, seed nodes, replication and placement.
 //!
-//! The list of nodes is where a first start looks. Who belongs afterwards is recorded by the cluster itself.
+//! The seed list drives discovery on the first startup. After that, the cluster metadata defines membership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::forming::Role;
+use broker::control::bootstrap::Role;
 use broker::{MinDomains, Placement, PlacementPolicy as Policy, Rebalance, Timing};
 use types::limits;
 
 use super::Values;
 use super::peer::Peer;
 
-/// This node and the ones it looks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cluster {
-    /// Of this node; unique in the cluster.
+    /// This node's name, unique in the cluster.
     pub(crate) name: Arc<str>,
-    /// Where other nodes reach it, as `host:port`.
+    /// The address advertised to other nodes, as `host:port`.
     pub(crate) peer: Arc<str>,
-    /// Where clients do.
+    /// The address advertised to clients, as `host:port`.
     pub(crate) client: Arc<str>,
-    /// What a first start does.
+    /// Whether the node bootstraps or joins on its first startup.
     pub(crate) role: Role,
-    /// The other nodes of the list.
-    pub(crate) others: Vec<Seed>,
-    /// Whether this node meets others at all: only then it listens to them.
-    pub(crate) meets: bool,
-    /// Vnodes of a ring that is formed here.
+    /// The entries of `MALACHI_LOG_NODES`, excluding this node.
+    pub(crate) seeds: Vec<Seed>,
+    /// Whether to open the peer port.
+    pub(crate) peering_enabled: bool,
+    /// Initial number of vnodes, if this node bootstraps the cluster.
     pub(crate) vnodes: u32,
-    /// Copies of a segment.
+    /// Replication factor of segments.
     pub(crate) segment_replicas: usize,
-    /// How long a producer waits for a quorum of them.
-    pub(crate) replicate_within: Duration,
-    /// How long one of them may be away or behind.
-    pub(crate) behind_max: Duration,
-    pub(crate) behind_bytes_max: u64,
-    pub(crate) mend_bytes_per_second: u64,
-    /// Members of a vnode.
+    /// How long a produce request waits for a quorum.
+    pub(crate) replicate_timeout: Duration,
+    /// How long a follower may be unreachable or lagging.
+    pub(crate) follower_lag_max: Duration,
+    pub(crate) follower_lag_bytes_max: u64,
+    pub(crate) repair_bytes_per_second: u64,
+    /// Replication factor of a vnode's Raft group.
     pub(crate) vnode_replicas: usize,
-    /// How long a node has to be dead before others take what it holds.
+    /// How long a node must be dead before its replicas are rebuilt elsewhere.
     pub(crate) replace_after: Duration,
-    /// What it says about where and what it is.
+    /// This node's placement attributes, such as its rack or zone.
     pub(crate) attributes: BTreeMap<Arc<str>, Arc<str>>,
-    /// What placing members and copies respects.
+    /// Placement constraints for Raft members and segment replicas.
     pub(crate) placement: Placement,
-    /// How long the lease of the cluster lasts, and how it is kept.
+    /// Duration and renewal timing of the cluster lease.
     pub(crate) lease: Timing,
-    /// When vnodes move by themselves to where they should be; `None` never.
+    /// Automatic vnode rebalancing; `None` disables it.
     pub(crate) rebalance: Option<Rebalance>,
 }
 
-/// A node to look for.
+/// A node to contact during discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seed {
-    /// As the list has it, without a port.
+    /// The list entry without its port.
     pub(crate) name: String,
     /// `host:port`.
     pub(crate) address: String,
 }
 
 impl Seed {
-    /// `name@host`, `name@host:port`, or the same without a name.
+    /// Parses `[name@]host[:port]`, using `port` as the default.
     fn parse(item: &str, port: u16) -> Option<Self> {
         let host = item.split_once('@').map_or(item, |(_, host)| host);
         let prefix = &item[..item.len() - host.len()];
         let (bare, address) = match host.rsplit_once(':') {
-            // An IPv6 number has colons of its own, so it needs its brackets.
+            // An IPv6 address contains colons, so it must be in brackets.
             Some((bare, _)) if !host.ends_with(']') && (bare.ends_with(']') || !bare.contains(':')) => {
                 (bare, host.to_owned())
             }
@@ -76,53 +74,58 @@ impl Seed {
             Some(_) | None => (host, format!("{host}:{port}")),
         };
         let name = format!("{prefix}{}", bare.trim_matches(['[', ']']));
-        let is_good = prefix != "@" && !bare.is_empty() && is_name(&name) && is_address(&address);
-        is_good.then_some(Self { name, address })
+        let is_valid = prefix != "@" && !bare.is_empty() && is_name(&name) && is_address(&address);
+        is_valid.then_some(Self { name, address })
     }
 
-    /// Whether a node of that name means this entry: by all of it, or by either half.
-    fn is(&self, name: &str) -> bool {
-        let halves = self.name.split_once('@');
-        self.name == name || halves.is_some_and(|(short, host)| name == short || name == host)
+    /// Whether `name` equals this entry, its name part or its host part.
+    fn matches(&self, name: &str) -> bool {
+        let parts = self.name.split_once('@');
+        self.name == name || parts.is_some_and(|(short, host)| name == short || name == host)
     }
 }
 
 pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Cluster {
-    let listed = listed(values, peer.port);
-    let given = text(values, "NODE_NAME");
-    let wanted = given.clone().unwrap_or_else(host_name);
-    if !is_name(&wanted) {
-        values.refuse("NODE_NAME", "is no name of a node: 1 to 255 of A-Z a-z 0-9 . _ - @ :");
+    let entries = parse_seeds(values, peer.port);
+    let configured = text(values, "NODE_NAME");
+    let node_name = configured.clone().unwrap_or_else(host_name);
+    if !is_name(&node_name) {
+        values.refuse(
+            "NODE_NAME",
+            "is not a valid node name: use 1 to 255 characters from A-Z a-z 0-9 . _ - @ :",
+        );
     }
-    let own: Vec<usize> = (0..listed.len()).filter(|at| listed[*at].is(&wanted)).collect();
+    let own: Vec<usize> = (0..entries.len()).filter(|index| entries[*index].matches(&node_name)).collect();
     if own.len() > 1 {
-        let problem =
-            format!("names several nodes as {wanted}; MALACHI_NODE_NAME says which of them this is");
+        let problem = format!(
+            "has several nodes that match {node_name}; set MALACHI_NODE_NAME to this node's full entry"
+        );
         values.refuse("LOG_NODES", &problem);
     }
-    let own = own.first().map(|at| listed[*at].clone());
-    let others: Vec<Seed> = listed.iter().filter(|seed| Some(*seed) != own.as_ref()).cloned().collect();
+    let own = own.first().map(|index| entries[*index].clone());
+    let seeds: Vec<Seed> = entries.iter().filter(|seed| Some(*seed) != own.as_ref()).cloned().collect();
     let role = match &own {
-        _ if others.is_empty() => Role::Alone,
-        Some(own) if others.iter().all(|other| own.name < other.name) => Role::First,
-        Some(_) | None => Role::Joins,
+        _ if seeds.is_empty() => Role::Standalone,
+        Some(own) if seeds.iter().all(|other| own.name < other.name) => Role::Founder,
+        Some(_) | None => Role::Joiner,
     };
-    let listed_at = own.as_ref().map(|own| own.address.clone());
-    let at = peer.address.clone().or(listed_at).unwrap_or_else(|| format!("{}:{}", host_name(), peer.port));
-    let host = at.rsplit_once(':').map_or(at.as_str(), |(host, _)| host);
+    let seed_address = own.as_ref().map(|own| own.address.clone());
+    let address =
+        peer.address.clone().or(seed_address).unwrap_or_else(|| format!("{}:{}", host_name(), peer.port));
+    let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
     Cluster {
-        name: own.map_or(wanted, |own| own.name).into(),
+        name: own.map_or(node_name, |own| own.name).into(),
         client: format!("{host}:{client_port}").into(),
-        peer: at.as_str().into(),
+        peer: address.as_str().into(),
         role,
-        meets: meets(values) || !others.is_empty(),
-        others,
+        peering_enabled: peering_enabled(values) || !seeds.is_empty(),
+        seeds,
         vnodes: vnodes(values),
         segment_replicas: values.count("LOG_REPLICATION_FACTOR").min(limits::SEGMENT_REPLICAS_MAX),
-        replicate_within: values.millis("LOG_REPLICATE_TIMEOUT_MS"),
-        behind_max: values.millis("LOG_FOLLOWER_LAG_MS"),
-        behind_bytes_max: values.number("LOG_FOLLOWER_LAG_BYTES"),
-        mend_bytes_per_second: values.number("LOG_MEND_BYTES_PER_SECOND"),
+        replicate_timeout: values.millis("LOG_REPLICATE_TIMEOUT_MS"),
+        follower_lag_max: values.millis("LOG_FOLLOWER_LAG_MS"),
+        follower_lag_bytes_max: values.number("LOG_FOLLOWER_LAG_BYTES"),
+        repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
         vnode_replicas: values.count("LOG_VNODE_REPLICATION_FACTOR").min(limits::RAFT_MEMBERS_MAX),
         replace_after: values.millis("LOG_REPLACE_AFTER_MS"),
         attributes: attributes(values),
@@ -132,8 +135,8 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
     }
 }
 
-/// Whether anything says that this node is one of several.
-pub(super) fn meets(values: &Values) -> bool {
+/// Whether any setting indicates a multi-node cluster.
+pub(super) fn peering_enabled(values: &Values) -> bool {
     let names = ["LOG_CLUSTER", "CLUSTER_SECRET", "CLUSTER_STRATEGY", "PEER_ADDRESS"];
     let is_set = |name: &str| values.is_set(name) && text(values, name).is_some();
     names.into_iter().any(is_set) || values.flag("DIST_TLS") || values.list("LOG_NODES").len() > 1
@@ -143,22 +146,22 @@ fn text(values: &Values, name: &str) -> Option<String> {
     values.text(name).map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
-fn listed(values: &mut Values, port: u16) -> Vec<Seed> {
-    let mut listed: Vec<Seed> = Vec::new();
+fn parse_seeds(values: &mut Values, port: u16) -> Vec<Seed> {
+    let mut entries: Vec<Seed> = Vec::new();
     for item in values.list("LOG_NODES").to_vec() {
         let problem = match Seed::parse(&item, port) {
-            None => format!("has {item:?}, which is no name@host or name@host:port"),
-            Some(seed) if listed.iter().any(|other| other.name == seed.name) => {
-                format!("names {} twice; nodes of one host need names of their own", seed.name)
+            None => format!("contains {item:?}, which is not name@host or name@host:port"),
+            Some(seed) if entries.iter().any(|other| other.name == seed.name) => {
+                format!("lists {} twice; nodes on the same host need distinct names", seed.name)
             }
             Some(seed) => {
-                listed.push(seed);
+                entries.push(seed);
                 continue;
             }
         };
         values.refuse("LOG_NODES", &problem);
     }
-    listed
+    entries
 }
 
 fn vnodes(values: &mut Values) -> u32 {
@@ -169,12 +172,13 @@ fn vnodes(values: &mut Values) -> u32 {
     u32::try_from(vnodes).unwrap_or(1)
 }
 
-/// What placing respects. A policy that is not `hard` is `soft`.
+/// Builds the placement constraints. Any policy other than `hard` is `soft`.
 fn placement(values: &Values) -> Placement {
     let boxed = |text: &str| Box::<str>::from(text.trim());
     let pairs = values.list("LOG_TOPOLOGY").iter().filter_map(|item| item.split_once('='));
     let topology = pairs.map(|(node, value)| (boxed(node), boxed(value))).collect();
-    let count = |name: &str| values.bound(name).map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+    let count =
+        |name: &str| values.optional_number(name).map(|count| usize::try_from(count).unwrap_or(usize::MAX));
     let policy = match values.text("LOG_PLACEMENT_POLICY") {
         Some("hard") => Policy::Hard,
         Some(_) | None => Policy::Soft,
@@ -187,7 +191,7 @@ fn placement(values: &Values) -> Placement {
     }
 }
 
-/// Three times in order; a list that is not was refused with what would be.
+/// Builds the lease timing. Inconsistent values are reported by `assemble`, so the fallback is never used.
 fn lease(values: &Values) -> Timing {
     let [duration, deadline, retry] =
         ["LEASE_DURATION_MS", "LEASE_RENEW_DEADLINE_MS", "LEASE_RETRY_PERIOD_MS"]
@@ -197,20 +201,20 @@ fn lease(values: &Values) -> Timing {
 
 fn rebalance(values: &Values) -> Option<Rebalance> {
     let stabilization = u32::try_from(values.number("AUTO_REBALANCE_STABILIZATION")).unwrap_or(u32::MAX);
-    let every = values.millis("AUTO_REBALANCE_INTERVAL_MS");
-    values.flag("AUTO_REBALANCE").then_some(Rebalance { every, stabilization })
+    let interval = values.millis("AUTO_REBALANCE_INTERVAL_MS");
+    values.flag("AUTO_REBALANCE").then_some(Rebalance { interval, stabilization })
 }
 
-/// Items without `=` say nothing, as they always have.
+/// Parses `key=value` items. Items without `=` are ignored, for compatibility.
 fn attributes(values: &mut Values) -> BTreeMap<Arc<str>, Arc<str>> {
     let pairs = values.list("LOG_ATTRIBUTES").iter().filter_map(|item| item.split_once('='));
     let pairs = pairs.map(|(key, value)| (Arc::from(key.trim()), Arc::from(value.trim())));
     let attributes: BTreeMap<Arc<str>, Arc<str>> = pairs.collect();
-    let is_short = |text: &str| (1..=limits::NODE_ATTRIBUTE_BYTES_MAX).contains(&text.len());
-    let fit = attributes.iter().all(|(key, value)| is_short(key) && is_short(value));
-    if !fit || attributes.len() > limits::NODE_ATTRIBUTES_MAX {
-        let most = limits::NODE_ATTRIBUTES_MAX;
-        let problem = format!("has more than {most} attributes, or one that is empty or too long");
+    let has_valid_length = |text: &str| (1..=limits::NODE_ATTRIBUTE_BYTES_MAX).contains(&text.len());
+    let all_valid = attributes.iter().all(|(key, value)| has_valid_length(key) && has_valid_length(value));
+    if !all_valid || attributes.len() > limits::NODE_ATTRIBUTES_MAX {
+        let max = limits::NODE_ATTRIBUTES_MAX;
+        let problem = format!("has more than {max} attributes, or one that is empty or too long");
         values.refuse("LOG_ATTRIBUTES", &problem);
     }
     attributes
@@ -230,7 +234,7 @@ fn is_address(address: &str) -> bool {
         && port.is_some_and(|port| port > 0)
 }
 
-/// What this machine calls itself.
+/// The host name, or `localhost` if it is not a valid node name.
 fn host_name() -> String {
     let uname = rustix::system::uname();
     let name = uname.nodename().to_str().unwrap_or_default();
@@ -249,48 +253,49 @@ mod tests {
         let pairs = plain.iter().chain(pairs);
         let pairs = pairs.map(|(name, text)| (format!("MALACHI_{name}"), (*text).to_owned()));
         let loaded = load_from(Sources::read(pairs, None));
-        let lines = |problems: Vec<super::super::Invalid>| problems.iter().map(ToString::to_string).collect();
+        let lines =
+            |problems: Vec<super::super::ConfigError>| problems.iter().map(ToString::to_string).collect();
         loaded.map(|loaded| loaded.config.cluster).map_err(lines)
     }
 
     #[test]
-    fn nothing_set_is_a_node_that_meets_nobody() {
+    fn default_is_a_standalone_node() {
         let cluster = load(&[]).unwrap();
-        assert_eq!((cluster.role, cluster.meets, cluster.vnodes), (Role::Alone, false, 1));
-        assert!(cluster.others.is_empty() && cluster.peer.ends_with(":4043"));
+        assert_eq!((cluster.role, cluster.peering_enabled, cluster.vnodes), (Role::Standalone, false, 1));
+        assert!(cluster.seeds.is_empty() && cluster.peer.ends_with(":4043"));
         assert!(cluster.client.ends_with(":4040") && cluster.attributes.is_empty());
-        for one in [("LOG_CLUSTER", "c"), ("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")] {
-            let cluster = load(&[one]).unwrap();
-            assert_eq!((cluster.role, cluster.meets), (Role::Alone, true), "{one:?}");
+        for setting in [("LOG_CLUSTER", "c"), ("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")] {
+            let cluster = load(&[setting]).unwrap();
+            assert_eq!((cluster.role, cluster.peering_enabled), (Role::Standalone, true), "{setting:?}");
         }
-        assert!(!load(&[("LOG_CLUSTER", " ")]).unwrap().meets);
+        assert!(!load(&[("LOG_CLUSTER", " ")]).unwrap().peering_enabled);
     }
 
     #[test]
-    fn the_first_of_the_list_forms_and_the_others_join() {
+    fn lowest_name_bootstraps_and_the_others_join() {
         let nodes = ("LOG_NODES", "b@h2,a@h1:5000,c@h3");
         let role = |name| load(&[nodes, ("NODE_NAME", name)]).map(|cluster| (cluster.name, cluster.role));
-        for (name, whole, role_of_it) in [
-            ("a@h1", "a@h1", Role::First),
-            ("a", "a@h1", Role::First),
-            ("h1", "a@h1", Role::First),
-            ("b@h2", "b@h2", Role::Joins),
-            ("x@h9", "x@h9", Role::Joins),
+        for (name, full_name, expected_role) in [
+            ("a@h1", "a@h1", Role::Founder),
+            ("a", "a@h1", Role::Founder),
+            ("h1", "a@h1", Role::Founder),
+            ("b@h2", "b@h2", Role::Joiner),
+            ("x@h9", "x@h9", Role::Joiner),
         ] {
-            assert_eq!(role(name), Ok((whole.into(), role_of_it)));
+            assert_eq!(role(name), Ok((full_name.into(), expected_role)));
         }
         let cluster = load(&[nodes, ("NODE_NAME", "a")]).unwrap();
-        let addresses: Vec<&str> = cluster.others.iter().map(|seed| seed.address.as_str()).collect();
+        let addresses: Vec<&str> = cluster.seeds.iter().map(|seed| seed.address.as_str()).collect();
         assert_eq!((addresses, &*cluster.peer), (vec!["h2:4043", "h3:4043"], "h1:5000"));
-        let alone = load(&[("LOG_NODES", "a@h1"), ("NODE_NAME", "a@h1")]).unwrap();
-        assert_eq!((alone.role, alone.meets), (Role::Alone, false));
-        // One that is not itself is a place to look.
+        let standalone = load(&[("LOG_NODES", "a@h1"), ("NODE_NAME", "a@h1")]).unwrap();
+        assert_eq!((standalone.role, standalone.peering_enabled), (Role::Standalone, false));
+        // A single entry that names another node is a seed.
         let joins = load(&[("LOG_NODES", "a@h1"), ("NODE_NAME", "b@h2")]).unwrap();
-        assert_eq!((joins.role, joins.meets), (Role::Joins, true));
+        assert_eq!((joins.role, joins.peering_enabled), (Role::Joiner, true));
     }
 
     #[test]
-    fn entries_are_names_and_places() {
+    fn seed_parses_into_name_and_address() {
         for (item, name, address) in [
             ("a@h", "a@h", "h:7"),
             ("a@h:9", "a@h", "h:9"),
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn how_things_are_placed_is_set_in_parts_that_combine() {
+    fn placement_settings_combine() {
         let placement = |pairs: &[(&str, &str)]| load(pairs).unwrap().placement;
         assert_eq!(placement(&[]), Placement::default());
         let all = placement(&[
@@ -332,27 +337,27 @@ mod tests {
     }
 
     #[test]
-    fn vnodes_move_by_themselves_only_where_that_is_said() {
+    fn auto_rebalance_is_opt_in() {
         let rebalance = |pairs: &[(&str, &str)]| load(pairs).unwrap().rebalance;
         assert_eq!(rebalance(&[]), None);
-        let every = Duration::from_secs(30);
+        let interval = Duration::from_secs(30);
         let on = ("AUTO_REBALANCE", "true");
-        assert_eq!(rebalance(&[on]), Some(Rebalance { every, stabilization: 3 }));
+        assert_eq!(rebalance(&[on]), Some(Rebalance { interval, stabilization: 3 }));
         let set = [on, ("AUTO_REBALANCE_INTERVAL_MS", "500"), ("AUTO_REBALANCE_STABILIZATION", "2")];
-        let every = Duration::from_millis(500);
-        assert_eq!(rebalance(&set), Some(Rebalance { every, stabilization: 2 }));
+        let interval = Duration::from_millis(500);
+        assert_eq!(rebalance(&set), Some(Rebalance { interval, stabilization: 2 }));
         let lease =
             load(&[("LEASE_DURATION_MS", "9000"), ("LEASE_RENEW_DEADLINE_MS", "6000")]).unwrap().lease;
         assert_eq!(lease.duration(), Duration::from_secs(9));
     }
 
     #[test]
-    fn what_cannot_be_told_apart_is_refused() {
+    fn ambiguous_or_malformed_settings_are_refused() {
         for (pairs, part) in [
             (&[("LOG_NODES", "a@h,a@h:9")][..], "twice"),
             (&[("LOG_NODES", "m@h1,m@h2"), ("NODE_NAME", "m")], "several nodes"),
-            (&[("LOG_NODES", "::1,a@h")], "no name@host"),
-            (&[("NODE_NAME", "a b")], "no name of a node"),
+            (&[("LOG_NODES", "::1,a@h")], "not name@host"),
+            (&[("NODE_NAME", "a b")], "not a valid node name"),
             (&[("LOG_VNODES", "5000")], "above 4096"),
             (&[("LOG_ATTRIBUTES", "zone=")], "empty"),
         ] {
@@ -362,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_pairs_and_the_rest_says_nothing() {
+    fn attributes_without_a_value_are_ignored() {
         let attributes = load(&[("LOG_ATTRIBUTES", "zone=a, rack = r=1 ,odd")]).unwrap().attributes;
         let pairs: Vec<(&str, &str)> = attributes.iter().map(|(key, value)| (&**key, &**value)).collect();
         assert_eq!(pairs, [("rack", "r=1"), ("zone", "a")]);

@@ -1,49 +1,55 @@
-//! `docs/configuration.md` is the list, written out. This test fails when one of them was changed alone; run it
-//! with `UPDATE_DOCS=1` to write the page anew.
+//! Generates `docs/reference/settings.md` from the settings list and checks that the file is current.
+//! Run the test with `UPDATE_DOCS=1` to regenerate it.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::list::{PREFIX, SECTIONS};
-use super::setting::{Class, Effect, Setting};
+use super::setting::{Effect, Setting, ValueType};
 
-const HEAD: &str = "# Configuration
+const INTRO: &str = "\
+# Settings reference
 
-Every setting of the broker. Written from the list in `edge/server/src/config/list.rs`; a test keeps the two equal.
+This page lists every broker setting. It is generated from
+[`edge/server/src/config/list.rs`](../../edge/server/src/config/list.rs); do not edit it by hand. For a guide,
+see [Running a broker](../operators/running.md).
 
-A setting is a variable of the environment, or a line of a file: `malachi.toml` in the working directory if there \
-is one, or the file named by `--config` or `MALACHI_CONFIG_FILE`. In the file a name is written in small letters and \
-without `MALACHI_`; lists may be arrays. The environment wins over the file. A name in the file that is no setting \
-stops the start, a variable that is none is warned about; both times the nearest name is told.
+Set a value with an environment variable or in a TOML file. The broker reads the file given by `--config` or
+`MALACHI_CONFIG_FILE`, or else `malachi.toml` in the working directory if it exists. In the file, write names
+in lower case without the `MALACHI_` prefix; lists may be arrays. Environment variables override the file.
 
-`malachi config check` says whether the broker would start, and everything that is wrong. `malachi config show` \
-tells each value and where it comes from; secrets are masked.
+An unknown key in the file is an error, and an unknown `MALACHI_` variable is a warning. Both messages suggest
+the closest valid name.
 
-| accepts | means |
+`malachi config check` validates the configuration and reports every problem. `malachi config show` prints
+each effective value and its source, with secrets masked.
+
+| Type | Handling of invalid input |
 |---|---|
-| port, integer (exact) | anything else stops the start, the empty text too |
-| integer | digits at the start are enough, without any the default counts; both with a warning. Out of range stops the start |
-| `true` or `false` | anything else stops the start |
-| on with `true`, off with `false` | the one word that changes it; others are warned about |
-| words (exact) | anything else stops the start |
-| words | anything else is the default, with a warning |
-| list | items between commas |
+| port, integer (strict) | Startup fails, including for an empty value. |
+| integer | Leading digits are used, or the default if there are none, with a warning. Startup fails if the value is out of range. |
+| `true` or `false` | Startup fails. |
+| `true` enables, `false` disables | The default applies, with a warning. |
+| choice of values (strict) | Startup fails. |
+| choice of values | The default applies, with a warning. |
+| list | Items are comma-separated; empty items are ignored. |
 
-Settings marked *not yet* are checked, and have no effect in this version; *never* marks those of another \
-implementation. Setting one of them is told once at a start.
+Settings marked *not implemented* are validated but have no effect in this version. Settings marked *ignored*
+are accepted only for compatibility with another implementation. Setting either kind logs one warning at
+startup.
 ";
 
 fn page() -> String {
-    let mut page = HEAD.to_owned();
+    let mut page = INTRO.to_owned();
     for section in SECTIONS {
         write!(
             page,
-            "\n## {}\n\n| variable | accepts | default | what it does |\n|---|---|---|---|\n",
+            "\n## {}\n\n| Variable | Type | Default | Description |\n|---|---|---|---|\n",
             section.title
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
         for setting in section.settings {
-            writeln!(page, "{}", row(setting)).expect("a string takes everything");
+            writeln!(page, "{}", row(setting)).expect("writing to a String cannot fail");
         }
     }
     page
@@ -52,33 +58,35 @@ fn page() -> String {
 fn row(setting: &Setting) -> String {
     let default = setting.default.map(|default| format!("`{default}`")).unwrap_or_default();
     let mark = match setting.effect {
-        Effect::Acts => "",
-        Effect::NotYet => " (*not yet*)",
-        Effect::Never => " (*never*)",
+        Effect::Active => "",
+        Effect::NotImplemented => " *Not implemented.*",
+        Effect::Ignored => " *Ignored.*",
     };
-    let secret = if setting.secret { ". Secret" } else { "" };
+    let secret = if setting.secret { " Masked in output." } else { "" };
     format!(
         "| `{PREFIX}{}` | {} | {default} | {}{secret}{mark} |",
         setting.name,
-        accepts(setting.class),
+        accepts(setting.value_type),
         setting.doc
     )
 }
 
-fn accepts(class: Class) -> String {
-    match class {
-        Class::Port => "port".to_owned(),
-        Class::Strict(..) => format!("{} (exact)", class.accepts().trim_start_matches("an ")),
-        Class::Lenient(..) => class.accepts().trim_start_matches("an ").to_owned(),
-        Class::Bool => "`true` or `false`".to_owned(),
-        Class::On => "on with `true`".to_owned(),
-        Class::Off => "off with `false`".to_owned(),
-        Class::OffInProduction => "off with `false` in production, on with `true` elsewhere".to_owned(),
-        Class::Words(words) | Class::WordsAnyCase(words) => format!("{} (exact)", list(words)),
-        Class::WordsOrDefault(words) => list(words),
-        Class::Text => "text".to_owned(),
-        Class::List => "list".to_owned(),
-        Class::Dir => "directory".to_owned(),
+fn accepts(value_type: ValueType) -> String {
+    match value_type {
+        ValueType::Port => "port".to_owned(),
+        ValueType::Strict(..) => format!("{} (strict)", value_type.accepts().trim_start_matches("an ")),
+        ValueType::Lenient(..) => value_type.accepts().trim_start_matches("an ").to_owned(),
+        ValueType::Bool => "`true` or `false`".to_owned(),
+        ValueType::OptIn => "`true` enables".to_owned(),
+        ValueType::OptOut => "`false` disables".to_owned(),
+        ValueType::OptOutInProduction => {
+            "`false` disables in production, `true` enables elsewhere".to_owned()
+        }
+        ValueType::Choice(words) | ValueType::ChoiceAnyCase(words) => format!("{} (strict)", list(words)),
+        ValueType::ChoiceOrDefault(words) => list(words),
+        ValueType::Text => "string".to_owned(),
+        ValueType::List => "list".to_owned(),
+        ValueType::Dir => "directory".to_owned(),
     }
 }
 
@@ -89,15 +97,12 @@ fn list(words: &[&str]) -> String {
 }
 
 #[test]
-fn the_page_says_what_the_list_says() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+fn configuration_reference_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
     let page = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, &page).expect("the page can be written");
     }
-    let written = std::fs::read_to_string(&path).expect("docs/configuration.md is there");
-    assert!(
-        written == page,
-        "docs/configuration.md is not what the list says; run this test with UPDATE_DOCS=1"
-    );
+    let written = std::fs::read_to_string(&path).expect("docs/reference/settings.md exists");
+    assert!(written == page, "docs/reference/settings.md is out of date; run this test with UPDATE_DOCS=1");
 }

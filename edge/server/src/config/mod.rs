@@ -1,10 +1,10 @@
-//! Everything an operator may set, read once at start and passed down in parts.
+//! Server configuration, loaded once at startup.
 //!
-//! Owns the list of settings (`list`), what each accepts (`setting`), where values come from (`sources`), and the
-//! one struct they become (`assemble`). Nothing else in the process reads the environment, and nothing is opened or
-//! bound before all of it was found valid.
+//! `list` declares the settings, `setting` parses values, `sources` reads the environment and the file, and
+//! `assemble` builds the final struct. No other module reads the environment, and nothing is opened or bound
+//! until the whole configuration is valid.
 //!
-//! A setting that this build knows but does not act on yet is warned about, and refused when ignoring it would
+//! A setting that is recognized but not implemented produces a warning, or an error if ignoring it would
 //! weaken security or durability.
 
 mod assemble;
@@ -12,52 +12,52 @@ pub(crate) mod cluster;
 #[cfg(test)]
 mod docs;
 mod list;
+mod maintenance;
 pub(crate) mod peer;
 mod report;
 mod setting;
 mod sources;
 mod tls;
-mod upkeep;
 mod values;
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use broker::Sweep;
+use broker::OrphanPolicy;
 
 use crate::http::HeadLimits;
-use crate::identity::{Defaults, Passwords, Rate, SessionRules};
+use crate::identity::{DefaultUsers, PasswordPolicy, Rate, SessionPolicy};
 
+use maintenance::Maintenance;
 pub use report::{check, show};
 use sources::Sources;
-use upkeep::Upkeep;
 pub(crate) use values::Values;
 
-/// Why the configuration was refused; one line for a person.
+/// A configuration problem, displayed as one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {problem}")]
-pub(crate) struct Invalid {
+pub(crate) struct ConfigError {
     /// The setting or file at fault.
     name: String,
-    /// What is wrong and what is accepted; secrets are not shown.
+    /// What is wrong and which values are accepted. Never contains a secret.
     problem: String,
 }
 
-impl Invalid {
+impl ConfigError {
     pub(crate) fn new(name: &str, problem: impl Into<String>) -> Self {
         Self { name: name.to_owned(), problem: problem.into() }
     }
 }
 
-/// Where the node runs: several defaults and refusals depend on it.
+/// The deployment environment, which selects several defaults and checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Environment {
-    /// Nothing is guessed and nothing well-known is accepted.
+    /// Requires explicit, secure settings and rejects well-known passwords.
     Production,
-    /// A laptop.
+    /// Convenient defaults for local use.
     Development,
-    /// An automated test; like development.
+    /// Automated tests; behaves like `Development`.
     Test,
 }
 
@@ -67,30 +67,29 @@ pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
     pub(crate) ports: Ports,
     pub(crate) connections: Connections,
-    /// Threads for connections beside the core's; with none, they share the core's.
+    /// Worker threads for connections. With 0, connections run on the core thread.
     pub(crate) connection_threads: usize,
     /// `None` serves clients in plaintext.
     pub(crate) tls: Option<crate::tls::Settings>,
-    /// How this node meets the others.
+    /// Peer port and peer authentication.
     pub(crate) peer: peer::Peer,
-    /// Who it is among them, and whom it looks for.
+    /// Node identity, seed nodes and replication.
     pub(crate) cluster: cluster::Cluster,
     pub(crate) storage: Storage,
     pub(crate) identity: Identity,
-    /// Time for work in flight after the listener stops.
+    /// Time allowed for in-flight requests after the listener closes.
     pub(crate) shutdown_grace: Duration,
 }
 
-/// How log lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Where the node listens.
+/// Listening ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ports {
     /// Client protocol.
@@ -99,107 +98,107 @@ pub(crate) struct Ports {
     pub(crate) dashboard: u16,
 }
 
-/// Limits and timers of client connections.
+/// Limits and timeouts for client connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Connections {
-    /// From accept to a complete first frame.
+    /// Time allowed from accept to the first complete frame.
     pub(crate) auth_timeout: Duration,
     /// An idle connection is closed after this.
     pub(crate) recv_timeout: Duration,
     /// A write that takes longer closes the connection.
     pub(crate) send_timeout: Duration,
-    /// Largest inbound body; responses stay below it too.
+    /// Maximum request body size. Responses respect it too.
     pub(crate) frame_bytes_max: usize,
-    /// Large bodies that are being received, of all connections together.
+    /// Memory budget for large request bodies being received, across all connections.
     pub(crate) receive_bytes_max: usize,
-    /// Connections per client address, `None` without a limit.
+    /// Maximum connections per client address; `None` is unlimited.
     pub(crate) per_address_max: Option<usize>,
-    /// Connections in total, `None` without a limit.
+    /// Maximum connections in total; `None` is unlimited.
     pub(crate) total_max: Option<usize>,
-    /// Produce requests of one user, `None` without a limit.
+    /// Per-user rate limit on produce requests; `None` is unlimited.
     pub(crate) publish: Option<Rate>,
 }
 
 /// Data directories and segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Storage {
-    /// Segment copies.
+    /// Directory for segment replicas.
     pub(crate) log_dir: PathBuf,
-    /// The Raft log.
+    /// Directory for the Raft log.
     pub(crate) raft_dir: PathBuf,
     /// Size at which an active segment is sealed, bytes.
     pub(crate) segment_bytes: u64,
-    /// Whether the next segment is registered before one is full.
+    /// Whether to register the next segment before the active one is full.
     pub(crate) prepares_segments: bool,
-    /// Whether a log directory whose metadata is lost is taken over.
-    pub(crate) adopts: bool,
-    /// Whether sealed copies move to emptier nodes.
-    pub(crate) balances: bool,
-    /// Whether appends pass the page cache.
-    pub(crate) direct: bool,
-    /// The least time between two flushes, if there is to be one.
-    pub(crate) interval: Option<storage::store::Interval>,
-    /// Unanswered records beyond which produce is refused, if there are such.
-    pub(crate) records_waiting_max: Option<u64>,
+    /// Whether to adopt a log directory whose metadata is lost.
+    pub(crate) adopt_orphaned_log_dir: bool,
+    /// Whether to move sealed replicas to nodes that store less.
+    pub(crate) balance_replicas: bool,
+    /// Whether appends bypass the page cache.
+    pub(crate) direct_io: bool,
+    /// Minimum time between flushes, if any.
+    pub(crate) flush_interval: Option<storage::store::Interval>,
+    /// Unacknowledged records above which produce requests are rejected; `None` is unlimited.
+    pub(crate) in_flight_records_max: Option<u64>,
     /// Age at which an active segment is sealed.
     pub(crate) segment_age: Duration,
-    /// What becomes of copies nobody lists.
-    pub(crate) orphans: Sweep,
-    /// What is done without anybody asking.
-    pub(crate) upkeep: Upkeep,
+    /// How to handle replicas that the metadata does not reference.
+    pub(crate) orphans: OrphanPolicy,
+    /// Background maintenance tasks.
+    pub(crate) maintenance: Maintenance,
 }
 
 /// Users, passwords and sessions.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
-    /// Made at a start unless they exist.
-    pub(crate) defaults: Defaults,
-    pub(crate) passwords: Passwords,
+    /// Users created at startup if they do not exist.
+    pub(crate) defaults: DefaultUsers,
+    pub(crate) passwords: PasswordPolicy,
     pub(crate) lockout: Lockout,
-    pub(crate) sessions: SessionRules,
-    /// Logins from one address, `None` without a limit.
-    pub(crate) attempts: Option<Rate>,
-    /// The same over HTTP, failed ones only.
-    pub(crate) http_attempts: Option<Rate>,
-    /// Between sweeps of idle rate limits.
-    pub(crate) sweep_every: Duration,
+    pub(crate) sessions: SessionPolicy,
+    /// Per-address rate limit on logins; `None` is unlimited.
+    pub(crate) login_rate: Option<Rate>,
+    /// Per-address rate limit on failed HTTP logins; `None` is unlimited.
+    pub(crate) http_login_rate: Option<Rate>,
+    /// Interval between evictions of idle rate-limit buckets.
+    pub(crate) sweep_interval: Duration,
     /// Whether `/metrics` needs a login.
     pub(crate) http_login: bool,
-    /// Of requests over HTTP.
+    /// Limits on HTTP request headers.
     pub(crate) head_limits: HeadLimits,
-    /// Whether only grants count on topics.
+    /// Whether topic access requires an ACL grant, ignoring global permissions.
     pub(crate) acl_strict: bool,
 }
 
-/// When failed logins lock a user out.
+/// Account lockout after failed logins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lockout {
-    /// Failures before the first lock.
+    /// Failed logins before the first lockout.
     pub(crate) attempts_max: NonZeroU32,
-    /// Length of the first lock.
+    /// Duration of the first lockout.
     pub(crate) base: Duration,
-    /// Whether later ones are longer.
+    /// Whether repeated lockouts last longer.
     pub(crate) progressive: bool,
 }
 
-/// A configuration, and what an operator should hear about it.
+/// A valid configuration and its warnings.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedConfig {
     pub(crate) config: Config,
     /// One line each.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Reads the configuration of this process: the variables of its environment, and a file under them.
-pub(crate) fn load(file: Option<&Path>) -> Result<Loaded, Vec<Invalid>> {
+/// Loads the configuration from the environment and the file. The environment takes precedence.
+pub(crate) fn load(file: Option<&Path>) -> Result<LoadedConfig, Vec<ConfigError>> {
     load_from(Sources::read(environment_variables(), file))
 }
 
-fn load_from(sources: Sources) -> Result<Loaded, Vec<Invalid>> {
+fn load_from(sources: Sources) -> Result<LoadedConfig, Vec<ConfigError>> {
     let (mut values, environment) = resolve(sources);
     let config = assemble::config(&mut values, environment);
     if values.problems.is_empty() {
-        Ok(Loaded { config, warnings: values.warnings })
+        Ok(LoadedConfig { config, warnings: values.warnings })
     } else {
         Err(values.problems)
     }
@@ -211,18 +210,19 @@ fn resolve(sources: Sources) -> (Values, Environment) {
 }
 
 fn environment(sources: &Sources) -> Environment {
-    let by_build = if cfg!(debug_assertions) { Environment::Development } else { Environment::Production };
+    let build_default =
+        if cfg!(debug_assertions) { Environment::Development } else { Environment::Production };
     match sources.get("CONFIG_ENV") {
         Some(("prod", _)) => Environment::Production,
         Some(("dev", _)) => Environment::Development,
         Some(("test", _)) => Environment::Test,
-        Some(_) | None => by_build,
+        Some(_) | None => build_default,
     }
 }
 
 fn environment_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| {
-        // A value that is not text can only be wrong where text is expected, and is refused there.
+        // Convert lossily: a value that is not UTF-8 is rejected later, by the setting's own validation.
         Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
     })
 }
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nonsense_in_any_setting_is_taken_or_refused_and_ends_nobody() {
+    fn garbage_in_any_setting_never_panics() {
         for setting in list::SECTIONS.iter().flat_map(|section| section.settings) {
             for text in ["", "x", "-1", "0", " 2", "99999999999999999999999"] {
                 let pairs = [("MALACHI_CONFIG_ENV".to_owned(), "dev"), (setting.variable(), text)];

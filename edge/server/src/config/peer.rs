@@ -1,6 +1,6 @@
-//! How this node meets the others: its port, where it can be reached, and how nodes prove themselves.
+//! Peer settings: the port, the advertised address and peer authentication.
 //!
-//! Nodes of a cluster know a secret, or show certificates, or both. Production takes no cluster without either.
+//! Nodes authenticate with a shared secret, mutual TLS, or both. A production cluster requires at least one.
 
 use std::path::PathBuf;
 
@@ -10,34 +10,33 @@ use types::limits;
 use super::{Environment, Values, cluster};
 use crate::peer::{Tls, TlsFiles};
 
-/// The peer port and its protection.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) port: u16,
-    /// Where others reach it, as `host:port`, when the operator says so.
+    /// The advertised `host:port`, if set explicitly.
     pub(crate) address: Option<String>,
-    /// What all nodes know.
+    /// The shared cluster secret.
     pub(crate) secret: Option<Secret>,
-    /// Mutual TLS, if it is on.
+    /// Mutual TLS, if enabled.
     pub(crate) tls: Option<Tls>,
 }
 
-/// The files of mutual TLS, in the order they are asked for.
+/// The settings that mutual TLS requires: certificate, key and CA bundle.
 const FILES: [&str; 3] = ["PEER_TLS_CERTFILE", "PEER_TLS_KEYFILE", "PEER_TLS_CACERTFILE"];
 
 pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
     let port = u16::try_from(values.number("PEER_PORT")).expect("a port has 16 bits");
     for name in ["TCP_PORT", "DASHBOARD_PORT"] {
         if values.number(name) == u64::from(port) {
-            let blamed = if values.is_set("PEER_PORT") { "PEER_PORT" } else { name };
-            let other = if blamed == name { "PEER_PORT" } else { name };
-            values.refuse(blamed, &format!("is the port of MALACHI_{other} too"));
+            let culprit = if values.is_set("PEER_PORT") { "PEER_PORT" } else { name };
+            let other = if culprit == name { "PEER_PORT" } else { name };
+            values.refuse(culprit, &format!("conflicts with MALACHI_{other}"));
         }
     }
     let peer = Peer { port, address: address(values, port), secret: secret(values), tls: tls(values) };
-    if cluster::meets(values) && peer.secret.is_none() && peer.tls.is_none() {
-        let problem = "is not set, and nodes do not prove themselves by certificates (MALACHI_DIST_TLS) either: \
-                       whoever reaches the peer port would be believed";
+    if cluster::peering_enabled(values) && peer.secret.is_none() && peer.tls.is_none() {
+        let problem = "is not set and mutual TLS (MALACHI_DIST_TLS) is off, so the peer port would accept \
+             unauthenticated connections";
         if environment == Environment::Production {
             values.refuse("CLUSTER_SECRET", problem);
         } else {
@@ -47,25 +46,25 @@ pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
     peer
 }
 
-/// With the node's own port when it names none.
+/// Returns the advertised address, appending `port` if it has none.
 fn address(values: &mut Values, port: u16) -> Option<String> {
     let address = values.text("PEER_ADDRESS").unwrap_or_default().trim().to_owned();
     if address.is_empty() {
         return None;
     }
-    // An IPv6 number has colons of its own, so it needs its brackets.
+    // An IPv6 address contains colons, so it must be in brackets.
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         let is_host = host.ends_with(']') || !host.contains(':');
         !host.is_empty() && is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
     let is_host = !address.contains(':') || (address.starts_with('[') && address.ends_with(']'));
-    let whole = if has_port { address.clone() } else { format!("{address}:{port}") };
-    let is_short = whole.len() <= limits::NODE_ADDRESS_BYTES_MAX;
-    if !(has_port || is_host) || !is_short || !whole.bytes().all(|byte| byte.is_ascii_graphic()) {
-        values.refuse("PEER_ADDRESS", "is no host and no host:port; IPv6 numbers stand in brackets");
+    let with_port = if has_port { address.clone() } else { format!("{address}:{port}") };
+    let fits = with_port.len() <= limits::NODE_ADDRESS_BYTES_MAX;
+    if !(has_port || is_host) || !fits || !with_port.bytes().all(|byte| byte.is_ascii_graphic()) {
+        values.refuse("PEER_ADDRESS", "is not a valid host or host:port; put IPv6 addresses in brackets");
         return None;
     }
-    Some(whole)
+    Some(with_port)
 }
 
 fn secret(values: &mut Values) -> Option<Secret> {
@@ -85,22 +84,22 @@ fn secret(values: &mut Values) -> Option<Secret> {
 fn tls(values: &mut Values) -> Option<Tls> {
     let files = FILES.map(|name| values.text(name).filter(|path| !path.is_empty()).map(PathBuf::from));
     if !values.flag("DIST_TLS") {
-        // What looks protected and is not would be worse than plaintext.
+        // Fail rather than let the operator believe that peer traffic is encrypted.
         if let Some((name, _)) = FILES.iter().zip(&files).find(|(_, file)| file.is_some()) {
-            values.refuse(name, "is set, and MALACHI_DIST_TLS is not `true`");
+            values.refuse(name, "is set, but MALACHI_DIST_TLS is not `true`");
         }
         return None;
     }
     for (name, file) in FILES.iter().zip(&files) {
         if file.is_none() {
-            values.refuse(name, "is not set, and MALACHI_DIST_TLS=true needs it");
+            values.refuse(name, "is required by MALACHI_DIST_TLS=true");
         }
     }
-    let [Some(certificate), Some(key), Some(authorities)] = files else { return None };
-    match Tls::open(&TlsFiles { certificate, key, authorities }) {
+    let [Some(certificate), Some(key), Some(ca)] = files else { return None };
+    match Tls::open(&TlsFiles { certificate, key, ca }) {
         Ok(tls) => Some(tls),
-        Err(unusable) => {
-            values.refuse("PEER_TLS_CERTFILE", &format!("cannot be used: {unusable}"));
+        Err(error) => {
+            values.refuse("PEER_TLS_CERTFILE", &format!("cannot be used: {error}"));
             None
         }
     }
@@ -110,10 +109,10 @@ fn tls(values: &mut Values) -> Option<Tls> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::sources::Sources;
-    use super::super::{Loaded, load_from};
+    use super::super::{LoadedConfig, load_from};
     use super::*;
 
-    fn load(environment: &str, pairs: &[(&str, &str)]) -> Result<Loaded, Vec<String>> {
+    fn load(environment: &str, pairs: &[(&str, &str)]) -> Result<LoadedConfig, Vec<String>> {
         let plain = [("CONFIG_ENV", environment), ("REQUIRE_TLS", "false")];
         let pairs = plain.iter().chain(pairs);
         let pairs = pairs.map(|(name, text)| (format!("MALACHI_{name}"), (*text).to_owned()));
@@ -121,19 +120,19 @@ mod tests {
         loaded.map_err(|problems| problems.iter().map(ToString::to_string).collect())
     }
 
-    fn refused(pairs: &[(&str, &str)]) -> String {
+    fn load_error(pairs: &[(&str, &str)]) -> String {
         load("dev", pairs).unwrap_err().join("\n")
     }
 
     #[test]
-    fn nothing_set_is_a_node_of_its_own() {
+    fn default_has_no_peer_authentication() {
         let peer = load("prod", &[]).unwrap().config.peer;
         assert_eq!((peer.port, peer.address, peer.secret), (4043, None, None));
         assert!(peer.tls.is_none());
     }
 
     #[test]
-    fn production_takes_no_cluster_whose_nodes_prove_nothing() {
+    fn production_cluster_requires_peer_authentication() {
         let cluster = ("CLUSTER_STRATEGY", "gossip");
         let lines = load("prod", &[cluster]).unwrap_err();
         assert!(lines.len() == 1 && lines[0].contains("MALACHI_CLUSTER_SECRET"), "{lines:?}");
@@ -142,22 +141,22 @@ mod tests {
         let secret = ("CLUSTER_SECRET", "0123456789abcdef");
         let loaded = load("prod", &[cluster, secret]).unwrap();
         assert_eq!(loaded.config.peer.secret, Some(Secret::new(b"0123456789abcdef").unwrap()));
-        let line = refused(&[("CLUSTER_SECRET", "short")]);
+        let line = load_error(&[("CLUSTER_SECRET", "short")]);
         assert!(line.contains("at least 16 bytes") && !line.contains("short\""), "{line}");
     }
 
     #[test]
-    fn an_address_is_a_host_with_or_without_a_port() {
+    fn peer_address_port_is_optional() {
         let address =
             |text: &str| load("dev", &[("PEER_ADDRESS", text)]).map(|loaded| loaded.config.peer.address);
-        for (text, whole) in [
+        for (text, with_port) in [
             ("h.example", "h.example:4043"),
             ("h.example:5", "h.example:5"),
             ("10.0.0.1", "10.0.0.1:4043"),
             ("[::1]", "[::1]:4043"),
             ("[::1]:7", "[::1]:7"),
         ] {
-            assert_eq!(address(text), Ok(Some(whole.to_owned())));
+            assert_eq!(address(text), Ok(Some(with_port.to_owned())));
         }
         assert_eq!(address(" "), Ok(None));
         for bad in ["::1", "h:0", "h:x", ":5", "a b", &"h".repeat(300)] {
@@ -166,10 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn ports_differ_and_tls_is_whole_or_not_at_all() {
-        assert!(refused(&[("PEER_PORT", "4040")]).contains("MALACHI_PEER_PORT"));
-        assert!(refused(&[("TCP_PORT", "4043")]).contains("MALACHI_TCP_PORT"));
-        assert!(refused(&[("PEER_TLS_KEYFILE", "k.pem")]).contains("MALACHI_DIST_TLS"));
+    fn port_conflicts_and_incomplete_tls_are_refused() {
+        assert!(load_error(&[("PEER_PORT", "4040")]).contains("MALACHI_PEER_PORT"));
+        assert!(load_error(&[("TCP_PORT", "4043")]).contains("MALACHI_TCP_PORT"));
+        assert!(load_error(&[("PEER_TLS_KEYFILE", "k.pem")]).contains("MALACHI_DIST_TLS"));
         assert_eq!(load("dev", &[("DIST_TLS", "true")]).unwrap_err().len(), 3);
         let files = [
             ("DIST_TLS", "true"),
@@ -177,6 +176,6 @@ mod tests {
             ("PEER_TLS_KEYFILE", "none.pem"),
             ("PEER_TLS_CACERTFILE", "none.pem"),
         ];
-        assert!(refused(&files).contains("none.pem"));
+        assert!(load_error(&files).contains("none.pem"));
     }
 }

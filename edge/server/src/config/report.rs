@@ -1,6 +1,6 @@
-//! What `malachi config` prints: whether a start would be refused, and every value with its origin.
+//! Implements `malachi config check` and `malachi config show`.
 //!
-//! Opens nothing but the configuration file. Secrets are masked.
+//! Neither command opens the data directories or a port. Secrets are masked.
 
 use std::io::Write;
 use std::path::Path;
@@ -14,11 +14,11 @@ use super::sources::Sources;
 use super::values::Resolved;
 use super::{environment_variables, load_from, resolve};
 
-/// Checks the configuration as a start would and writes every problem and warning, a line each. The status is 0
-/// when the broker would start, 1 when not.
+/// Validates the configuration as startup would and prints one line per problem or warning. Returns status 0
+/// if it is valid and 1 otherwise.
 ///
 /// # Errors
-/// Fails when `out` does.
+/// Fails if writing to `out` fails.
 pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     match load_from(Sources::read(environment_variables(), file)) {
         Ok(loaded) => {
@@ -37,44 +37,44 @@ pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCo
     }
 }
 
-/// Writes every setting in the order of the documentation: name, value, where it comes from. As a table with
-/// tabs, or as a JSON array of objects. A setting without a value is shown empty, in JSON null. Values that a start
-/// would refuse are shown as their defaults, and the status is 1.
+/// Prints the name, value and source of every setting, as tab-separated lines or as a JSON array.
+///
+/// An unset value is empty (`null` in JSON). An invalid value is shown as its default and makes the status 1.
 ///
 /// # Errors
-/// Fails when `out` does.
+/// Fails if writing to `out` fails.
 pub fn show(file: Option<&Path>, as_json: bool, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     let (values, _) = resolve(Sources::read(environment_variables(), file));
     if as_json {
-        let settings: Vec<_> = values.resolved.iter().map(as_object).collect();
+        let settings: Vec<_> = values.resolved.iter().map(to_json).collect();
         serde_json::to_writer_pretty(&mut *out, &settings)?;
         writeln!(out)?;
     } else {
         for resolved in &values.resolved {
-            let value = resolved.shown().unwrap_or_default();
+            let value = resolved.display_value().unwrap_or_default();
             writeln!(out, "{}\t{value}\t{}", resolved.setting.variable(), resolved.origin.as_str())?;
         }
     }
     Ok(if values.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn as_object(resolved: &Resolved) -> serde_json::Value {
+fn to_json(resolved: &Resolved) -> serde_json::Value {
     let setting = resolved.setting;
     let owns = |section: &&Section| section.settings.iter().any(|listed| listed.name == setting.name);
     let section = SECTIONS.iter().find(owns).expect("every setting is in a section");
     json!({
         "name": setting.variable(),
-        "value": resolved.shown(),
+        "value": resolved.display_value(),
         "origin": resolved.origin.as_str(),
         "default": setting.default,
-        "accepts": setting.class.accepts(),
+        "accepts": setting.value_type.accepts(),
         "secret": setting.secret,
         "section": section.title,
         "description": setting.doc,
         "effect": match setting.effect {
-            Effect::Acts => "acts",
-            Effect::NotYet => "not_yet",
-            Effect::Never => "never",
+            Effect::Active => "active",
+            Effect::NotImplemented => "not_implemented",
+            Effect::Ignored => "ignored",
         },
     })
 }
@@ -91,31 +91,32 @@ mod tests {
         (dir, path)
     }
 
-    /// Runs with whatever is in the environment of the test: only what the file says is looked at.
-    fn said(run: impl FnOnce(&mut Vec<u8>) -> std::io::Result<ExitCode>) -> (String, bool) {
+    /// Captures a command's output. It inherits the test's environment, so assert only on values from the
+    /// file.
+    fn capture(run: impl FnOnce(&mut Vec<u8>) -> std::io::Result<ExitCode>) -> (String, bool) {
         let mut out = Vec::new();
         let code = run(&mut out).unwrap();
         (String::from_utf8(out).unwrap(), code == ExitCode::SUCCESS)
     }
 
     #[test]
-    fn check_tells_every_problem() {
+    fn check_reports_every_problem() {
         let (_dir, path) = file("session_timeout_sec = 0\nlockout_duration_ms = 0\n");
-        let (text, valid) = said(|out| check(Some(&path), out));
+        let (text, valid) = capture(|out| check(Some(&path), out));
         assert!(!valid && text.lines().count() == 2, "{text}");
         assert!(text.contains("MALACHI_SESSION_TIMEOUT_SEC: \"0\" from ") && text.contains("settings.toml"));
     }
 
     #[test]
-    fn show_tells_value_and_origin_and_masks_secrets() {
+    fn show_prints_value_and_origin_and_masks_secrets() {
         let (_dir, path) = file("app_pass = \"s3cret\"\nshutdown_grace_ms = 7\n");
-        let (text, _) = said(|out| show(Some(&path), false, out));
+        let (text, _) = capture(|out| show(Some(&path), false, out));
         assert!(text.contains("MALACHI_SHUTDOWN_GRACE_MS\t7\tfile\n"), "{text}");
         assert!(text.contains("MALACHI_APP_PASS\t***\tfile\n") && !text.contains("s3cret"), "{text}");
-        let (text, _) = said(|out| show(Some(&path), true, out));
+        let (text, _) = capture(|out| show(Some(&path), true, out));
         let settings: Vec<serde_json::Value> = serde_json::from_str(&text).unwrap();
-        let one = |name: &str| settings.iter().find(|setting| setting["name"] == name).unwrap().clone();
-        assert_eq!(one("MALACHI_SHUTDOWN_GRACE_MS")["value"], "7");
-        assert_eq!(one("MALACHI_RETENTION_MAX_BYTES")["value"], serde_json::Value::Null);
+        let find = |name: &str| settings.iter().find(|setting| setting["name"] == name).unwrap().clone();
+        assert_eq!(find("MALACHI_SHUTDOWN_GRACE_MS")["value"], "7");
+        assert_eq!(find("MALACHI_RETENTION_MAX_BYTES")["value"], serde_json::Value::Null);
     }
 }

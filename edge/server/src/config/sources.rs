@@ -1,11 +1,10 @@
-//! Where values come from: the environment, and a file under it.
+//! Reads raw values from the environment and the configuration file.
 //!
-//! Owns the reading of both and the names in them. A name in the file that is no setting is an error; a variable
-//! of the product's that is none is warned about, because whoever set it may have meant another program. Both are
-//! told the nearest name there is.
+//! An unknown key in the file is an error. An unknown `MALACHI_` variable is only a warning, because it may
+//! be meant for another program. Both messages suggest the closest valid name.
 //!
 //! ```toml
-//! # malachi.toml: names in small letters, without the prefix
+//! # malachi.toml: lower-case names without the prefix
 //! tcp_port = 4040
 //! log_data_dir = "/var/lib/malachi/log"
 //! require_strong_passwords = true
@@ -16,30 +15,26 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use super::Invalid;
-use super::list::{self, OF_THE_CLIENT, PREFIX};
+use super::ConfigError;
+use super::list::{self, CLIENT_VARIABLES, PREFIX};
 use super::setting::Setting;
 
-/// The file that is read without being named, when it is there.
+/// The file read by default, if it exists.
 const FILE_DEFAULT: &str = "malachi.toml";
 /// Setting that names the file.
 const FILE_SETTING: &str = "CONFIG_FILE";
-/// More is no configuration.
+/// Maximum size of the configuration file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Where a value comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Nothing was set.
     Default,
-    /// The configuration file.
     File,
-    /// A variable.
     Environment,
 }
 
 impl Origin {
-    /// As it is shown.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -49,53 +44,53 @@ impl Origin {
     }
 }
 
-/// Texts by setting, not understood yet.
+/// Unparsed values by setting name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
     environment: BTreeMap<&'static str, String>,
     file: BTreeMap<&'static str, String>,
     /// The file that was read.
     pub(crate) path: Option<PathBuf>,
-    pub(crate) problems: Vec<Invalid>,
+    pub(crate) problems: Vec<ConfigError>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Sources {
-    /// Takes the variables, and the file: the one given, else the one they name, else the one that lies in the
-    /// working directory.
+    /// Reads the variables and one file: `file` if given, else `MALACHI_CONFIG_FILE`, else `malachi.toml` in
+    /// the working directory.
     pub(crate) fn read(variables: impl Iterator<Item = (String, String)>, file: Option<&Path>) -> Self {
         let mut sources = Self::default();
-        sources.take_variables(variables);
-        let named = sources.environment.get(FILE_SETTING).filter(|path| !path.is_empty()).map(PathBuf::from);
-        match file.map(Path::to_owned).or(named) {
-            Some(path) => sources.take_file(path),
-            None if Path::new(FILE_DEFAULT).exists() => sources.take_file(PathBuf::from(FILE_DEFAULT)),
+        sources.load_variables(variables);
+        let env_path =
+            sources.environment.get(FILE_SETTING).filter(|path| !path.is_empty()).map(PathBuf::from);
+        match file.map(Path::to_owned).or(env_path) {
+            Some(path) => sources.load_file(path),
+            None if Path::new(FILE_DEFAULT).exists() => sources.load_file(PathBuf::from(FILE_DEFAULT)),
             None => {}
         }
         sources
     }
 
-    /// The text of a setting, if there is one; the environment wins.
+    /// Returns a setting's raw value and origin. The environment overrides the file.
     pub(crate) fn get(&self, name: &str) -> Option<(&str, Origin)> {
         let from_environment = self.environment.get(name).map(|text| (text.as_str(), Origin::Environment));
         from_environment.or_else(|| self.file.get(name).map(|text| (text.as_str(), Origin::File)))
     }
 
-    fn take_variables(&mut self, variables: impl Iterator<Item = (String, String)>) {
+    fn load_variables(&mut self, variables: impl Iterator<Item = (String, String)>) {
         for (variable, text) in variables {
             let Some(name) = variable.strip_prefix(PREFIX) else { continue };
             if let Some(setting) = list::all().find(|setting| setting.name == name) {
                 self.environment.insert(setting.name, text);
-            } else if !OF_THE_CLIENT.contains(&name) {
-                let warning =
-                    format!("{variable} is not a setting; the nearest is {PREFIX}{}", nearest(name));
+            } else if !CLIENT_VARIABLES.contains(&name) {
+                let warning = format!("{variable} is not a setting; did you mean {PREFIX}{}?", nearest(name));
                 self.warnings.push(warning);
             }
         }
     }
 
-    fn take_file(&mut self, path: PathBuf) {
-        let invalid = |problem: String| Invalid::new(&path.display().to_string(), problem);
+    fn load_file(&mut self, path: PathBuf) {
+        let invalid = |problem: String| ConfigError::new(&path.display().to_string(), problem);
         match read_text(&path).and_then(|text| parse(&text)) {
             Ok(entries) => {
                 for (key, text) in entries {
@@ -111,12 +106,12 @@ impl Sources {
     }
 
     fn file_entry(&mut self, key: &str, text: Result<String, String>) -> Result<(), String> {
-        let named = |setting: &&Setting| setting.name.eq_ignore_ascii_case(key);
-        let small = !key.bytes().any(|b| b.is_ascii_uppercase());
-        let setting = list::all().filter(|setting| setting.name != FILE_SETTING).find(named);
-        let Some(setting) = setting.filter(|_| small) else {
+        let matches_key = |setting: &&Setting| setting.name.eq_ignore_ascii_case(key);
+        let is_lowercase = !key.bytes().any(|b| b.is_ascii_uppercase());
+        let setting = list::all().filter(|setting| setting.name != FILE_SETTING).find(matches_key);
+        let Some(setting) = setting.filter(|_| is_lowercase) else {
             let nearest = nearest(&key.to_ascii_uppercase()).to_ascii_lowercase();
-            return Err(format!("{key} is not a setting; the nearest is {nearest}"));
+            return Err(format!("{key} is not a setting; did you mean {nearest}?"));
         };
         self.file.insert(setting.name, text.map_err(|problem| format!("{key} {problem}"))?);
         Ok(())
@@ -134,7 +129,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-/// Keys and their texts as a variable would have them; an error where a value is of a kind no setting has.
+/// File keys with their values in environment-variable syntax, or an error for an unsupported TOML type.
 type Entries = Vec<(String, Result<String, String>)>;
 
 fn parse(text: &str) -> Result<Entries, String> {
@@ -143,10 +138,10 @@ fn parse(text: &str) -> Result<Entries, String> {
         let line = 1 + before.bytes().filter(|b| *b == b'\n').count();
         format!("line {line}: {}", error.message().lines().next().unwrap_or("not TOML"))
     })?;
-    Ok(table.into_iter().map(|(key, value)| (key, text_of(value))).collect())
+    Ok(table.into_iter().map(|(key, value)| (key, to_text(value))).collect())
 }
 
-fn text_of(value: toml::Value) -> Result<String, String> {
+fn to_text(value: toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text),
         toml::Value::Integer(number) => Ok(number.to_string()),
@@ -156,8 +151,8 @@ fn text_of(value: toml::Value) -> Result<String, String> {
             let items: Result<Vec<String>, String> = items.into_iter().map(item).collect();
             items.map(|items| items.join(","))
         }
-        toml::Value::Datetime(_) => Err("is a date, which no setting is".to_owned()),
-        toml::Value::Table(_) => Err("is a table: all settings stand at the top of the file".to_owned()),
+        toml::Value::Datetime(_) => Err("is a date, which no setting accepts".to_owned()),
+        toml::Value::Table(_) => Err("is a table; settings must be top-level keys".to_owned()),
     }
 }
 
@@ -165,16 +160,11 @@ fn item(value: toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) if !text.contains(',') => Ok(text),
         toml::Value::Integer(number) => Ok(number.to_string()),
-        toml::Value::String(_)
-        | toml::Value::Boolean(_)
-        | toml::Value::Float(_)
-        | toml::Value::Array(_)
-        | toml::Value::Datetime(_)
-        | toml::Value::Table(_) => Err("holds an item that is no text without commas".to_owned()),
+        _ => Err("must contain only integers or strings without commas".to_owned()),
     }
 }
 
-/// The setting whose name takes the fewest changes.
+/// The setting name with the smallest edit distance to `name`.
 fn nearest(name: &str) -> &'static str {
     let distance = |setting: &&Setting| strsim::damerau_levenshtein(name, setting.name);
     list::all().min_by_key(distance).expect("the list is not empty").name
@@ -193,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_wins_over_the_file() {
+    fn environment_overrides_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("settings.toml");
         std::fs::write(&path, "tcp_port = 5000\ndashboard_port = 5001\n").unwrap();
@@ -211,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_value_becomes_the_text_a_variable_would_have() {
+    fn toml_values_convert_to_environment_syntax() {
         let sources = from_file(
             "tcp_port = 5000\nacl_strict = true\nadmin_pass = \"a b\"\ntls_versions = [\"tlsv1.3\", \"x\"]\n",
         );
@@ -222,17 +212,17 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_none_are_told_the_nearest() {
+    fn unknown_names_get_a_suggestion() {
         for (text, parts) in [
             ("tcp_prot = 1", ["tcp_prot is not a setting", "tcp_port"]),
             ("TCP_PORT = 1", ["TCP_PORT is not a setting", "tcp_port"]),
-            ("config_file = \"x\"", ["config_file is not a setting", "nearest"]),
-            ("host = \"x\"", ["host is not a setting", "nearest"]),
-            ("[tcp]\nport = 1", ["tcp is not a setting", "nearest"]),
+            ("config_file = \"x\"", ["config_file is not a setting", "did you mean"]),
+            ("host = \"x\"", ["host is not a setting", "did you mean"]),
+            ("[tcp]\nport = 1", ["tcp is not a setting", "did you mean"]),
             ("tcp_port = { a = 1 }", ["tcp_port is a table", "top"]),
             ("tcp_port = 1\ntcp_port = 2", ["line 2", "duplicate"]),
             ("tcp_port 1", ["line 1", ""]),
-            ("tls_versions = [\"a,b\"]", ["tls_versions holds", "commas"]),
+            ("tls_versions = [\"a,b\"]", ["tls_versions must contain", "commas"]),
         ] {
             let problems = from_file(text).problems;
             let line = problems[0].to_string();
@@ -241,11 +231,11 @@ mod tests {
         }
         let variable = [("MALACHI_TCP_PROT".to_owned(), "1".to_owned())];
         let warnings = Sources::read(variable.into_iter(), None).warnings;
-        assert_eq!(warnings, ["MALACHI_TCP_PROT is not a setting; the nearest is MALACHI_TCP_PORT"]);
+        assert_eq!(warnings, ["MALACHI_TCP_PROT is not a setting; did you mean MALACHI_TCP_PORT?"]);
     }
 
     #[test]
-    fn a_file_that_was_named_must_be_there_and_be_one() {
+    fn missing_or_oversized_file_is_an_error() {
         let missing = Sources::read(std::iter::empty(), Some(Path::new("no/such/file.toml"))).problems;
         assert!(missing[0].to_string().contains("no/such/file.toml: cannot be read"), "{missing:?}");
         let huge = from_file(&"#".repeat(1024 * 1024 + 1)).problems;

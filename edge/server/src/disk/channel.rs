@@ -1,5 +1,4 @@
-//! The real disk behind the [`Disk`] trait, for whoever wants to wait for completions: tests, benchmarks and
-//! tools that work through a data directory on their own.
+//! A blocking [`Disk`] adapter over the production disk, for tests, benchmarks and offline tools.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +8,7 @@ use storage::disk::{Completion, Disk, Job};
 
 use super::{Options, RealDisk, Snapshot};
 
-/// A [`RealDisk`] whose completions wait in a channel.
+/// A [`RealDisk`] that delivers its completions through a channel.
 #[derive(Debug)]
 pub struct ChannelDisk {
     disk: RealDisk,
@@ -23,16 +22,16 @@ impl ChannelDisk {
     /// # Errors
     /// As [`RealDisk::open`].
     pub fn open(root: &Path, options: &Options) -> io::Result<Self> {
-        // At most as many completions wait as jobs were submitted, and those are the caller's.
+        // The channel is unbounded, but holds at most one completion per job that the caller submitted.
         let (sender, completions) = channel();
-        let complete = move |completion| {
+        let on_complete = move |completion| {
             // The receiver is gone only while this disk is being dropped.
             let _ = sender.send(completion);
         };
-        Ok(Self { disk: RealDisk::open(root, options, complete)?, completions, outstanding: 0 })
+        Ok(Self { disk: RealDisk::open(root, options, on_complete)?, completions, outstanding: 0 })
     }
 
-    /// What was done so far.
+    /// Returns the cumulative I/O counters.
     #[must_use]
     pub fn counters(&self) -> Snapshot {
         self.disk.counters()
@@ -49,7 +48,7 @@ impl Disk for ChannelDisk {
         if self.outstanding == 0 {
             return None;
         }
-        let completion = self.completions.recv().expect("the disk lives as long as this");
+        let completion = self.completions.recv().expect("the sender lives as long as the disk");
         self.outstanding -= 1;
         Some(completion)
     }

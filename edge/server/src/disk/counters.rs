@@ -1,4 +1,4 @@
-//! What the disk did, for metrics: counted by its threads, read by anybody.
+//! Disk I/O counters. The disk threads update them and the metrics endpoint reads them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 /// Number of buckets of [`Durations`].
 pub const DURATION_BUCKETS: usize = 25;
 
-/// How long each of many took.
+/// A latency histogram with power-of-two buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// Bucket `n` counts what took less than `2^n` microseconds and no bucket before it counts; the last one counts the rest.
+    /// Bucket `n` counts samples below `2^n` µs that no lower bucket counts. The last bucket is unbounded.
     pub buckets: [u64; DURATION_BUCKETS],
-    /// All of them together.
+    /// The sum of all samples.
     pub sum: Duration,
 }
 
 impl Durations {
-    /// How many there were.
+    /// The number of samples.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
@@ -30,8 +30,8 @@ struct Histogram {
 }
 
 impl Histogram {
-    fn observe(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    fn observe(&self, elapsed: Duration) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let bits = usize::try_from(u64::BITS - micros.leading_zeros()).unwrap_or(usize::MAX);
         add(&self.micros, micros);
         add(&self.buckets[bits.min(DURATION_BUCKETS - 1)], 1);
@@ -55,33 +55,31 @@ pub(super) struct Counters {
     failures: AtomicU64,
 }
 
-/// The counters at one moment; each only grows.
+/// A snapshot of the counters, all of which are monotonic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Times that waiting jobs were written and synced together.
+    /// Group commits: batches of jobs written and fsynced together.
     pub flushes: u64,
-    /// Jobs among them.
+    /// Jobs included in flushes.
     pub flushed_jobs: u64,
     /// Bytes written, zeroing included.
     pub written_bytes: u64,
-    /// System calls that wrote them.
+    /// Write system calls.
     pub write_calls: u64,
-    /// Syncs of files and directories, failed ones included.
+    /// File and directory fsyncs, including failed ones.
     pub syncs: u64,
-    /// How long each of them took.
+    /// Fsync latency.
     pub sync_durations: Durations,
-    /// The same of flushes that wrote something and synced it without a failure, from the first write to the last sync.
+    /// Latency of successful flushes that wrote data, from the first write to the last fsync.
     pub flush_durations: Durations,
-    /// Reads.
     pub reads: u64,
-    /// Bytes they gave.
     pub read_bytes: u64,
     /// Jobs that failed.
     pub failures: u64,
 }
 
 fn add(counter: &AtomicU64, amount: u64) {
-    // Each counter stands alone, so no ordering between them is needed.
+    // The counters are independent, so relaxed ordering is enough.
     counter.fetch_add(amount, Ordering::Relaxed);
 }
 
@@ -90,30 +88,30 @@ fn get(counter: &AtomicU64) -> u64 {
 }
 
 impl Counters {
-    pub(super) fn flushed(&self, jobs: usize) {
+    pub(super) fn record_flush(&self, jobs: usize) {
         add(&self.flushes, 1);
         add(&self.flushed_jobs, u64::try_from(jobs).unwrap_or(u64::MAX));
     }
 
-    pub(super) fn wrote(&self, bytes: usize) {
+    pub(super) fn record_write(&self, bytes: usize) {
         add(&self.write_calls, 1);
         add(&self.flushed_bytes, u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
-    pub(super) fn synced(&self, took: Duration) {
-        self.syncs.observe(took);
+    pub(super) fn record_sync(&self, elapsed: Duration) {
+        self.syncs.observe(elapsed);
     }
 
-    pub(super) fn made_durable(&self, took: Duration) {
-        self.durable_flushes.observe(took);
+    pub(super) fn record_durable_flush(&self, elapsed: Duration) {
+        self.durable_flushes.observe(elapsed);
     }
 
-    pub(super) fn read(&self, bytes: usize) {
+    pub(super) fn record_read(&self, bytes: usize) {
         add(&self.reads, 1);
         add(&self.read_bytes, u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
-    pub(super) fn failed(&self) {
+    pub(super) fn record_failure(&self) {
         add(&self.failures, 1);
     }
 
@@ -139,13 +137,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_lands_in_the_bucket_that_bounds_it() {
+    fn sync_duration_lands_in_the_right_bucket() {
         let counters = Counters::default();
         for (micros, bucket) in
             [(0, 0), (1, 1), (2, 2), (3, 2), (4, 3), (1023, 10), (1024, 11), (1 << 40, 24)]
         {
             let before = counters.snapshot().sync_durations.buckets[bucket];
-            counters.synced(Duration::from_micros(micros));
+            counters.record_sync(Duration::from_micros(micros));
             assert_eq!(counters.snapshot().sync_durations.buckets[bucket], before + 1, "{micros} us");
         }
     }

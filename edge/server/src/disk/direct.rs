@@ -1,8 +1,9 @@
-//! Writes that pass the page cache (`O_DIRECT`).
+//! Direct writes (`O_DIRECT`), which bypass the page cache.
 //!
-//! A log is written once and mostly read from the tail cache, so the page cache only costs it: a page to find and clear for
-//! every 4 KiB, and writeback to start at every sync. The device takes whole blocks from aligned memory, so the bytes are
-//! copied into a buffer of the thread, behind what their first block holds already.
+//! A log is written once and mostly read from the tail cache, so the page cache is pure overhead: a page to
+//! allocate and clear per 4 KiB, and writeback on every fsync. Direct I/O needs whole blocks in aligned
+//! memory. The data is therefore copied into a thread-local buffer, after the existing content of its first
+//! block (the head).
 //!
 //! ```text
 //! │      block      │      block      │      block      │
@@ -10,9 +11,10 @@
 //!            at                             data_end    end
 //! ```
 //!
-//! - The file holds afterwards what a plain write would have left; it is synced like any other.
-//! - Readers use the page cache. Linux drops what a direct write makes stale, and a file has one writer at a time.
-//! - Where the file system refuses, the write is a plain one.
+//! - The file ends up with the same content as after a buffered write, and is fsynced the same way.
+//! - Readers use the page cache. Linux invalidates pages that a direct write makes stale, and a file has one
+//!   writer at a time.
+//! - If the file system rejects direct I/O, the write falls back to buffered I/O.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -25,33 +27,33 @@ use storage::disk::FileId;
 use types::limits::{BLOCK_BYTES, DIRECT_BUFFER_BYTES, DIRECT_DESCRIPTORS_MAX};
 
 use super::counters::Counters;
-use super::file::{Extent, OpenFile, Unwritten};
+use super::file::{Extent, OpenFile, PartialWrite};
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 
 thread_local! {
-    /// As large as the largest write of this thread, within its limit.
+    /// Grows to this thread's largest write, up to `DIRECT_BUFFER_BYTES`.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A second descriptor for each of the files written last: the flag belongs to a descriptor, and readers must not have it.
+/// An LRU cache of `O_DIRECT` descriptors. The flag is per descriptor, and readers need one without it.
 #[derive(Debug, Default)]
-pub(super) struct Descriptors {
-    /// The latest first.
+pub(super) struct DirectFdCache {
+    /// Most recently used first.
     open: Mutex<VecDeque<(FileId, Arc<OwnedFd>)>>,
 }
 
-impl Descriptors {
+impl DirectFdCache {
     fn lock(&self) -> MutexGuard<'_, VecDeque<(FileId, Arc<OwnedFd>)>> {
-        // Whatever it holds is true.
+        // Every entry stays valid even if a lock holder panicked.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The one of this file; `None` when the file system gives none.
-    pub(super) fn of(&self, id: FileId, file: &OpenFile) -> Option<Arc<OwnedFd>> {
+    /// Returns a direct descriptor for the file, or `None` if one cannot be opened.
+    pub(super) fn get_or_open(&self, id: FileId, file: &OpenFile) -> Option<Arc<OwnedFd>> {
         let mut open = self.lock();
-        let known = open.iter().position(|(open, _)| *open == id).and_then(|at| open.remove(at));
-        let fd = known.map(|(_, fd)| fd).or_else(|| reopen(file))?;
+        let cached = open.iter().position(|(open, _)| *open == id).and_then(|at| open.remove(at));
+        let fd = cached.map(|(_, fd)| fd).or_else(|| reopen(file))?;
         open.truncate(DIRECT_DESCRIPTORS_MAX - 1);
         open.push_front((id, fd.clone()));
         Some(fd)
@@ -62,7 +64,7 @@ impl Descriptors {
     }
 }
 
-/// By its descriptor, not by its name, which may be another file's by now.
+/// Reopens the file through `/proc/self/fd`, because its path may name another file by now.
 fn reopen(file: &OpenFile) -> Option<Arc<OwnedFd>> {
     let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     rustix::fs::open(format!("/proc/self/fd/{}", file.fd.as_raw_fd()), flags, Mode::empty())
@@ -70,57 +72,60 @@ fn reopen(file: &OpenFile) -> Option<Arc<OwnedFd>> {
         .map(Arc::new)
 }
 
-/// Whether an extent can go this way and gains by it: zeros that only fill a block up are left to the cache, which has it.
-pub(super) fn suits(extent: &Extent) -> bool {
+/// Whether an extent can and should use direct I/O. Zeros that only pad a block are written through the page
+/// cache, which already holds that block.
+pub(super) fn is_eligible(extent: &Extent) -> bool {
     let has_data = !extent.slices.is_empty();
     extent.end > extent.at
         && extent.end.is_multiple_of(BLOCK_BYTES)
         && (has_data || extent.at.is_multiple_of(BLOCK_BYTES))
 }
 
-/// Writes an extent that [`suits`] through `fd`, which is of `file`. `None` when it has to be written plainly, all of it.
+/// Writes an extent that [`is_eligible`] through `fd`, the direct descriptor of `file`. Returns `None` if the
+/// caller must rewrite the whole extent with buffered I/O.
 pub(super) fn write(
     file: &OpenFile,
     fd: &OwnedFd,
     extent: &Extent,
     counters: &Counters,
-) -> Option<Result<(), Unwritten>> {
+) -> Option<Result<(), PartialWrite>> {
     let head = file.take_head(extent.at, counters)?;
     let start = extent.at - head.len() as u64;
-    let room =
-        usize::try_from(extent.end - start).map_or(DIRECT_BUFFER_BYTES, |all| all.min(DIRECT_BUFFER_BYTES));
+    let chunk_bytes = usize::try_from(extent.end - start)
+        .map_or(DIRECT_BUFFER_BYTES, |total| total.min(DIRECT_BUFFER_BYTES));
     let mut slices = std::iter::once(&head[..]).chain(extent.slices.iter().map(|slice| &slice[..]));
     let (mut slice, mut tail): (&[u8], _) = (&[], Vec::new());
     BUFFER.with_borrow_mut(|buffer| {
-        let buffer = aligned(buffer, room);
-        for at in (start..extent.end).step_by(room) {
-            let len = usize::try_from(extent.end - at).map_or(room, |left| left.min(room));
-            let (piece, mut filled) = (&mut buffer[..len], 0);
+        let buffer = aligned(buffer, chunk_bytes);
+        for at in (start..extent.end).step_by(chunk_bytes) {
+            let len =
+                usize::try_from(extent.end - at).map_or(chunk_bytes, |remaining| remaining.min(chunk_bytes));
+            let (chunk, mut filled) = (&mut buffer[..len], 0);
             while filled < len
                 && let Some(next) = if slice.is_empty() { slices.next() } else { Some(slice) }
             {
-                let (now, later) = next.split_at(next.len().min(len - filled));
-                piece[filled..filled + now.len()].copy_from_slice(now);
-                (filled, slice) = (filled + now.len(), later);
+                let (fitting, rest) = next.split_at(next.len().min(len - filled));
+                chunk[filled..filled + fitting.len()].copy_from_slice(fitting);
+                (filled, slice) = (filled + fitting.len(), rest);
             }
-            piece[filled..].fill(0);
+            chunk[filled..].fill(0);
             if filled > 0 {
-                tail = piece[filled - filled % BLOCK..filled].to_vec();
+                tail = chunk[filled - filled % BLOCK..filled].to_vec();
             }
-            match file.write_slices(fd, at, &mut [IoSlice::new(piece)], counters) {
+            match file.write_slices(fd, at, &mut [IoSlice::new(chunk)], counters) {
                 Ok(()) => {}
-                Err(unwritten) if unwritten.is_misaligned => return None,
-                Err(unwritten) => {
-                    return Some(Err(Unwritten { end: unwritten.end.max(extent.at), ..unwritten }));
+                Err(error) if error.is_misaligned => return None,
+                Err(error) => {
+                    return Some(Err(PartialWrite { end: error.end.max(extent.at), ..error }));
                 }
             }
         }
-        file.keep_head(extent.data_end, tail);
+        file.cache_head(extent.data_end, tail);
         Some(Ok(()))
     })
 }
 
-/// So many bytes of the buffer that begin at a block of memory.
+/// Returns a block-aligned slice of `len` bytes, growing `buffer` if needed.
 fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
     if buffer.len() < len + BLOCK {
         *buffer = vec![0; len.next_power_of_two().min(DIRECT_BUFFER_BYTES) + BLOCK];

@@ -1,7 +1,8 @@
-//! The directories of one disk: a few are kept open, and those whose sync failed are remembered.
+//! Caches directory descriptors and tracks directories whose fsync failed.
 //!
-//! Both threads that change the disk use the same, so that neither looks into a directory which the other has removed.
-//! Only one of them syncs directories at a time ([`chores`](super::chores)): the kernel tells a descriptor of a failure once.
+//! Both writer threads share the cache, so neither uses a descriptor of a directory that the other removed.
+//! Only one of them fsyncs directories at a time (see [`metadata_io`](super::metadata_io)), because the
+//! kernel reports a failure only once per descriptor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
@@ -12,9 +13,9 @@ use storage::disk::{Dir, ErrorKind, Name};
 
 use super::failure::Failure;
 use super::root::Root;
-use super::syncers::Synced;
+use super::sync_pool::SyncResult;
 
-/// Directories kept open, so that a sync of one costs no lookup.
+/// Maximum cached directory descriptors. Caching saves a path lookup per fsync.
 pub(super) const OPEN_MAX: usize = 64;
 
 const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
@@ -22,11 +23,11 @@ const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOE
 #[derive(Debug, Default)]
 struct State {
     open: BTreeMap<Name, Arc<OwnedFd>>,
-    /// Their sync failed on the device; a second one that succeeded would prove nothing.
+    /// Directories whose fsync failed with an I/O error. A successful retry would not prove durability.
     poisoned: BTreeSet<Dir>,
 }
 
-/// The data directory and those directly below it.
+/// The data directory and its immediate subdirectories.
 #[derive(Debug)]
 pub(super) struct Dirs {
     pub(super) root: Root,
@@ -43,12 +44,12 @@ impl Dirs {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A directory, for people: the data directory in full, what lies in it as other paths are shown.
-    pub(super) fn shown(&self, dir: &Dir) -> String {
+    /// Formats a directory for error messages: the full path for the root, otherwise the relative name.
+    pub(super) fn display(&self, dir: &Dir) -> String {
         dir.as_ref().map_or_else(|| self.root.path.display().to_string(), |name| name.as_str().to_owned())
     }
 
-    /// A descriptor of a directory as it is now, which is not kept.
+    /// Opens a directory, bypassing the cache.
     pub(super) fn open(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
         let Some(name) = dir else { return Ok(self.root.fd.clone()) };
         rustix::fs::openat(&self.root.fd, name.as_str(), FLAGS, Mode::empty())
@@ -56,11 +57,11 @@ impl Dirs {
             .map_err(|errno| Failure::from_errno(name.as_str(), errno))
     }
 
-    /// One that is kept for the next time.
-    pub(super) fn hold(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
+    /// Returns the cached descriptor of a directory, opening it on a miss.
+    pub(super) fn open_cached(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
         let Some(name) = dir else { return self.open(dir) };
-        if let Some(held) = self.lock().open.get(name) {
-            return Ok(held.clone());
+        if let Some(cached) = self.lock().open.get(name) {
+            return Ok(cached.clone());
         }
         let opened = self.open(dir)?;
         let open = &mut self.lock().open;
@@ -71,30 +72,30 @@ impl Dirs {
         Ok(opened)
     }
 
-    /// The same, to sync it.
-    pub(super) fn hold_sound(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
+    /// Returns a directory's descriptor for an fsync. Fails if the directory is poisoned.
+    pub(super) fn open_for_sync(&self, dir: &Dir) -> Result<Arc<OwnedFd>, Failure> {
         if self.lock().poisoned.contains(dir) {
-            let detail = format!("sync of {}: failed before", self.shown(dir));
+            let detail = format!("fsync of {}: poisoned by an earlier failure", self.display(dir));
             return Err(Failure::new(ErrorKind::Poisoned, detail));
         }
-        self.hold(dir)
+        self.open_cached(dir)
     }
 
-    /// Takes note of what a sync gave.
-    pub(super) fn synced(&self, dir: &Dir, result: &Synced) {
+    /// Poisons the directory if its fsync failed with an I/O error.
+    pub(super) fn record_sync(&self, dir: &Dir, result: &SyncResult) {
         if result.as_ref().is_err_and(|failure| failure.kind == ErrorKind::Io) {
             self.lock().poisoned.insert(dir.clone());
         }
     }
 
-    /// The name may lead to another directory by now.
-    pub(super) fn let_go(&self, name: &Name) {
+    /// Drops a cached descriptor, because the name may now refer to another directory.
+    pub(super) fn evict(&self, name: &Name) {
         self.lock().open.remove(name);
     }
 
-    /// It was made or removed: what is known under its name was of another.
-    pub(super) fn forget(&self, name: &Name) {
-        self.let_go(name);
+    /// Clears all state for `name` after the directory was created or removed.
+    pub(super) fn reset(&self, name: &Name) {
+        self.evict(name);
         self.lock().poisoned.remove(&Some(name.clone()));
     }
 }

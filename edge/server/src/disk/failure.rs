@@ -1,11 +1,11 @@
-//! The operating system's errors in the words of the contract.
+//! Maps OS errors to the error kinds of the disk contract.
 
 use std::fmt::Display;
 
 use rustix::io::Errno;
 use storage::disk::{Error, ErrorKind};
 
-/// Why a step failed; becomes an [`Error`] once the step's place in its job is known.
+/// The failure of one step. It becomes an [`Error`] once the step's index is known.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) kind: ErrorKind,
@@ -17,9 +17,9 @@ impl Failure {
         Self { kind, detail: detail.into() }
     }
 
-    /// A system call on `what` failed.
-    pub(super) fn from_errno(what: impl Display, errno: Errno) -> Self {
-        Self::new(kind(errno), format!("{what}: {}", std::io::Error::from(errno)))
+    /// Describes a failed system call on `subject`.
+    pub(super) fn from_errno(subject: impl Display, errno: Errno) -> Self {
+        Self::new(kind(errno), format!("{subject}: {}", std::io::Error::from(errno)))
     }
 
     pub(super) fn in_step(self, step: usize) -> Error {
@@ -35,7 +35,6 @@ fn kind(errno: Errno) -> ErrorKind {
         Errno::NOENT => ErrorKind::NotFound,
         Errno::EXIST => ErrorKind::Exists,
         Errno::NOTEMPTY => ErrorKind::NotEmpty,
-        // A number, not an enum: what is not named here is `Other` by definition.
         _ => ErrorKind::Other,
     }
 }
@@ -45,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_has_its_kind() {
+    fn errno_maps_to_error_kind() {
         for (errno, expected) in [
             (Errno::NOSPC, ErrorKind::Full),
             (Errno::DQUOT, ErrorKind::Full),

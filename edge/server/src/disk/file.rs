@@ -1,4 +1,4 @@
-//! One open file: positional reads, writes and syncs, all or an error.
+//! An open file with positional reads, writes and fsyncs. Short reads and writes are retried.
 
 use std::io::IoSlice;
 use std::num::NonZeroU64;
@@ -15,16 +15,16 @@ use types::limits;
 
 use super::counters::Counters;
 use super::direct;
+use super::drop_behind::DropBehind;
 use super::failure::Failure;
-use super::trail::Trail;
 
-/// Slices one call takes (`IOV_MAX` on Linux).
+/// Maximum slices per `pwritev` call (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
 
-/// Places in a file are signed in system calls.
+/// File offsets are signed in system calls.
 const FILE_END_MAX: u64 = i64::MAX as u64;
 
-/// What zeroing writes from, again and again.
+/// The source buffer for zero-filling.
 static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
 
 /// An open file. One thread writes to it at a time; readers share it.
@@ -35,53 +35,52 @@ pub(super) struct OpenFile {
     /// The volume is read-only; the file was opened so that it can still be read.
     pub(super) read_only: bool,
     poisoned: AtomicBool,
-    /// Where the last write's data ended, and what its block holds before that; of direct writes only.
+    /// The end of the last direct write's data, and the bytes of its final, partial block.
     head: Mutex<Option<(u64, Vec<u8>)>>,
-    trail: Mutex<Trail>,
+    drop_behind: Mutex<DropBehind>,
 }
 
-/// Bytes that lie back to back in a file: slices, none of them empty, then zeros.
+/// A contiguous region to write: non-empty data slices followed by zeros.
 #[derive(Debug)]
 pub(super) struct Extent {
     pub(super) at: u64,
     pub(super) slices: Vec<Bytes>,
-    /// Where the slices end, exclusive.
+    /// End of the data, exclusive.
     pub(super) data_end: u64,
-    /// Where the zeros do.
+    /// End of the zeros, exclusive.
     pub(super) end: u64,
 }
 
 impl Extent {
-    /// Nothing yet.
+    /// Creates an empty extent that starts at `at`.
     pub(super) fn at(at: u64) -> Self {
         Self { at, slices: Vec::new(), data_end: at, end: at }
     }
 
-    /// Puts data behind the slices, over the zeros that were to be there.
+    /// Appends data, replacing any zeros planned for that region.
     pub(super) fn add_data(&mut self, data: &[Bytes]) {
         self.slices.extend(data.iter().filter(|slice| !slice.is_empty()).cloned());
-        self.data_end += len_of(data);
+        self.data_end += total_len(data);
         self.end = self.end.max(self.data_end);
     }
 
-    /// Has at least so many zeros follow the slices.
+    /// Ensures that at least `len` zeros follow the data.
     pub(super) fn add_zeros(&mut self, len: u64) {
         self.end = self.end.max(self.data_end + len);
     }
 }
 
-/// Bytes of all slices.
-pub(super) fn len_of(data: &[Bytes]) -> u64 {
+pub(super) fn total_len(data: &[Bytes]) -> u64 {
     data.iter().map(|slice| slice.len() as u64).sum()
 }
 
-/// How far a write came before it failed.
+/// A failed write and how far it got.
 #[derive(Debug)]
-pub(super) struct Unwritten {
-    /// Its bytes before this place in the file are written.
+pub(super) struct PartialWrite {
+    /// Everything before this file offset was written.
     pub(super) end: u64,
     pub(super) failure: Failure,
-    /// The file system does not take it so, which says nothing about the device.
+    /// The file system rejected the alignment (`EINVAL`). This does not indicate a device fault.
     pub(super) is_misaligned: bool,
 }
 
@@ -93,27 +92,30 @@ impl OpenFile {
             read_only,
             poisoned: AtomicBool::new(false),
             head: Mutex::default(),
-            trail: Mutex::default(),
+            drop_behind: Mutex::default(),
         }
     }
 
-    /// Takes no more writes and syncs. Cached pages that did not reach the device are dropped, as far as the
-    /// kernel does that, so that a later opening reads what the device holds.
+    /// Rejects all further writes and fsyncs. Also asks the kernel to drop the cached pages, so that
+    /// reopening the file reads what is on the device.
     pub(super) fn poison(&self) {
         self.poisoned.store(true, Ordering::Relaxed);
-        // Advice only: when it fails, the file is still poisoned here, which is what safety rests on.
+        // Best effort: safety depends only on the poisoned flag.
         let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::DontNeed);
     }
 
-    /// Whether the file takes writes and syncs.
+    /// Fails if the file is poisoned.
     pub(super) fn check_writable(&self) -> Result<(), Failure> {
         if self.poisoned.load(Ordering::Relaxed) {
-            return Err(Failure::new(ErrorKind::Poisoned, format!("{}: failed before", self.path)));
+            return Err(Failure::new(
+                ErrorKind::Poisoned,
+                format!("{}: poisoned by an earlier failure", self.path),
+            ));
         }
         Ok(())
     }
 
-    /// Whether bytes may lie at `[at, at + len)`.
+    /// Fails if the volume is read-only or `at + len` exceeds the maximum file size.
     pub(super) fn check_extent(&self, at: u64, len: u64) -> Result<(), Failure> {
         if self.read_only {
             return Err(Failure::new(
@@ -127,44 +129,46 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Writes an extent, its zeros as real blocks: by `direct` if there is one and the file system takes it so.
+    /// Writes an extent, including its zeros (no holes). Uses the `direct` descriptor if given, with a
+    /// fallback to buffered I/O.
     pub(super) fn write(
         &self,
         extent: &Extent,
         direct: Option<&OwnedFd>,
         counters: &Counters,
-    ) -> Result<(), Unwritten> {
+    ) -> Result<(), PartialWrite> {
         if let Some(written) = direct.and_then(|fd| direct::write(self, fd, extent, counters)) {
             return written;
         }
         *self.head() = None;
         let zeros = (extent.data_end..extent.end).step_by(ZEROS.len()).map(|at| {
-            &ZEROS[..usize::try_from(extent.end - at).map_or(ZEROS.len(), |left| left.min(ZEROS.len()))]
+            &ZEROS[..usize::try_from(extent.end - at)
+                .map_or(ZEROS.len(), |remaining| remaining.min(ZEROS.len()))]
         });
         let mut slices = extent.slices.iter().map(|slice| &slice[..]).chain(zeros).map(IoSlice::new);
         let mut at = extent.at;
         while at < extent.end {
-            let mut call: Vec<_> = slices.by_ref().take(SLICES_MAX).collect();
-            let len: u64 = call.iter().map(|slice| slice.len() as u64).sum();
-            self.write_slices(&self.fd, at, &mut call, counters)?;
+            let mut iovecs: Vec<_> = slices.by_ref().take(SLICES_MAX).collect();
+            let len: u64 = iovecs.iter().map(|slice| slice.len() as u64).sum();
+            self.write_slices(&self.fd, at, &mut iovecs, counters)?;
             at += len;
         }
         Ok(())
     }
 
-    /// Writes no more slices than one call takes, by either descriptor of this file.
+    /// Writes up to `SLICES_MAX` slices through `fd`, which is the file's buffered or direct descriptor.
     pub(super) fn write_slices(
         &self,
         fd: &OwnedFd,
         mut at: u64,
         mut slices: &mut [IoSlice<'_>],
         counters: &Counters,
-    ) -> Result<(), Unwritten> {
+    ) -> Result<(), PartialWrite> {
         while !slices.is_empty() {
             let errno = match rustix::io::pwritev(fd, slices, at) {
                 Ok(0) => Errno::IO,
                 Ok(bytes) => {
-                    counters.wrote(bytes);
+                    counters.record_write(bytes);
                     at += bytes as u64;
                     IoSlice::advance_slices(&mut slices, bytes);
                     continue;
@@ -173,17 +177,18 @@ impl OpenFile {
                 Err(errno) => errno,
             };
             let failure = Failure::from_errno(format_args!("{} at {at}", self.path), errno);
-            return Err(Unwritten { end: at, failure, is_misaligned: errno == Errno::INVAL });
+            return Err(PartialWrite { end: at, failure, is_misaligned: errno == Errno::INVAL });
         }
         Ok(())
     }
 
     fn head(&self) -> MutexGuard<'_, Option<(u64, Vec<u8>)>> {
-        // It is only ever replaced whole.
+        // The value is only ever replaced as a whole, so lock poisoning is harmless.
         self.head.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the block of `at` holds before it: as it was kept, or else read. `None` when it cannot be read.
+    /// Returns the bytes from the start of `at`'s block up to `at`, from the cache or the file. Returns
+    /// `None` if the read fails.
     pub(super) fn take_head(&self, at: u64, counters: &Counters) -> Option<Vec<u8>> {
         let len = (at % limits::BLOCK_BYTES) as usize;
         match self.head().take() {
@@ -191,20 +196,20 @@ impl OpenFile {
             Some(_) | None if len == 0 => Some(Vec::new()),
             Some(_) | None => {
                 let mut head = self.read(at - len as u64, len, counters).ok()?.to_vec();
-                // Behind the end of the file.
+                // Pad with zeros past the end of the file.
                 head.resize(len, 0);
                 Some(head)
             }
         }
     }
 
-    /// Keeps it for a write at `at`, unless another change of the file comes first.
-    pub(super) fn keep_head(&self, at: u64, head: Vec<u8>) {
+    /// Caches the partial block for a write at `at`. Any other change to the file invalidates it.
+    pub(super) fn cache_head(&self, at: u64, head: Vec<u8>) {
         *self.head() = Some((at, head));
     }
 
-    /// Makes contents and length durable. Linux persists with `fdatasync` all of a file's metadata that is
-    /// needed to read its contents back, and the length is.
+    /// Makes the content and length durable. `fdatasync` is enough, because Linux also persists the metadata
+    /// needed to read the data back, including the length.
     pub(super) fn sync(&self, counters: &Counters) -> Result<(), Failure> {
         if self.read_only {
             // Nothing was written through this file, so nothing can be missing.
@@ -212,8 +217,8 @@ impl OpenFile {
         }
         let started = Instant::now();
         let result = rustix::fs::fdatasync(&self.fd);
-        counters.synced(started.elapsed());
-        result.map_err(|errno| Failure::from_errno(format_args!("sync of {}", self.path), errno))
+        counters.record_sync(started.elapsed());
+        result.map_err(|errno| Failure::from_errno(format_args!("fsync of {}", self.path), errno))
     }
 
     pub(super) fn truncate(&self, len: u64) -> Result<(), Failure> {
@@ -229,37 +234,38 @@ impl OpenFile {
         Ok(u64::try_from(stat.st_size).unwrap_or(0))
     }
 
-    /// Reads `[at, at + len)`, less only at the end of the file.
+    /// Reads `[at, at + len)`. The result is shorter only at the end of the file.
     pub(super) fn read(&self, at: u64, len: usize, counters: &Counters) -> Result<Bytes, Failure> {
-        // The length bounds what is allocated, whatever was asked for.
+        // Bound the allocation by the file length, not by the request.
         let available = usize::try_from(self.length()?.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(available);
         let mut content = Vec::with_capacity(len);
         while content.len() < len {
-            let place = at + content.len() as u64;
-            // The vector may have more room than asked for; what is read beyond `len` is cut off below.
-            match rustix::io::pread(&self.fd, rustix::buffer::spare_capacity(&mut content), place) {
+            let position = at + content.len() as u64;
+            // The vector's capacity may exceed `len`; any excess is truncated below.
+            match rustix::io::pread(&self.fd, rustix::buffer::spare_capacity(&mut content), position) {
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(errno) => {
-                    return Err(Failure::from_errno(format_args!("{} at {place}", self.path), errno));
+                    return Err(Failure::from_errno(format_args!("{} at {position}", self.path), errno));
                 }
             }
         }
         content.truncate(len);
-        counters.read(content.len());
+        counters.record_read(content.len());
         Ok(content.into())
     }
 
-    /// Somebody reads the file through and has come to `at`: the kernel is to keep twice as far ahead, and little behind
-    /// unless it `keeps` all.
-    pub(super) fn advise(&self, at: u64, keeps: bool) {
-        // Advice only: where it fails, reads are as they were.
+    /// Tells the kernel that a sequential reader has reached `at`. This doubles readahead and, unless
+    /// `keep_cached` is set, evicts the pages already read.
+    pub(super) fn advise_sequential(&self, at: u64, keep_cached: bool) {
+        // Best effort: a failure does not affect reads.
         let _ = rustix::fs::fadvise(&self.fd, 0, None, Advice::Sequential);
-        let follow = || self.trail.lock().unwrap_or_else(PoisonError::into_inner).follow(at, Instant::now());
-        if !keeps && let Some(passed) = follow() {
-            let len = NonZeroU64::new(passed.end - passed.start);
-            let _ = rustix::fs::fadvise(&self.fd, passed.start, len, Advice::DontNeed);
+        let evictable =
+            || self.drop_behind.lock().unwrap_or_else(PoisonError::into_inner).on_read(at, Instant::now());
+        if !keep_cached && let Some(range) = evictable() {
+            let len = NonZeroU64::new(range.end - range.start);
+            let _ = rustix::fs::fadvise(&self.fd, range.start, len, Advice::DontNeed);
         }
     }
 }

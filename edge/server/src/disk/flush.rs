@@ -1,18 +1,18 @@
-//! Runs jobs in order, and lets those that write and then sync share the work.
+//! Group commit: runs jobs in order and lets consecutive write-then-fsync jobs share their system calls.
 //!
 //! ```text
-//! waiting:  [W a, S a] [W a, S a] [W b, S b] [W a, S a] [Create c] ...
+//! queued:   [W a, S a] [W a, S a] [W b, S b] [W a, S a] [Create c] ...
 //!           └────────────── one flush ────────────────┘
-//! calls:    pwritev a (three writes joined), fdatasync a; beside these pwritev b, fdatasync b; four completions
+//! calls:    pwritev a (three writes coalesced), fdatasync a
+//!           in parallel: pwritev b, fdatasync b; then four completions
 //! ```
 //!
-//! Invariants
-//! - A job succeeds only if its own bytes were written and a sync of each of its files that started after
-//!   that succeeded.
-//! - Within one file writes happen in the order of the jobs. Writes to different files may change places:
-//!   nobody can tell, because nothing is completed in between.
-//! - A failed write fails its job and every later one on that file; earlier jobs on it still get their sync,
-//!   which tells the truth about their bytes.
+//! Invariants:
+//! - A job succeeds only if its bytes were written and each of its files then had a successful fsync.
+//! - Writes to one file happen in job order. Writes to different files may be reordered, which is
+//!   unobservable because no job completes in between.
+//! - A failed write fails its job and all later jobs on that file. Earlier jobs still get their fsync, and
+//!   its result decides their outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -21,55 +21,55 @@ use std::time::Instant;
 use storage::disk::{Completion, Error, FileId, Job, JobId, Output, Step};
 use types::limits;
 
-use super::abreast;
 use super::failure::Failure;
-use super::file::{Extent, OpenFile, len_of};
-use super::syncers::{Pending, Target};
+use super::file::{Extent, OpenFile, total_len};
+use super::parallel_jobs;
+use super::sync_pool::{PendingWrite, Target};
 use super::volume::Volume;
 
-/// Runs the next job of `waiting`, with all behind it that can share its syncs or run beside it, but `most` in all: at least
-/// one, and no more than wait. Says how many it has run.
+/// Runs the first job of `queued`, together with the following jobs that can share its fsyncs or run in
+/// parallel. Returns the number of jobs run, at most `limit`, which must be in `1..=queued.len()`.
 pub(super) fn run_next(
     volume: &Volume,
-    waiting: &mut VecDeque<Job>,
-    most: usize,
-    complete: &dyn Fn(Completion),
+    queued: &mut VecDeque<Job>,
+    limit: usize,
+    on_complete: &dyn Fn(Completion),
 ) -> usize {
     let mut bytes = 0;
-    let shares = |job: &&Job| {
-        let has_room = bytes < limits::FLUSH_BYTES;
-        bytes += written_by(job);
-        has_room && can_share(job)
+    let joins_flush = |job: &&Job| {
+        let is_within_budget = bytes < limits::FLUSH_BYTES;
+        bytes += write_bytes(job);
+        is_within_budget && can_share_sync(job)
     };
-    let able = waiting.range(..most).take_while(shares).count();
-    if able > 0 {
-        Flush::new(waiting.drain(..able)).run(volume, complete);
-        return able;
+    let batch_len = queued.range(..limit).take_while(joins_flush).count();
+    if batch_len > 0 {
+        Flush::new(queued.drain(..batch_len)).run(volume, on_complete);
+        return batch_len;
     }
-    let reaches = abreast::gather(waiting.range(..most));
-    let count = reaches.len().max(1);
+    let conflict_sets = parallel_jobs::conflict_sets(queued.range(..limit));
+    let count = conflict_sets.len().max(1);
     if count > 1 {
-        abreast::run(volume, waiting.drain(..count), reaches, complete);
-    } else if let Some(job) = waiting.pop_front() {
-        complete(run_alone(volume, &job));
+        parallel_jobs::run(volume, queued.drain(..count), conflict_sets, on_complete);
+    } else if let Some(job) = queued.pop_front() {
+        on_complete(run_alone(volume, &job));
     }
     count
 }
 
-fn written_by(job: &Job) -> u64 {
+fn write_bytes(job: &Job) -> u64 {
     let writes = job
         .steps
         .iter()
         .filter_map(|step| if let Step::Write { data, .. } = step { Some(data) } else { None });
-    writes.map(|data| len_of(data)).sum()
+    writes.map(|data| total_len(data)).sum()
 }
 
 fn is_write(step: &Step) -> bool {
     matches!(step, Step::Write { .. } | Step::Zero { .. } | Step::Truncate { .. })
 }
 
-/// Writes, zeroings and truncations first, then syncs only.
-fn can_share(job: &Job) -> bool {
+/// Whether the job consists of writes, zero-fills and truncations followed only by fsyncs.
+fn can_share_sync(job: &Job) -> bool {
     let syncs = job.steps.iter().skip_while(|step| is_write(step));
     syncs.into_iter().all(|step| matches!(step, Step::Sync(_)))
 }
@@ -79,29 +79,29 @@ fn run_alone(volume: &Volume, job: &Job) -> Completion {
     for (index, step) in job.steps.iter().enumerate() {
         result = volume.run(step).map_err(|failure| failure.in_step(index));
         if result.is_err() {
-            volume.shared.counters.failed();
+            volume.shared.counters.record_failure();
             break;
         }
     }
     Completion { job: job.id, result }
 }
 
-/// A job of a flush.
-struct Member {
+/// A job in a flush, with its result so far.
+struct FlushJob {
     id: JobId,
     steps: Vec<Step>,
     result: Result<(), Error>,
 }
 
-impl Member {
-    /// The one file all its steps are on, if it writes at all.
+impl FlushJob {
+    /// Returns the job's file if the job writes and all its steps use that one file.
     fn only_file(&self) -> Option<FileId> {
         let mut files = self.steps.iter().map(file_of);
         let first = files.next()??;
         (is_write(&self.steps[0]) && files.all(|file| file == Some(first))).then_some(first)
     }
 
-    /// Its syncs, with their places in the job.
+    /// The job's fsync steps, with their step indexes.
     fn syncs(&self) -> impl Iterator<Item = (usize, FileId)> + '_ {
         self.steps
             .iter()
@@ -109,12 +109,12 @@ impl Member {
             .filter_map(|(index, step)| if let Step::Sync(file) = step { Some((index, *file)) } else { None })
     }
 
-    /// Whether it writes bytes of its own, not only zeros, and syncs.
+    /// Whether the job writes data (not only zeros) and fsyncs.
     fn is_append(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Write { .. })) && self.syncs().next().is_some()
     }
 
-    /// The first failure is the job's.
+    /// Records a failure unless the job has already failed.
     fn fail(&mut self, step: usize, failure: Failure) {
         if self.result.is_ok() {
             self.result = Err(failure.in_step(step));
@@ -128,187 +128,180 @@ fn file_of(step: &Step) -> Option<FileId> {
         | Step::Zero { file, .. }
         | Step::Truncate { file, .. }
         | Step::Sync(file) => Some(*file),
-        Step::CreateDir(_)
-        | Step::RemoveDir(_)
-        | Step::SyncDir(_)
-        | Step::Open { .. }
-        | Step::Create { .. }
-        | Step::Close(_)
-        | Step::Rename { .. }
-        | Step::Remove(_)
-        | Step::Read { .. }
-        | Step::List(_) => None,
+        _ => None,
     }
 }
 
-/// Writes to one file that lie back to back and are not written yet.
-struct Run {
+/// Contiguous writes to one file that have not been issued yet.
+struct CoalescedWrite {
     file: Arc<OpenFile>,
     extent: Extent,
-    parts: Vec<Part>,
+    spans: Vec<StepSpan>,
 }
 
-impl Run {
-    /// What is to be written, and whose it is.
-    fn ready(self, volume: &Volume, id: FileId) -> (Pending, Vec<Part>) {
-        let Self { file, extent, parts } = self;
-        let direct = volume.direct(id, &file, &extent);
-        (Pending { file, extent, direct, failed: OnceLock::new() }, parts)
+impl CoalescedWrite {
+    /// Splits this into the write to issue and the steps it covers.
+    fn prepare(self, volume: &Volume, id: FileId) -> (PendingWrite, Vec<StepSpan>) {
+        let Self { file, extent, spans } = self;
+        let direct = volume.direct_fd(id, &file, &extent);
+        (PendingWrite { file, extent, direct, error: OnceLock::new() }, spans)
     }
 }
 
-/// One step's share of a run.
-struct Part {
-    member: usize,
+/// The portion of a coalesced write that belongs to one step.
+struct StepSpan {
+    job_index: usize,
     step: usize,
-    /// Where in the file it ends.
+    /// File offset at which the step's bytes end, exclusive.
     end: u64,
 }
 
-/// Jobs that share their syncs, in order.
+/// An ordered batch of jobs that share their fsyncs.
 struct Flush {
-    members: Vec<Member>,
-    runs: BTreeMap<FileId, Run>,
+    jobs: Vec<FlushJob>,
+    writes: BTreeMap<FileId, CoalescedWrite>,
 }
 
 impl Flush {
     fn new(jobs: impl Iterator<Item = Job>) -> Self {
-        let members = jobs.map(|job| Member { id: job.id, steps: job.steps, result: Ok(()) }).collect();
-        Self { members, runs: BTreeMap::new() }
+        let jobs = jobs.map(|job| FlushJob { id: job.id, steps: job.steps, result: Ok(()) }).collect();
+        Self { jobs, writes: BTreeMap::new() }
     }
 
-    fn run(mut self, volume: &Volume, complete: &dyn Fn(Completion)) {
+    fn run(mut self, volume: &Volume, on_complete: &dyn Fn(Completion)) {
         let started = Instant::now();
-        for at in 0..self.members.len() {
-            match self.members[at].only_file() {
-                Some(file) => self.write_joined(volume, at, file),
-                None => self.write_apart(volume, at),
+        for job_index in 0..self.jobs.len() {
+            match self.jobs[job_index].only_file() {
+                Some(file) => self.coalesce_job(volume, job_index, file),
+                None => self.write_separately(volume, job_index),
             }
         }
         self.write_and_sync(volume);
         let counters = &volume.shared.counters;
-        counters.flushed(self.members.len());
-        if self.members.iter().all(|member| member.result.is_ok())
-            && self.members.iter().any(Member::is_append)
-        {
-            counters.made_durable(started.elapsed());
+        counters.record_flush(self.jobs.len());
+        if self.jobs.iter().all(|job| job.result.is_ok()) && self.jobs.iter().any(FlushJob::is_append) {
+            counters.record_durable_flush(started.elapsed());
         }
-        for member in self.members {
-            if member.result.is_err() {
-                counters.failed();
+        for job in self.jobs {
+            if job.result.is_err() {
+                counters.record_failure();
             }
-            complete(Completion { job: member.id, result: member.result.map(|()| Output::Done) });
+            on_complete(Completion { job: job.id, result: job.result.map(|()| Output::Done) });
         }
     }
 
-    /// Adds a job's writes to the run of its file.
-    fn write_joined(&mut self, volume: &Volume, at: usize, file: FileId) {
-        let steps = std::mem::take(&mut self.members[at].steps);
+    /// Adds a single-file job's writes to that file's coalesced write.
+    fn coalesce_job(&mut self, volume: &Volume, job_index: usize, file: FileId) {
+        let steps = std::mem::take(&mut self.jobs[job_index].steps);
         for (index, step) in steps.iter().enumerate() {
-            let part = |place: u64, len: u64| {
-                (place, Part { member: at, step: index, end: place.saturating_add(len) })
+            let span = |position: u64, len: u64| {
+                (position, StepSpan { job_index, step: index, end: position.saturating_add(len) })
             };
-            let result = if let Step::Write { at: place, data, .. } = step {
-                self.add(volume, file, part(*place, len_of(data)), |extent| extent.add_data(data))
-            } else if let Step::Zero { at: place, len, .. } = step {
-                self.add(volume, file, part(*place, *len), |extent| extent.add_zeros(*len))
+            let result = if let Step::Write { at: position, data, .. } = step {
+                self.add(volume, file, span(*position, total_len(data)), |extent| extent.add_data(data))
+            } else if let Step::Zero { at: position, len, .. } = step {
+                self.add(volume, file, span(*position, *len), |extent| extent.add_zeros(*len))
             } else if is_write(step) {
-                // A truncation joins nothing.
-                self.write_run(volume, file);
-                if self.members[at].result.is_err() { Ok(()) } else { volume.run(step).map(|_| ()) }
+                // A truncation cannot be coalesced.
+                self.issue_write(volume, file);
+                if self.jobs[job_index].result.is_err() { Ok(()) } else { volume.run(step).map(|_| ()) }
             } else {
-                // A sync waits for those of the other jobs.
+                // The fsync is deferred to the end of the flush.
                 Ok(())
             };
             if let Err(failure) = result {
-                self.members[at].fail(index, failure);
+                self.jobs[job_index].fail(index, failure);
             }
-            if self.members[at].result.is_err() {
+            if self.jobs[job_index].result.is_err() {
                 break;
             }
         }
-        self.members[at].steps = steps;
+        self.jobs[job_index].steps = steps;
     }
 
-    /// Puts one write or zeroing, from its place to the end of its part, behind the data of its file's run, or starts a new
-    /// run with it.
+    /// Adds a write or zero-fill of `position..span.end` to the file's coalesced write. If it is not
+    /// contiguous, issues that write and starts a new one.
     fn add(
         &mut self,
         volume: &Volume,
         id: FileId,
-        (place, part): (u64, Part),
+        (position, span): (u64, StepSpan),
         fill: impl FnOnce(&mut Extent),
     ) -> Result<(), Failure> {
-        if self.runs.get(&id).is_some_and(|run| run.extent.data_end != place) {
-            self.write_run(volume, id);
-            if self.members[part.member].result.is_err() {
+        if self.writes.get(&id).is_some_and(|write| write.extent.data_end != position) {
+            self.issue_write(volume, id);
+            if self.jobs[span.job_index].result.is_err() {
                 return Ok(());
             }
         }
         let file = volume.shared.file(id)?;
         file.check_writable()?;
-        volume.admit(&file, place, part.end - place).inspect_err(|_| file.poison())?;
-        let new = || Run { file, extent: Extent::at(place), parts: Vec::new() };
-        let run = self.runs.entry(id).or_insert_with(new);
-        fill(&mut run.extent);
-        run.parts.push(part);
+        volume.admit(&file, position, span.end - position).inspect_err(|_| file.poison())?;
+        let new = || CoalescedWrite { file, extent: Extent::at(position), spans: Vec::new() };
+        let write = self.writes.entry(id).or_insert_with(new);
+        fill(&mut write.extent);
+        write.spans.push(span);
         Ok(())
     }
 
-    /// Runs the writes of a job that has several files, or only syncs: in its place among all the others.
-    fn write_apart(&mut self, volume: &Volume, at: usize) {
-        self.write_runs(volume);
-        let member = &mut self.members[at];
-        for (index, step) in member.steps.iter().enumerate() {
+    /// Handles a job that touches several files or only fsyncs. Issues all coalesced writes first, to
+    /// preserve order.
+    fn write_separately(&mut self, volume: &Volume, job_index: usize) {
+        self.issue_all_writes(volume);
+        let job = &mut self.jobs[job_index];
+        for (index, step) in job.steps.iter().enumerate() {
             let result = if let Step::Sync(file) = step {
                 volume.shared.file(*file).and_then(|file| file.check_writable())
             } else {
                 volume.run(step).map(|_| ())
             };
             if let Err(failure) = result {
-                member.fail(index, failure);
+                job.fail(index, failure);
                 return;
             }
         }
     }
 
-    fn write_runs(&mut self, volume: &Volume) {
-        while let Some((file, _)) = self.runs.first_key_value() {
+    fn issue_all_writes(&mut self, volume: &Volume) {
+        while let Some((file, _)) = self.writes.first_key_value() {
             let file = *file;
-            self.write_run(volume, file);
+            self.issue_write(volume, file);
         }
     }
 
-    /// Writes what is gathered for one file.
-    fn write_run(&mut self, volume: &Volume, id: FileId) {
-        let Some((pending, parts)) = self.runs.remove(&id).map(|run| run.ready(volume, id)) else { return };
+    /// Issues the coalesced write of one file, if there is one.
+    fn issue_write(&mut self, volume: &Volume, id: FileId) {
+        let Some((pending, spans)) = self.writes.remove(&id).map(|write| write.prepare(volume, id)) else {
+            return;
+        };
         pending.write(&volume.shared.counters);
-        self.written(&pending, &parts);
+        self.propagate_write_failure(&pending, &spans);
     }
 
-    /// Fails the first job of a run whose bytes are not in place, and all behind it.
-    fn written(&mut self, pending: &Pending, parts: &[Part]) {
-        let Some(unwritten) = pending.failed.get() else { return };
-        let mut failure = unwritten.failure.clone();
-        for part in parts.iter().skip_while(|part| part.end <= unwritten.end) {
-            self.members[part.member].fail(part.step, failure);
-            failure = pending.file.check_writable().expect_err("a failed write poisons");
+    /// After a partial write, fails the first job whose bytes are incomplete and every later job of that
+    /// write.
+    fn propagate_write_failure(&mut self, pending: &PendingWrite, spans: &[StepSpan]) {
+        let Some(partial) = pending.error.get() else { return };
+        let mut failure = partial.failure.clone();
+        for span in spans.iter().skip_while(|span| span.end <= partial.end) {
+            self.jobs[span.job_index].fail(span.step, failure);
+            failure = pending.file.check_writable().expect_err("a failed write poisons the file");
         }
     }
 
-    /// Writes what is gathered, and syncs each file once for all jobs whose writes succeeded. A later job of the flush may
-    /// have poisoned it; the bytes of these are in place all the same.
+    /// Issues the remaining writes, then fsyncs each file once for all jobs whose writes succeeded. A file
+    /// that a later job poisoned is still fsynced, because the earlier jobs' bytes were written.
     fn write_and_sync(&mut self, volume: &Volume) {
-        let written = self.members.iter().filter(|member| member.result.is_ok());
-        let wanted: BTreeSet<_> = written.flat_map(Member::syncs).map(|(_, file)| file).collect();
-        let (mut ids, mut targets, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+        let written = self.jobs.iter().filter(|job| job.result.is_ok());
+        let to_sync: BTreeSet<_> = written.flat_map(FlushJob::syncs).map(|(_, file)| file).collect();
+        let (mut ids, mut targets, mut writes) = (Vec::new(), Vec::new(), Vec::new());
         let mut results = BTreeMap::new();
-        for id in wanted {
-            let target = match self.runs.remove(&id).map(|run| run.ready(volume, id)) {
-                Some((pending, parts)) => {
+        for id in to_sync {
+            let target = match self.writes.remove(&id).map(|write| write.prepare(volume, id)) {
+                Some((pending, spans)) => {
                     let pending = Arc::new(pending);
-                    runs.push((pending.clone(), parts));
-                    Ok(Target::Written(pending))
+                    writes.push((pending.clone(), spans));
+                    Ok(Target::WriteThenSync(pending))
                 }
                 None => volume.shared.file(id).map(Target::File),
             };
@@ -320,17 +313,17 @@ impl Flush {
                 Err(failure) => drop(results.insert(id, Err(failure))),
             }
         }
-        self.write_runs(volume);
-        let synced = volume.syncers.sync_all(targets, &volume.shared.counters);
+        self.issue_all_writes(volume);
+        let synced = volume.sync_pool.sync_all(targets, &volume.shared.counters);
         results.extend(ids.into_iter().zip(synced));
-        runs.iter().for_each(|(pending, parts)| self.written(pending, parts));
-        for member in self.members.iter_mut().filter(|member| member.result.is_ok()) {
-            let failed = member.syncs().find_map(|(index, file)| {
-                let result = results.get(&file).expect("every file wanted has its result");
+        writes.iter().for_each(|(pending, spans)| self.propagate_write_failure(pending, spans));
+        for job in self.jobs.iter_mut().filter(|job| job.result.is_ok()) {
+            let failed = job.syncs().find_map(|(index, file)| {
+                let result = results.get(&file).expect("every file to fsync has a result");
                 result.as_ref().err().map(|failure| (index, failure.clone()))
             });
             if let Some((index, failure)) = failed {
-                member.fail(index, failure);
+                job.fail(index, failure);
             }
         }
     }

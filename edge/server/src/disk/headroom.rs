@@ -1,7 +1,7 @@
-//! The last of a volume is not for records.
+//! Reserves the last free space of a volume for recovery from a full disk.
 //!
-//! Logs of copies find it full a little early. What is left is for all that gets a node out of it again: the Raft log,
-//! where it shares the volume, and with it commits, deletions and retention; fences and seals; the next start.
+//! Segment logs report a full volume slightly early. The reserve lets the node still fence and seal segments,
+//! restart, and write a Raft log on the same volume, which offset commits, deletions and retention need.
 
 use std::cell::Cell;
 
@@ -11,17 +11,17 @@ use storage::segment::layout;
 use super::failure::Failure;
 use super::file::OpenFile;
 
-/// No more than this part of a volume is kept free.
-const SHARE: u64 = 8;
-/// Bytes written between two looks at the volume, at the most: others write to it too.
-const UNSEEN_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The reserve is at most the volume size divided by this.
+const RESERVE_DIVISOR: u64 = 8;
+/// Maximum bytes written between free-space checks. Other processes use the volume too.
+const CHECK_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 
-/// What is kept free on one volume; by default nothing.
+/// The free-space reserve of one volume. The default is no reserve.
 #[derive(Debug, Default)]
 pub(super) struct Headroom {
     bytes: u64,
-    /// What may be written before the next look.
-    unseen: Cell<u64>,
+    /// Bytes that may be written before the next free-space check.
+    budget: Cell<u64>,
 }
 
 impl Headroom {
@@ -29,24 +29,24 @@ impl Headroom {
         Self { bytes, ..Self::default() }
     }
 
-    /// Whether `[at, at + len)` of a file may be written. Fails as on a full volume, with nothing written.
+    /// Fails with `ErrorKind::Full` if writing `[at, at + len)` would grow a segment log into the reserve.
     pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
         if self.bytes == 0 || !layout::is_log(file.path.name.as_str()) {
             return Ok(());
         }
-        if len > self.unseen.get() {
-            // A volume that does not tell has the last word itself.
+        if len > self.budget.get() {
+            // If free space is unknown, let the write itself succeed or fail.
             let Ok(volume) = rustix::fs::fstatvfs(&file.fd) else { return Ok(()) };
-            let kept = self.bytes.min(volume.f_blocks.saturating_mul(volume.f_frsize) / SHARE);
-            let usable = volume.f_bavail.saturating_mul(volume.f_frsize).saturating_sub(kept);
-            if kept > 0 && len > usable && at.saturating_add(len) > file.length()? {
+            let reserved = self.bytes.min(volume.f_blocks.saturating_mul(volume.f_frsize) / RESERVE_DIVISOR);
+            let usable = volume.f_bavail.saturating_mul(volume.f_frsize).saturating_sub(reserved);
+            if reserved > 0 && len > usable && at.saturating_add(len) > file.length()? {
                 let detail =
-                    format!("{} at {at}: the last {kept} bytes of the volume are kept free", file.path);
+                    format!("{} at {at}: the last {reserved} bytes of the volume are reserved", file.path);
                 return Err(Failure::new(ErrorKind::Full, detail));
             }
-            self.unseen.set(usable.min(UNSEEN_BYTES_MAX));
+            self.budget.set(usable.min(CHECK_INTERVAL_BYTES));
         }
-        self.unseen.set(self.unseen.get().saturating_sub(len));
+        self.budget.set(self.budget.get().saturating_sub(len));
         Ok(())
     }
 }

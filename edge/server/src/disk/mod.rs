@@ -1,37 +1,37 @@
-//! The real disk: for each data directory a storage thread, one for its chores, and a few readers.
+//! The production disk backend. Each data directory has a storage thread, a metadata I/O thread and a few
+//! reader threads.
 //!
-//! The storage thread takes everything that waits. Consecutive jobs that write and then sync share their
-//! syncs (see [`flush`]); nothing is ever delayed to gather more, because the sync that runs *is* the time in
-//! which the next jobs gather. What makes, renames and removes files is handed on (see [`chores`]), and runs side by side
-//! where it reaches nothing in common (see [`abreast`]). Jobs that only read go to the readers.
+//! The storage thread drains its queue and lets consecutive write jobs share their fsyncs (see [`flush`]).
+//! Group commit needs no timer, because the next jobs accumulate while an fsync runs. Jobs that create,
+//! rename or delete files go to the metadata thread (see [`metadata_io`]), which overlaps those that do not
+//! conflict (see [`parallel_jobs`]). Read-only jobs go to the readers.
 //!
-//! Owns: the threads, the open files, the lock of the data directory, the translation of the operating
-//! system's errors. Decides nothing: what to write where is the store's business, and how much may wait is
-//! the submitter's, whose own limits bound the queue.
+//! This module owns the threads, the open files, the directory lock and the mapping of OS errors. The store
+//! decides what to write, and the submitter's limits bound the queue.
 //!
-//! - Every path is opened relative to the data directory's descriptor, one name at a time, never through a
+//! - Paths are opened relative to the data directory's descriptor, one component at a time, never through a
 //!   symbolic link.
-//! - A completion is handed over after everything its job did is in place, from the thread that did it; what
-//!   receives it must not block for long, because the next sync waits for it.
-//! - A file whose write or sync failed is poisoned and its cached pages are dropped, so that opening it again
-//!   shows the device's bytes and not the cache's (Linux marks pages that failed to reach the device clean).
+//! - A completion is delivered on the thread that ran the job, after all its effects. The callback must not
+//!   block for long, because it delays the next fsync.
+//! - A file whose write or fsync failed is poisoned and evicted from the page cache, so reopening it reads
+//!   what is on the device. (Linux marks pages clean even when writeback fails.)
 
-mod abreast;
 mod channel;
-mod chores;
 mod counters;
 mod direct;
 mod dirs;
+mod drop_behind;
 mod failure;
 mod file;
 mod flush;
 mod headroom;
+mod metadata_io;
+mod parallel_jobs;
 mod queue;
 mod root;
-mod syncers;
+mod sync_pool;
 #[cfg(test)]
 mod tests;
-mod trail;
 mod volume;
 
 use std::io;
@@ -44,37 +44,38 @@ use storage::disk::{Completion, Job, Step};
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BUCKETS, Durations, Snapshot};
 
-use chores::Chores;
+use metadata_io::MetadataIo;
 use queue::Queue;
 use volume::{Shared, Volume};
 
-/// How a disk is run.
+/// Thread counts and I/O options for a disk.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Threads that read beside the storage thread; at least 1.
+    /// Number of reader threads; at least one is started.
     pub readers: usize,
-    /// Threads that help the storage thread when one flush syncs several files; they sleep otherwise.
+    /// Helper threads that fsync in parallel when one flush covers several files.
     pub sync_helpers: usize,
-    /// The same for chores. An append finds so many of their syncs before it at the device.
-    pub chore_helpers: usize,
-    /// Whether writes that end with a block pass the page cache, where the file system allows it.
-    pub direct: bool,
-    /// Bytes of the volume that logs of copies leave free; an eighth of it at the most.
+    /// Fsync helper threads for metadata jobs. Bounds how many of their fsyncs an append can queue behind at
+    /// the device.
+    pub metadata_sync_helpers: usize,
+    /// Whether writes that end on a block boundary bypass the page cache, if the file system supports it.
+    pub direct_io: bool,
+    /// Free space that segment logs must leave on the volume, capped at an eighth of its size.
     pub headroom_bytes: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { readers: 4, sync_helpers: 15, chore_helpers: 7, direct: true, headroom_bytes: 0 }
+        Self { readers: 4, sync_helpers: 15, metadata_sync_helpers: 7, direct_io: true, headroom_bytes: 0 }
     }
 }
 
-/// What receives completions, on the disk's own threads.
-type Complete = Arc<dyn Fn(Completion) + Send + Sync>;
+/// Receives completions. Called on the disk's threads.
+type CompletionCallback = Arc<dyn Fn(Completion) + Send + Sync>;
 
 /// One data directory, open and locked.
 ///
-/// Dropping it runs what was submitted, hands over the completions, and unlocks the directory.
+/// Dropping it finishes all submitted jobs, delivers their completions and releases the lock.
 #[derive(Debug)]
 pub struct RealDisk {
     jobs: Arc<Queue>,
@@ -84,65 +85,65 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens a data directory, making it if it is missing, and locks it against other processes.
+    /// Opens a data directory, creating it if needed, and locks it against other processes.
     ///
     /// # Errors
-    /// Fails, naming the path, when something on the way is no directory, permissions do not allow it, the
-    /// volume is read-only, or another process holds the lock.
+    /// Fails if a path component is not a directory, permission is denied, the volume is read-only, or
+    /// another process holds the lock. The error names the path.
     pub fn open(
         root: &Path,
         options: &Options,
-        complete: impl Fn(Completion) + Send + Sync + 'static,
+        on_complete: impl Fn(Completion) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new(root::open(root)?, options.direct));
-        let complete: Complete = Arc::new(complete);
+        let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io));
+        let on_complete: CompletionCallback = Arc::new(on_complete);
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
         let mut disk = Self { jobs, reads, shared, threads: Vec::new() };
-        disk.spawn_storage(options, complete.clone())?;
+        disk.spawn_storage(options, on_complete.clone())?;
         for number in 0..options.readers.max(1) {
-            disk.spawn_reader(number, complete.clone())?;
+            disk.spawn_reader(number, on_complete.clone())?;
         }
         Ok(disk)
     }
 
-    /// Takes a job; its completion follows on another thread, perhaps before this returns. Never blocks on
-    /// the disk.
+    /// Queues a job without blocking on I/O. Its completion arrives on another thread, possibly before this
+    /// call returns.
     pub fn submit(&self, job: Job) {
         assert!(!job.steps.is_empty(), "a job has at least one step");
-        let queue = if job.steps.iter().all(Step::is_reading) { &self.reads } else { &self.jobs };
+        let queue = if job.steps.iter().all(Step::is_read_only) { &self.reads } else { &self.jobs };
         queue.push(job);
     }
 
-    /// Takes jobs in order, as [`submit`](Self::submit) does each. Those that can share their syncs do: the
-    /// storage thread does not begin with the first before it has seen the last.
+    /// Queues several jobs atomically and in order, so that the storage thread sees them together and can
+    /// share their fsyncs.
     pub fn submit_all(&self, jobs: impl IntoIterator<Item = Job>) {
-        let (mut reads, mut others) = (Vec::new(), Vec::new());
+        let (mut reads, mut writes) = (Vec::new(), Vec::new());
         for job in jobs {
             assert!(!job.steps.is_empty(), "a job has at least one step");
-            if job.steps.iter().all(Step::is_reading) { reads.push(job) } else { others.push(job) }
+            if job.steps.iter().all(Step::is_read_only) { reads.push(job) } else { writes.push(job) }
         }
-        self.jobs.push_all(others);
+        self.jobs.push_all(writes);
         self.reads.push_all(reads);
     }
 
-    /// What was done so far.
+    /// Returns the cumulative I/O counters.
     #[must_use]
     pub fn counters(&self) -> Snapshot {
         self.shared.counters.snapshot()
     }
 
-    fn spawn_storage(&mut self, options: &Options, complete: Complete) -> io::Result<()> {
-        let (jobs, chores) = (self.jobs.clone(), Arc::new(Chores::default()));
-        let (led, done) = (chores.clone(), complete.clone());
+    fn spawn_storage(&mut self, options: &Options, on_complete: CompletionCallback) -> io::Result<()> {
+        let (jobs, metadata_queue) = (self.jobs.clone(), Arc::new(MetadataIo::default()));
+        let (storage_queue, storage_callback) = (metadata_queue.clone(), on_complete.clone());
         self.spawn_writer("storage", options, options.sync_helpers, move |volume| {
-            led.lead(&jobs, volume, &*done)
+            storage_queue.run_storage_thread(&jobs, volume, &*storage_callback)
         })?;
-        self.spawn_writer("chores", options, options.chore_helpers, move |volume| {
-            chores.serve(volume, &*complete)
+        self.spawn_writer("metadata-io", options, options.metadata_sync_helpers, move |volume| {
+            metadata_queue.run_metadata_thread(volume, &*on_complete)
         })
     }
 
-    /// A thread that changes the disk, and its helpers.
+    /// Spawns a writer thread and its fsync helpers.
     fn spawn_writer(
         &mut self,
         name: &str,
@@ -151,24 +152,24 @@ impl RealDisk {
         work: impl FnOnce(&Volume) + Send + 'static,
     ) -> io::Result<()> {
         let volume = Volume::new(self.shared.clone(), options.headroom_bytes);
-        let syncers = volume.syncers.clone();
+        let sync_pool = volume.sync_pool.clone();
         self.spawn(name.to_owned(), move || {
             work(&volume);
-            volume.syncers.stop();
+            volume.sync_pool.stop();
         })?;
-        // After the thread itself, which ends them too when one of them cannot be started.
+        // Spawn the helpers last: the writer thread stops them, even if one of them fails to start.
         for number in 0..helpers {
-            let (syncers, shared) = (syncers.clone(), self.shared.clone());
-            self.spawn(format!("{name}-{number}"), move || syncers.help(&shared.counters))?;
+            let (sync_pool, shared) = (sync_pool.clone(), self.shared.clone());
+            self.spawn(format!("{name}-{number}"), move || sync_pool.run_helper(&shared.counters))?;
         }
         Ok(())
     }
 
-    fn spawn_reader(&mut self, number: usize, complete: Complete) -> io::Result<()> {
+    fn spawn_reader(&mut self, number: usize, on_complete: CompletionCallback) -> io::Result<()> {
         let (reads, shared) = (self.reads.clone(), self.shared.clone());
         self.spawn(format!("reader-{number}"), move || {
             while let Some(job) = reads.take_one() {
-                complete(volume::read_job(&shared, &job));
+                on_complete(volume::read_job(&shared, &job));
             }
         })
     }
@@ -188,14 +189,14 @@ impl Drop for RealDisk {
         self.jobs.stop();
         self.reads.stop();
         for thread in self.threads.drain(..) {
-            // A panic on these threads ends the process, so there is none to report here.
+            // A panic on these threads aborts the process, so there is none to report here.
             let _ = thread.join();
         }
     }
 }
 
-/// Ends the process when a disk thread panics: jobs that nobody will ever complete would leave a node that
-/// looks alive and acknowledges nothing.
+/// Aborts the process if a disk thread panics. Otherwise its jobs would never complete, and the node would
+/// appear alive while acknowledging nothing.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {

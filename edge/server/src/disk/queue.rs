@@ -1,7 +1,7 @@
-//! Jobs on their way to a thread.
+//! The job queue of a disk thread.
 //!
-//! Not bounded here: the submitter's limits on requests in flight bound it, and a queue that blocked would
-//! stop the thread that decides everything.
+//! It is unbounded, because blocking would stall the core thread. The submitter's in-flight limits bound it
+//! in practice.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,11 +12,11 @@ use storage::disk::Job;
 struct State {
     jobs: VecDeque<Job>,
     stopped: bool,
-    /// Threads that wait: waking nobody costs a system call too.
+    /// Number of waiting threads. Tracked because a notify costs a system call even with no waiter.
     sleeping: usize,
 }
 
-/// A queue of jobs; once stopped it still gives what it holds.
+/// A job queue. After it is stopped, the remaining jobs can still be taken.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
@@ -33,7 +33,7 @@ impl Queue {
         self.push_all(vec![job]);
     }
 
-    /// Adds jobs that are taken together: nobody sees some of them before the others.
+    /// Adds jobs atomically: a consumer sees all of them or none.
     pub(super) fn push_all(&self, jobs: Vec<Job>) {
         let count = jobs.len();
         if count == 0 {
@@ -51,7 +51,7 @@ impl Queue {
         }
     }
 
-    /// Lets the threads end once the queue is empty.
+    /// Tells the threads to exit once the queue is empty.
     pub(super) fn stop(&self) {
         self.lock().stopped = true;
         self.changed.notify_all();
@@ -68,13 +68,13 @@ impl Queue {
         state
     }
 
-    /// The next job, waiting for one; `None` once stopped and empty.
+    /// Waits for the next job. Returns `None` once the queue is stopped and empty.
     pub(super) fn take_one(&self) -> Option<Job> {
         self.wait().jobs.pop_front()
     }
 
-    /// Adds all that waits to `taken`, waiting only when `taken` is empty; false when there is nothing left
-    /// and nothing will come.
+    /// Moves all queued jobs to `taken`, blocking only if `taken` is empty. Returns `false` once the queue is
+    /// stopped and no job is left.
     pub(super) fn take_all(&self, taken: &mut VecDeque<Job>) -> bool {
         let mut state = if taken.is_empty() { self.wait() } else { self.lock() };
         taken.append(&mut state.jobs);

@@ -1,7 +1,7 @@
-//! Runs single steps against the data directory.
+//! Executes individual steps against the data directory.
 //!
-//! [`Shared`] is what all threads need: the directories and the open files. A [`Volume`] belongs to one of the two threads
-//! that change names and files.
+//! [`Shared`] holds the directories and open files for all threads. Each of the two writer threads has its
+//! own [`Volume`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,31 +13,30 @@ use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output
 use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
-use super::direct::{self, Descriptors};
+use super::direct::{self, DirectFdCache};
 use super::dirs::{self, Dirs};
 use super::failure::Failure;
-use super::file::{Extent, OpenFile, len_of};
+use super::file::{Extent, OpenFile, total_len};
 use super::headroom::Headroom;
 use super::root::{LOCK_NAME, Root};
-use super::syncers::{Synced, Syncers, Target};
+use super::sync_pool::{SyncPool, SyncResult, Target};
 
-/// What all threads of one disk use.
+/// State shared by all threads of one disk.
 #[derive(Debug)]
 pub(super) struct Shared {
     dirs: Dirs,
     files: RwLock<BTreeMap<FileId, Arc<OpenFile>>>,
-    /// `None` leaves all writes to the page cache, which then is to keep what is read too.
-    direct: Option<Descriptors>,
+    /// `None` if direct I/O is off, which also disables drop-behind.
+    direct: Option<DirectFdCache>,
     pub(super) counters: Counters,
 }
 
 impl Shared {
     pub(super) fn new(root: Root, direct: bool) -> Self {
-        let (dirs, direct) = (Dirs::new(root), direct.then(Descriptors::default));
+        let (dirs, direct) = (Dirs::new(root), direct.then(DirectFdCache::default));
         Self { dirs, direct, files: RwLock::default(), counters: Counters::default() }
     }
 
-    /// The open file of that number.
     pub(super) fn file(&self, file: FileId) -> Result<Arc<OpenFile>, Failure> {
         let files = self.files.read().unwrap_or_else(PoisonError::into_inner);
         files.get(&file).cloned().ok_or_else(|| Failure::new(ErrorKind::NotOpen, format!("{file:?}")))
@@ -48,37 +47,26 @@ impl Shared {
             Step::Read { file, at, len } => {
                 let file = self.file(*file)?;
                 if *len >= READ_WINDOW_BYTES {
-                    file.advise(*at, self.direct.is_none());
+                    file.advise_sequential(*at, self.direct.is_none());
                 }
                 file.read(*at, *len, &self.counters).map(Output::Data)
             }
             Step::List(dir) => self.list(dir).map(Output::Entries),
-            Step::CreateDir(_)
-            | Step::RemoveDir(_)
-            | Step::SyncDir(_)
-            | Step::Open { .. }
-            | Step::Create { .. }
-            | Step::Close(_)
-            | Step::Write { .. }
-            | Step::Zero { .. }
-            | Step::Sync(_)
-            | Step::Truncate { .. }
-            | Step::Rename { .. }
-            | Step::Remove(_) => unreachable!("only reading steps come here"),
+            _ => unreachable!("not a read-only step"),
         }
     }
 
     fn list(&self, dir: &Dir) -> Result<Vec<Entry>, Failure> {
-        let shown = self.dirs.shown(dir);
-        let failed = |errno| Failure::from_errno(&shown, errno);
+        let dir_name = self.dirs.display(dir);
+        let failed = |errno| Failure::from_errno(&dir_name, errno);
         let opened = self.dirs.open(dir)?;
         let fd = opened.as_fd();
         let mut entries = Vec::new();
-        // Reads from a descriptor of its own, so that two listings do not share one place.
+        // `read_from` opens its own descriptor, so concurrent listings do not share a position.
         for entry in rustix::fs::Dir::read_from(fd).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            // The lock is this module's own.
+            // The lock file is internal to this module.
             if name == "." || name == ".." || (dir.is_none() && name == LOCK_NAME) {
                 continue;
             }
@@ -97,54 +85,57 @@ fn kind_of(dir: BorrowedFd<'_>, name: impl rustix::path::Arg) -> Result<FileType
     Ok(FileType::from_raw_mode(stat.st_mode))
 }
 
-/// Runs a job of reading steps.
+/// Runs a read-only job.
 pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
     let mut result = Ok(Output::Done);
     for (index, step) in job.steps.iter().enumerate() {
         result = shared.read_step(step).map_err(|failure| failure.in_step(index));
         if result.is_err() {
-            shared.counters.failed();
+            shared.counters.record_failure();
             break;
         }
     }
     Completion { job: job.id, result }
 }
 
-/// One thread's hold on the directory.
+/// One writer thread's handle to the data directory.
 #[derive(Debug)]
 pub(super) struct Volume {
     headroom: Headroom,
     pub(super) shared: Arc<Shared>,
-    pub(super) syncers: Arc<Syncers>,
+    pub(super) sync_pool: Arc<SyncPool>,
 }
 
 impl Volume {
     pub(super) fn new(shared: Arc<Shared>, headroom_bytes: u64) -> Self {
-        Self { headroom: Headroom::new(headroom_bytes), shared, syncers: Arc::default() }
+        Self { headroom: Headroom::new(headroom_bytes), shared, sync_pool: Arc::default() }
     }
 
-    /// Whether `[at, at + len)` of a file may be written.
+    /// Checks that `[at, at + len)` of a file may be written.
     pub(super) fn admit(&self, file: &OpenFile, at: u64, len: u64) -> Result<(), Failure> {
         file.check_extent(at, len)?;
         self.headroom.admit(file, at, len)
     }
 
-    /// The descriptor by which an extent of a file passes the page cache, if it is to.
-    pub(super) fn direct(&self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
-        self.shared.direct.as_ref().filter(|_| direct::suits(extent))?.of(id, file)
+    /// Returns the `O_DIRECT` descriptor if the extent should bypass the page cache.
+    pub(super) fn direct_fd(&self, id: FileId, file: &OpenFile, extent: &Extent) -> Option<Arc<OwnedFd>> {
+        self.shared.direct.as_ref().filter(|_| direct::is_eligible(extent))?.get_or_open(id, file)
     }
 
-    /// Runs one step; a failed change of a file poisons it.
+    /// Runs one step. A failed write, truncation or fsync poisons the file.
     pub(super) fn run(&self, step: &Step) -> Result<Output, Failure> {
         match step {
-            Step::Write { file, at, data } => self.write(*file, *at, len_of(data), |it| it.add_data(data)),
-            Step::Zero { file, at, len } => self.write(*file, *at, *len, |it| it.add_zeros(*len)),
-            Step::Truncate { file, len } => self.change(*file, |file, _| file.truncate(*len)),
-            Step::Sync(file) => self.change(*file, |file, counters| file.sync(counters)),
+            Step::Write { file, at, data } => {
+                self.write(*file, *at, total_len(data), |extent| extent.add_data(data))
+            }
+            Step::Zero { file, at, len } => self.write(*file, *at, *len, |extent| extent.add_zeros(*len)),
+            Step::Truncate { file, len } => self.modify(*file, |file, _| file.truncate(*len)),
+            Step::Sync(file) => self.modify(*file, |file, counters| file.sync(counters)),
             Step::Close(file) => {
                 let closed = self.shared.files.write().unwrap_or_else(PoisonError::into_inner).remove(file);
                 self.shared.direct.iter().for_each(|direct| direct.close(*file));
-                // Not under the lock: the last descriptor of a file that was removed frees its blocks.
+                // Close outside the lock: closing the last descriptor of a deleted file frees its blocks,
+                // which is slow.
                 drop(closed);
                 Ok(Output::Done)
             }
@@ -171,13 +162,13 @@ impl Volume {
         self.admit(&file, at, len).inspect_err(|_| file.poison())?;
         let mut extent = Extent::at(at);
         fill(&mut extent);
-        let direct = self.direct(id, &file, &extent);
-        self.change(id, |file, counters| {
-            file.write(&extent, direct.as_deref(), counters).map_err(|unwritten| unwritten.failure)
+        let direct = self.direct_fd(id, &file, &extent);
+        self.modify(id, |file, counters| {
+            file.write(&extent, direct.as_deref(), counters).map_err(|partial| partial.failure)
         })
     }
 
-    fn change(
+    fn modify(
         &self,
         file: FileId,
         work: impl FnOnce(&OpenFile, &Counters) -> Result<(), Failure>,
@@ -189,26 +180,26 @@ impl Volume {
     }
 
     /// Runs a system call on a name in a directory.
-    fn at<T>(
+    fn with_parent_dir<T>(
         &self,
         path: &Path,
         call: impl FnOnce(BorrowedFd<'_>, &str) -> Result<T, Errno>,
     ) -> Result<T, Failure> {
-        let dir = self.shared.dirs.hold(&path.dir)?;
+        let dir = self.shared.dirs.open_cached(&path.dir)?;
         let result = call(dir.as_fd(), path.name.as_str());
-        // A hand may have removed the directory, and may put another in its place.
+        // The directory may have been removed externally, and could be recreated.
         if let (Err(Errno::NOENT), Some(name)) = (&result, &path.dir) {
-            self.shared.dirs.let_go(name);
+            self.shared.dirs.evict(name);
         }
         result.map_err(|errno| Failure::from_errno(path, errno))
     }
 
     fn open(&self, file: FileId, path: &Path) -> Result<Output, Failure> {
-        self.check_free(file)?;
+        self.check_id_unused(file)?;
         let flags = OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let (fd, read_only) = self.at(path, |dir, name| {
+        let (fd, read_only) = self.with_parent_dir(path, |dir, name| {
             match rustix::fs::openat(dir, name, flags | OFlags::RDWR, Mode::empty()) {
-                // What is there can still be read.
+                // A file on a read-only volume can still be read.
                 Err(Errno::ROFS) => {
                     rustix::fs::openat(dir, name, flags | OFlags::RDONLY, Mode::empty()).map(|fd| (fd, true))
                 }
@@ -221,27 +212,27 @@ impl Volume {
         }
         let open = OpenFile::new(fd, path.clone(), read_only);
         let length = open.length()?;
-        self.hold(file, open);
+        self.register(file, open);
         Ok(Output::Length(length))
     }
 
     fn create(&self, file: FileId, path: &Path) -> Result<Output, Failure> {
-        self.check_free(file)?;
+        self.check_id_unused(file)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let mode = Mode::from_raw_mode(0o600);
-        let fd = self.at(path, |dir, name| rustix::fs::openat(dir, name, flags, mode))?;
-        self.hold(file, OpenFile::new(fd, path.clone(), false));
+        let fd = self.with_parent_dir(path, |dir, name| rustix::fs::openat(dir, name, flags, mode))?;
+        self.register(file, OpenFile::new(fd, path.clone(), false));
         Ok(Output::Done)
     }
 
-    fn check_free(&self, file: FileId) -> Result<(), Failure> {
+    fn check_id_unused(&self, file: FileId) -> Result<(), Failure> {
         match self.shared.file(file) {
             Ok(open) => Err(Failure::new(ErrorKind::Other, format!("{file:?} is in use for {}", open.path))),
             Err(_) => Ok(()),
         }
     }
 
-    pub(super) fn hold(&self, file: FileId, open: OpenFile) {
+    pub(super) fn register(&self, file: FileId, open: OpenFile) {
         let mut files = self.shared.files.write().unwrap_or_else(PoisonError::into_inner);
         files.insert(file, Arc::new(open));
     }
@@ -249,44 +240,48 @@ impl Volume {
     fn create_dir(&self, name: &Name) -> Result<Output, Failure> {
         rustix::fs::mkdirat(&self.shared.dirs.root.fd, name.as_str(), Mode::from_raw_mode(0o700))
             .map_err(|errno| Failure::from_errno(name.as_str(), errno))?;
-        self.shared.dirs.forget(name);
+        self.shared.dirs.reset(name);
         Ok(Output::Done)
     }
 
     fn remove_dir(&self, name: &Name) -> Result<Output, Failure> {
         rustix::fs::unlinkat(&self.shared.dirs.root.fd, name.as_str(), AtFlags::REMOVEDIR).map_err(
             |errno| {
-                // Both are allowed for a directory that is not empty.
+                // POSIX allows either errno for a non-empty directory.
                 let errno = if errno == Errno::EXIST { Errno::NOTEMPTY } else { errno };
                 Failure::from_errno(name.as_str(), errno)
             },
         )?;
-        self.shared.dirs.forget(name);
+        self.shared.dirs.reset(name);
         Ok(Output::Done)
     }
 
     fn sync_dir(&self, dir: &Dir) -> Result<Output, Failure> {
-        self.sync_dirs(BTreeSet::from([dir.clone()])).into_values().collect::<Synced>().map(|()| Output::Done)
+        self.sync_dirs(BTreeSet::from([dir.clone()]))
+            .into_values()
+            .collect::<SyncResult>()
+            .map(|()| Output::Done)
     }
 
-    /// Syncs several directories side by side; each gets its own result.
-    pub(super) fn sync_dirs(&self, wanted: BTreeSet<Dir>) -> BTreeMap<Dir, Synced> {
+    /// Fsyncs directories in parallel and returns a result for each.
+    pub(super) fn sync_dirs(&self, to_sync: BTreeSet<Dir>) -> BTreeMap<Dir, SyncResult> {
         let (dirs, mut results) = (&self.shared.dirs, BTreeMap::new());
-        // No more descriptors than are kept open anyway.
-        for some in Vec::from_iter(wanted).chunks(dirs::OPEN_MAX) {
+        // Work in chunks to stay within the size of the descriptor cache.
+        for chunk in Vec::from_iter(to_sync).chunks(dirs::OPEN_MAX) {
             let (mut names, mut targets) = (Vec::new(), Vec::new());
-            for dir in some {
-                match dirs.hold_sound(dir) {
-                    Ok(held) => {
-                        targets.push(Target::Dir(held, dirs.shown(dir)));
+            for dir in chunk {
+                match dirs.open_for_sync(dir) {
+                    Ok(fd) => {
+                        targets.push(Target::Dir(fd, dirs.display(dir)));
                         names.push(dir.clone());
                     }
                     Err(failure) => drop(results.insert(dir.clone(), Err(failure))),
                 }
             }
-            for (dir, result) in names.into_iter().zip(self.syncers.sync_all(targets, &self.shared.counters))
+            for (dir, result) in
+                names.into_iter().zip(self.sync_pool.sync_all(targets, &self.shared.counters))
             {
-                dirs.synced(&dir, &result);
+                dirs.record_sync(&dir, &result);
                 results.insert(dir, result);
             }
         }
@@ -294,18 +289,19 @@ impl Volume {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<Output, Failure> {
-        let kind = self.at(from, |dir, name| kind_of(dir, name))?;
+        let kind = self.with_parent_dir(from, |dir, name| kind_of(dir, name))?;
         if kind != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{from}: not a regular file")));
         }
-        let (from_dir, to_dir) = (self.shared.dirs.hold(&from.dir)?, self.shared.dirs.hold(&to.dir)?);
+        let (from_dir, to_dir) =
+            (self.shared.dirs.open_cached(&from.dir)?, self.shared.dirs.open_cached(&to.dir)?);
         rustix::fs::renameat(from_dir, from.name.as_str(), to_dir, to.name.as_str())
             .map_err(|errno| Failure::from_errno(format_args!("{from} to {to}"), errno))?;
         Ok(Output::Done)
     }
 
     fn remove(&self, path: &Path) -> Result<Output, Failure> {
-        self.at(path, |dir, name| rustix::fs::unlinkat(dir, name, AtFlags::empty()))?;
+        self.with_parent_dir(path, |dir, name| rustix::fs::unlinkat(dir, name, AtFlags::empty()))?;
         Ok(Output::Done)
     }
 }

@@ -1,13 +1,14 @@
-//! The core thread: collects events, steps the node, performs its actions.
+//! The core thread's event loop: collects events, steps the node and performs its actions.
 //!
-//! Owns the queues into the core, the table of connections, and the one timer. Decides nothing.
+//! The driver owns the queues into the core, the table of clients and a single timer. It makes no decisions.
 //!
 //! Invariants:
-//! - only this thread touches the node, and it never waits for anything but its queues;
-//! - requests wait in a bounded queue, so a slow core slows its clients; completions have a queue of their
-//!   own and come first, because only they free what requests wait for.
+//! - Only this thread accesses the node, and it blocks only on its queues.
+//! - Requests go through a bounded queue, so a slow core applies backpressure to clients.
+//! - Disk completions have their own queue and take priority, because they release the resources that
+//!   requests wait for.
 
-mod burst;
+mod event_batch;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -15,83 +16,83 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, Stop, Volume};
+use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, StopReason, Volume};
 use storage::disk::{Completion, Job};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Incarnation, NodeId};
 
-use self::burst::Burst;
-use crate::audit::{Kind, Line};
+use self::event_batch::EventBatch;
+use crate::audit::{AuditRecord, Kind};
 use crate::clock::Clock;
-use crate::cluster::Others;
+use crate::cluster::PeerRouter;
+use crate::core_client::ClientEvent;
 use crate::disk::RealDisk;
-use crate::identity::{Doors, Generated};
+use crate::identity::{Auth, GeneratedPassword};
 use crate::inbox::Sender;
-use crate::line::Answer;
-use crate::metrics::{Metrics, Observed};
-use crate::notices;
+use crate::log_events::{self, EventLogger};
+use crate::metrics::{CoreStats, Metrics};
 use crate::peer::PeerEvent;
 
-/// Batches of client events waiting for the core.
+/// Capacity of the client queue, in batches of events.
 const INPUTS_MAX: usize = 1024;
-/// What other nodes say, waiting for the core, in pieces of up to 64; they are slowed down beyond it.
-const PEERS_MAX: usize = 8;
-/// Completions waiting for the core; a disk thread that finds it full waits.
+/// Capacity of the peer queue, in batches of up to 64 events. A full queue applies backpressure to peers.
+const PEER_BATCHES_MAX: usize = 8;
+/// Capacity of the completion queue. A disk thread blocks when it is full.
 const COMPLETIONS_MAX: usize = 16 * 1024;
-/// How long whoever looks waits for the core.
-const OBSERVE_WAIT: Duration = Duration::from_millis(500);
-/// Events taken before actions are performed.
+/// How long a metrics scrape waits for the core.
+const STATS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum items taken from a queue at once.
 const BATCH_MAX: usize = 256;
 
-/// What comes from the connections.
+/// Input from client connections.
 #[derive(Debug)]
 enum Input {
-    Connect(ConnectionId, Sender<Answer>),
+    Connect(ConnectionId, Sender<ClientEvent>),
     Event(Event),
     Events(Vec<Event>),
-    /// Somebody looks at the metrics.
-    Observe(oneshot::Sender<Observed>),
+    /// A metrics scrape requests a snapshot.
+    GetStats(oneshot::Sender<CoreStats>),
 }
 
-/// What comes from the other nodes.
+/// Input about other nodes.
 #[derive(Debug)]
-pub(crate) enum FromPeers {
-    /// By connections, in order.
+pub(crate) enum PeerInput {
+    /// Events from peer connections, in order.
     Events(Vec<PeerEvent>),
-    /// By failure detection.
-    Seen {
+    /// A status change from the failure detector.
+    StatusChanged {
         node: NodeId,
-        /// Of the life that is spoken of.
+        /// The incarnation that the status applies to.
         incarnation: Incarnation,
         status: membership::Status,
     },
 }
 
-/// The way into the core, for connection tasks.
+/// The handle through which connection tasks send events to the core.
 #[derive(Clone, Debug)]
-pub(crate) struct Core {
+pub(crate) struct CoreHandle {
     inputs: mpsc::Sender<Input>,
-    next: Arc<AtomicU64>,
+    next_connection_id: Arc<AtomicU64>,
 }
 
-impl Core {
-    /// Makes a connection known, so that it can be answered; `None` when the core is gone.
-    pub(crate) async fn connect(&self, answers: Sender<Answer>) -> Option<ConnectionId> {
-        let id = ConnectionId(self.next.fetch_add(1, Ordering::Relaxed));
-        self.inputs.send(Input::Connect(id, answers)).await.is_ok().then_some(id)
+impl CoreHandle {
+    /// Registers a connection and its reply channel. Returns `None` if the core has stopped.
+    pub(crate) async fn connect(&self, replies: Sender<ClientEvent>) -> Option<ConnectionId> {
+        let id = ConnectionId(self.next_connection_id.fetch_add(1, Ordering::Relaxed));
+        self.inputs.send(Input::Connect(id, replies)).await.is_ok().then_some(id)
     }
 
-    /// Waits for room; `false` when the core is gone.
+    /// Sends an event, waiting for queue capacity. Returns `false` if the core has stopped.
     pub(crate) async fn send(&self, event: Event) -> bool {
         self.inputs.send(Input::Event(event)).await.is_ok()
     }
 
-    /// The same for several events, in order, which it takes out.
+    /// Drains `events` and sends them as one ordered batch. Returns `false` if the core has stopped.
     pub(crate) async fn send_all(&self, events: &mut Vec<Event>) -> bool {
         let input = match events.len() {
             0 => return true,
-            // The usual case keeps its vector.
+            // In the common case, the caller keeps its allocation.
             1 => Input::Event(events.remove(0)),
             _ => Input::Events(std::mem::take(events)),
         };
@@ -99,52 +100,56 @@ impl Core {
     }
 }
 
-/// The way into the core for who only looks.
+/// A handle that does not keep the core running. Used by the HTTP endpoint.
 #[derive(Clone, Debug)]
-pub(crate) struct WeakCore {
+pub(crate) struct WeakCoreHandle {
     inputs: mpsc::WeakSender<Input>,
-    next: Arc<AtomicU64>,
+    next_connection_id: Arc<AtomicU64>,
 }
 
-impl WeakCore {
-    /// `None` when the core is gone.
-    pub(crate) fn upgrade(&self) -> Option<Core> {
-        Some(Core { inputs: self.inputs.upgrade()?, next: self.next.clone() })
+impl WeakCoreHandle {
+    /// Returns `None` if the core has stopped.
+    pub(crate) fn upgrade(&self) -> Option<CoreHandle> {
+        Some(CoreHandle {
+            inputs: self.inputs.upgrade()?,
+            next_connection_id: self.next_connection_id.clone(),
+        })
     }
 
-    /// How the core and its disks are; `None` when it does not say so in time.
-    pub(crate) async fn observe(&self) -> Option<Observed> {
-        let (tell, told) = oneshot::channel();
-        let ask = async {
-            self.inputs.upgrade()?.send(Input::Observe(tell)).await.ok()?;
-            told.await.ok()
+    /// Requests core and disk statistics. Returns `None` if the core has stopped or does not reply within
+    /// `STATS_TIMEOUT`.
+    pub(crate) async fn stats(&self) -> Option<CoreStats> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let request = async {
+            self.inputs.upgrade()?.send(Input::GetStats(reply_tx)).await.ok()?;
+            reply_rx.await.ok()
         };
-        tokio::time::timeout(OBSERVE_WAIT, ask).await.ok().flatten()
+        tokio::time::timeout(STATS_TIMEOUT, request).await.ok().flatten()
     }
 }
 
-/// How the core is doing.
+/// The core's lifecycle state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Recovering,
     Serving,
-    /// It serves, and has handed over what it could: the process may end.
-    Left,
-    /// Nothing is served until a later build runs.
+    /// Leadership transfer is finished. The node still serves, but the process may exit.
+    ReadyToExit,
+    /// The metadata needs a newer build, so nothing is served.
     Suspended,
-    Stopped(Stop),
+    Stopped(StopReason),
 }
 
-/// Where a disk thread puts its completions.
+/// The queue into which disk threads send completions.
 pub(crate) type Completions = mpsc::Sender<(Volume, Completion)>;
 
-/// Made before the disks are opened, because they need to know where completions go.
+/// The core's input queues. They are created first, because the disks need the completion queue.
 #[derive(Debug)]
 pub(crate) struct Queues {
     inputs: (mpsc::Sender<Input>, mpsc::Receiver<Input>),
     completions: (Completions, mpsc::Receiver<(Volume, Completion)>),
-    peers: (mpsc::Sender<FromPeers>, mpsc::Receiver<FromPeers>),
-    next: Arc<AtomicU64>,
+    peers: (mpsc::Sender<PeerInput>, mpsc::Receiver<PeerInput>),
+    next_connection_id: Arc<AtomicU64>,
 }
 
 impl Queues {
@@ -152,22 +157,25 @@ impl Queues {
         Self {
             inputs: mpsc::channel(INPUTS_MAX),
             completions: mpsc::channel(COMPLETIONS_MAX),
-            peers: mpsc::channel(PEERS_MAX),
-            next: Arc::default(),
+            peers: mpsc::channel(PEER_BATCHES_MAX),
+            next_connection_id: Arc::default(),
         }
     }
 
-    /// A way in for who only looks, before there is a core.
-    pub(crate) fn weak(&self) -> WeakCore {
-        WeakCore { inputs: self.inputs.0.downgrade(), next: self.next.clone() }
+    /// Returns a weak handle, which is usable before the core starts.
+    pub(crate) fn weak(&self) -> WeakCoreHandle {
+        WeakCoreHandle {
+            inputs: self.inputs.0.downgrade(),
+            next_connection_id: self.next_connection_id.clone(),
+        }
     }
 
-    /// The way in for what other nodes say.
-    pub(crate) fn peers(&self) -> mpsc::Sender<FromPeers> {
+    /// Returns the sender for peer input.
+    pub(crate) fn peers(&self) -> mpsc::Sender<PeerInput> {
         self.peers.0.clone()
     }
 
-    /// Opens one disk whose completions come here.
+    /// Opens a disk that delivers its completions to these queues.
     pub(crate) fn open_disk(
         &self,
         volume: Volume,
@@ -176,7 +184,7 @@ impl Queues {
     ) -> std::io::Result<RealDisk> {
         let completions = self.completions.0.clone();
         RealDisk::open(root, options, move |completion| {
-            // The core is gone only when the process is about to end.
+            // Sending fails only when the process is exiting.
             drop(completions.blocking_send((volume, completion)));
         })
     }
@@ -189,86 +197,97 @@ pub(crate) struct Disks {
     pub(crate) raft: RealDisk,
 }
 
-/// A running core. It ends when the last [`Core`] is dropped, or when the node stops.
+/// A running core. It exits when the last [`CoreHandle`] is dropped or the node stops.
 #[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) core: Core,
+pub(crate) struct RunningCore {
+    pub(crate) core: CoreHandle,
     pub(crate) state: watch::Receiver<State>,
-    /// Ends when the core has, and its disks are closed.
+    /// Resolves once the core has exited and its disks are closed.
     pub(crate) closed: oneshot::Receiver<()>,
 }
 
-/// What the core's actions reach besides disks and connections.
+/// What the driver needs besides disks and client connections.
 #[derive(Debug)]
-pub(crate) struct Around {
+pub(crate) struct DriverDeps {
     pub(crate) clock: Clock,
-    pub(crate) doors: Arc<Doors>,
+    pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) others: Others,
-    /// Watched once the Raft log has failed.
+    pub(crate) peer_router: PeerRouter,
+    /// The directory to poll for free space if the Raft log fails.
     pub(crate) raft_dir: Option<PathBuf>,
-    /// To be told when its user was made.
-    pub(crate) generated: Option<Generated>,
+    /// The generated admin password, printed once that user is created.
+    pub(crate) generated_password: Option<GeneratedPassword>,
 }
 
-/// Starts the core: on the thread of the runtime it is called in if that has only one, else on a thread of its own.
-pub(crate) fn start(node: Node, disks: Disks, queues: Queues, around: Around) -> std::io::Result<Running> {
-    let (inputs_in, inputs) = queues.inputs;
-    // The disks hold the senders that matter: without them nothing can complete.
+/// Starts the core: as a task if the current runtime is single-threaded, otherwise on a dedicated thread.
+pub(crate) fn start(
+    node: Node,
+    disks: Disks,
+    queues: Queues,
+    deps: DriverDeps,
+) -> std::io::Result<RunningCore> {
+    let (inputs_tx, inputs) = queues.inputs;
+    // The disks hold their own senders, so this one can be dropped.
     let (_, completions) = queues.completions;
-    // Kept, so that a queue that nobody puts anything into does not end.
-    let (peers_in, peers) = queues.peers;
-    let (state_in, state) = watch::channel(State::Recovering);
+    // Keep a sender alive so that the queue stays open on a node without peers.
+    let (peers_tx, peers) = queues.peers;
+    let (state_tx, state) = watch::channel(State::Recovering);
     let driver = Driver {
         node,
         disks,
-        around,
+        deps,
         actions: Actions::new(),
+        logger: EventLogger::new(),
         log_jobs: Vec::new(),
         connections: HashMap::new(),
-        waiting: (0, 0),
+        queue_depths: (0, 0),
         wake_at: None,
         now: types::Instant(0),
-        burst: Burst::new(std::time::Instant::now()),
-        state: state_in,
+        batch: EventBatch::new(std::time::Instant::now()),
+        state: state_tx,
     };
     let (close, closed) = oneshot::channel();
     let run = async move {
         let disks = Box::pin(driver.run(inputs, completions, peers)).await;
-        // Closing them waits for the device.
-        drop(tokio::task::spawn_blocking(move || drop((disks, peers_in, close))).await);
+        // Closing the disks blocks on I/O.
+        drop(tokio::task::spawn_blocking(move || drop((disks, peers_tx, close))).await);
     };
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         tokio::spawn(run);
     } else {
-        // Only a timer is needed: this runtime is a queue with a deadline.
+        // This runtime only waits on queues and a timer, so it needs no I/O driver.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         std::thread::Builder::new().name("core".to_owned()).spawn(move || runtime.block_on(run))?;
     }
-    Ok(Running { core: Core { inputs: inputs_in, next: queues.next }, state, closed })
+    Ok(RunningCore {
+        core: CoreHandle { inputs: inputs_tx, next_connection_id: queues.next_connection_id },
+        state,
+        closed,
+    })
 }
 
-/// Who can be answered.
-struct Peer {
-    answers: Sender<Answer>,
-    /// Once it has logged in.
+/// A connected client.
+struct Client {
+    replies: Sender<ClientEvent>,
+    /// Set after a successful login.
     session: Option<Session>,
 }
 
 struct Driver {
     node: Node,
     disks: Disks,
-    around: Around,
+    deps: DriverDeps,
     actions: Actions,
-    /// Jobs of the burst under way.
+    logger: EventLogger,
+    /// Log-disk jobs buffered until the end of the current batch.
     log_jobs: Vec<Job>,
-    connections: HashMap<ConnectionId, Peer>,
-    /// Batches of requests and completions that were left waiting by the burst under way.
-    waiting: (usize, usize),
+    connections: HashMap<ConnectionId, Client>,
+    /// Lengths of the client and completion queues, sampled during the current batch.
+    queue_depths: (usize, usize),
     wake_at: Option<types::Instant>,
-    /// Of the burst under way.
+    /// The timestamp of the current batch.
     now: types::Instant,
-    burst: Burst,
+    batch: EventBatch,
     state: watch::Sender<State>,
 }
 
@@ -277,104 +296,107 @@ impl Driver {
         mut self,
         mut inputs: mpsc::Receiver<Input>,
         mut completions: mpsc::Receiver<(Volume, Completion)>,
-        mut peers: mpsc::Receiver<FromPeers>,
+        mut peers: mpsc::Receiver<PeerInput>,
     ) -> Disks {
         let mut completed = Vec::new();
-        let mut said = Vec::new();
-        let mut arrived = Vec::new();
-        self.begin_burst();
+        let mut peer_inputs = Vec::new();
+        let mut client_inputs = Vec::new();
+        self.begin_batch();
         self.step_all([Event::Start]);
-        self.end_burst();
-        // Kept over all turns: to set a timer anew each time costs a lock.
+        self.end_batch();
+        // Reuse one timer, because registering a new one takes a lock.
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         while !matches!(*self.state.borrow(), State::Stopped(_)) {
-            if let Some(wake) = self.wake_at.map(|at| self.around.clock.at(at))
+            if let Some(wake) = self.wake_at.map(|at| self.deps.clock.to_tokio(at))
                 && wake != timer.deadline()
             {
                 timer.as_mut().reset(wake);
             }
-            let mut woken = false;
+            let mut timer_fired = false;
             tokio::select! {
                 biased;
                 _ = completions.recv_many(&mut completed, BATCH_MAX) => {}
-                // Never the end: the thread holds a sender.
-                _ = peers.recv_many(&mut said, BATCH_MAX) => {}
-                // Something failed before it began, or was left by the last burst.
-                () = std::future::ready(()), if self.around.others.has_unsent() || !arrived.is_empty() => {}
-                count = inputs.recv_many(&mut arrived, BATCH_MAX) => {
+                // This queue never closes, because the task holds a sender.
+                _ = peers.recv_many(&mut peer_inputs, BATCH_MAX) => {}
+                // Do not block while unsent RPCs or inputs from the previous batch are pending.
+                () = std::future::ready(()), if self.deps.peer_router.has_unsent() || !client_inputs.is_empty() => {}
+                count = inputs.recv_many(&mut client_inputs, BATCH_MAX) => {
                     if count == 0 {
                         break;
                     }
                 }
-                () = &mut timer, if self.wake_at.is_some() => woken = true,
+                () = &mut timer, if self.wake_at.is_some() => timer_fired = true,
             }
-            self.begin_burst();
-            if woken || self.wake_at.is_some_and(|at| at <= self.now) {
+            self.begin_batch();
+            if timer_fired || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.step_all([Event::Timer]);
             }
             if !completed.is_empty() {
-                self.step_all(completed.drain(..).map(|(volume, done)| Event::Disk(volume, done)));
+                self.step_all(
+                    completed.drain(..).map(|(volume, completion)| Event::Disk(volume, completion)),
+                );
             }
-            let unsent = self.around.others.take_unsent();
-            if !said.is_empty() || !unsent.is_empty() {
+            let unsent = self.deps.peer_router.take_unsent();
+            if !peer_inputs.is_empty() || !unsent.is_empty() {
                 let mut events = Vec::new();
-                for from in said.drain(..) {
-                    self.around.others.events(from, &mut events);
+                for input in peer_inputs.drain(..) {
+                    self.deps.peer_router.translate(input, &mut events);
                 }
                 events.extend(unsent);
                 self.step_all(events);
             }
-            self.hear_clients(&mut inputs, &mut arrived, completions.len()).await;
-            self.end_burst();
-            self.around.metrics.core_bursts.inc();
-            self.around.metrics.core_busy.inc_by(self.burst.busy().as_secs_f64());
-            if !arrived.is_empty() {
-                // Connections may share the thread.
+            self.poll_clients(&mut inputs, &mut client_inputs, completions.len()).await;
+            self.end_batch();
+            self.deps.metrics.core_batches.inc();
+            self.deps.metrics.core_busy.inc_by(self.batch.busy_time().as_secs_f64());
+            if !client_inputs.is_empty() {
+                // Connection tasks may share this thread.
                 tokio::task::yield_now().await;
             }
         }
+        self.logger.flush(&self.node);
         self.disks
     }
 
-    /// Clients have their turn whatever began the burst, and are in the flush that it ends with. What it has no time for
-    /// stays in `arrived`.
-    async fn hear_clients(
+    /// Handles client input in every batch, whatever triggered it, so that appends join the batch's flush.
+    /// Inputs beyond the time budget stay in `client_inputs`.
+    async fn poll_clients(
         &mut self,
         inputs: &mut mpsc::Receiver<Input>,
-        arrived: &mut Vec<Input>,
+        client_inputs: &mut Vec<Input>,
         completions: usize,
     ) {
         loop {
-            while arrived.len() < BATCH_MAX
+            while client_inputs.len() < BATCH_MAX
                 && let Ok(input) = inputs.try_recv()
             {
-                arrived.push(input);
+                client_inputs.push(input);
             }
-            self.waiting = (inputs.len(), completions);
-            self.take_inputs(arrived);
-            if !self.burst.looks_again(std::time::Instant::now()) {
+            self.queue_depths = (inputs.len(), completions);
+            self.handle_inputs(client_inputs);
+            if !self.batch.should_poll_again(std::time::Instant::now()) {
                 return;
             }
-            self.burst.lend_thread().await;
+            self.batch.yield_to_connections().await;
         }
     }
 
-    /// Takes them out in order, at least one, until it is too late.
-    fn take_inputs(&mut self, arrived: &mut Vec<Input>) {
-        let mut inputs = arrived.drain(..);
+    /// Handles inputs in order until the batch's time budget is spent, and always at least one.
+    fn handle_inputs(&mut self, client_inputs: &mut Vec<Input>) {
+        let mut inputs = client_inputs.drain(..);
         for input in inputs.by_ref() {
-            self.input(input);
-            if self.burst.is_overdue(std::time::Instant::now()) {
+            self.handle_input(input);
+            if self.batch.is_over_budget(std::time::Instant::now()) {
                 break;
             }
         }
-        let left: Vec<Input> = inputs.collect();
-        arrived.extend(left);
+        let remaining: Vec<Input> = inputs.collect();
+        client_inputs.extend(remaining);
     }
 
-    fn observe(&self) -> Observed {
-        let (requests_waiting, completions_waiting) = self.waiting;
-        Observed {
+    fn stats(&self) -> CoreStats {
+        let (requests_waiting, completions_waiting) = self.queue_depths;
+        CoreStats {
             gauges: self.node.gauges(),
             lags: self.node.group_lags(),
             requests_waiting,
@@ -384,44 +406,45 @@ impl Driver {
         }
     }
 
-    fn input(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Connect(id, answers) => {
-                self.connections.insert(id, Peer { answers, session: None });
+            Input::Connect(id, replies) => {
+                self.connections.insert(id, Client { replies, session: None });
             }
             Input::Event(event) => {
-                if let Event::Gone(id) = event {
+                if let Event::Disconnected(id) = event {
                     self.connections.remove(&id);
                 }
                 self.step_all([event]);
             }
             Input::Events(events) => self.step_all(events),
-            // Whoever asked may have given up.
-            Input::Observe(tell) => drop(tell.send(self.observe())),
+            // The scrape may have timed out.
+            Input::GetStats(reply_tx) => drop(reply_tx.send(self.stats())),
         }
     }
 
     fn step_all(&mut self, events: impl IntoIterator<Item = Event>) {
         for event in events {
-            self.burst.count(&event);
+            self.batch.record(&event);
             self.node.step(self.now, event, &mut self.actions);
         }
         self.perform_all();
     }
 
-    /// Tells the node what time it is; the events of a burst happen at one time.
-    fn begin_burst(&mut self) {
-        self.burst = Burst::new(std::time::Instant::now());
-        self.now = self.around.clock.now();
-        self.node.step(self.now, Event::Wall(self.around.clock.wall()), &mut self.actions);
+    /// Starts a batch and samples the clocks. All events of a batch share one timestamp.
+    fn begin_batch(&mut self) {
+        self.batch = EventBatch::new(std::time::Instant::now());
+        self.now = self.deps.clock.now();
+        self.node.step(self.now, Event::WallClock(self.deps.clock.wall()), &mut self.actions);
     }
 
-    /// The events that were waiting have been handled: what they gathered goes to the disks together.
-    fn end_burst(&mut self) {
+    /// Ends the batch: flushes the node, then submits the buffered peer messages and disk jobs together.
+    fn end_batch(&mut self) {
         self.node.flush(&mut self.actions);
         self.perform_all();
-        self.around.others.send_all();
+        self.deps.peer_router.flush();
         self.disks.log.submit_all(self.log_jobs.drain(..));
+        self.logger.flush_if_due(&self.node);
     }
 
     fn perform_all(&mut self) {
@@ -435,86 +458,100 @@ impl Driver {
             Action::Disk(Volume::Log, job) => self.log_jobs.push(job),
             Action::Disk(Volume::Raft, job) => self.disks.raft.submit(job),
             Action::Reply { id, reply } => {
-                self.remember(id.connection, &reply);
-                self.answer(id.connection, Answer::Reply { number: id.number, reply });
+                self.track_session(id.connection, &reply);
+                self.deliver(id.connection, ClientEvent::Reply { number: id.number, reply });
             }
             Action::Push { stream, fetched } => {
-                self.answer(stream.connection, Answer::Push { stream: stream.number, fetched });
+                self.deliver(stream.connection, ClientEvent::Push { stream: stream.number, fetched });
             }
             Action::StreamEnded { stream, reason } => {
-                self.answer(stream.connection, Answer::Ended { stream: stream.number, reason });
+                self.deliver(stream.connection, ClientEvent::StreamEnded { stream: stream.number, reason });
             }
-            Action::Renewed { connection, session } => {
-                if let Some(peer) = self.connections.get_mut(&connection) {
-                    peer.session = Some(session.clone());
+            Action::SessionRenewed { connection, session } => {
+                if let Some(client) = self.connections.get_mut(&connection) {
+                    client.session = Some(session.clone());
                 }
-                self.answer(connection, Answer::Renewed(session));
+                self.deliver(connection, ClientEvent::SessionRenewed(session));
             }
-            Action::Revoked { user, revision } => self.revoke(&user, revision),
-            Action::Seeded { user } => self.seeded(&user),
+            Action::SessionsRevoked { user, revision } => self.revoke(&user, revision),
+            Action::UserSeeded { user } => self.on_default_user_created(&user),
             Action::WakeAt(at) => self.wake_at = Some(at),
-            Action::Ready => drop(self.state.send(State::Serving)),
-            Action::Suspended => drop(self.state.send(State::Suspended)),
-            Action::Say { to, message } => self.around.others.say(to, message),
-            Action::Ask { to, ask, message, within } => self.around.others.ask(to, ask, message, within),
-            Action::Answer { to, call, message } => self.around.others.answer(to, call, message),
-            Action::Peers(nodes) => self.around.others.listed(nodes),
-            Action::Left => drop(self.state.send(State::Left)),
-            Action::Stop(stop) => drop(self.state.send(State::Stopped(stop))),
-            Action::Notice(notice) => {
-                notices::log(&notice);
-                notices::count(&notice, &self.around.metrics);
-                let has_stopped = matches!(notice, broker::Notice::MetadataStopped { .. });
-                if let Some(dir) = self.around.raft_dir.take_if(|_| has_stopped) {
-                    crate::boot::anew::when_there_is_room(dir);
+            Action::Ready => self.set_state(State::Serving),
+            Action::Suspended => self.set_state(State::Suspended),
+            Action::Send { to, message } => self.deps.peer_router.send(to, message),
+            Action::SendRequest { to, rpc, message, timeout } => {
+                self.deps.peer_router.request(to, rpc, message, timeout)
+            }
+            Action::SendResponse { to, call, message } => self.deps.peer_router.reply(to, call, message),
+            Action::SetPeers(nodes) => {
+                for (node, _) in &nodes {
+                    self.deps.peer_router.remember_name(*node, self.node.lookup_node_name(*node));
+                }
+                self.deps.peer_router.set_nodes(nodes);
+            }
+            Action::HandoffComplete => self.set_state(State::ReadyToExit),
+            Action::Stop(stop) => self.set_state(State::Stopped(stop)),
+            Action::Log(event) => {
+                log_events::count(&event, &self.deps.metrics);
+                let has_stopped = matches!(event, broker::LogEvent::MetadataStopped { .. });
+                self.logger.log(event, &self.node);
+                if let Some(dir) = self.deps.raft_dir.take_if(|_| has_stopped) {
+                    crate::boot::restart_on_free_space::spawn_watcher(dir);
                 }
             }
         }
     }
 
-    fn answer(&mut self, connection: ConnectionId, answer: Answer) {
-        let Some(peer) = self.connections.get(&connection) else { return };
-        // Room for everything a connection may have in work: full means that it is not ours any more.
-        if !peer.answers.put(answer) {
+    fn set_state(&mut self, state: State) {
+        // Flush first: the process may exit as soon as it sees the new state.
+        self.logger.flush(&self.node);
+        drop(self.state.send(state));
+    }
+
+    fn deliver(&mut self, connection: ConnectionId, event: ClientEvent) {
+        let Some(client) = self.connections.get(&connection) else { return };
+        // The inbox has space for every in-flight request, so a failed send means the connection is gone.
+        if !client.replies.try_send(event) {
             self.connections.remove(&connection);
         }
     }
 
-    fn remember(&mut self, connection: ConnectionId, reply: &Reply) {
-        if let Reply::Welcome(session) = reply
-            && let Some(peer) = self.connections.get_mut(&connection)
+    fn track_session(&mut self, connection: ConnectionId, reply: &Reply) {
+        if let Reply::Authenticated(session) = reply
+            && let Some(client) = self.connections.get_mut(&connection)
         {
-            peer.session = Some(session.clone());
+            client.session = Some(session.clone());
         }
     }
 
-    /// Rare, so it may look at every connection.
+    /// Revokes the user's sessions older than `revision`. This is rare enough to scan every connection.
     fn revoke(&mut self, user: &str, revision: u64) {
-        self.around.doors.sessions.revoke(user, revision);
-        let ended = |session: &Option<Session>| {
+        self.deps.auth.sessions.revoke(user, revision);
+        let is_revoked = |session: &Option<Session>| {
             session.as_ref().is_some_and(|s| &*s.user == user && s.revision < revision)
         };
-        let connections = self.connections.iter().filter(|(_, peer)| ended(&peer.session));
+        let connections = self.connections.iter().filter(|(_, client)| is_revoked(&client.session));
         let connections: Vec<ConnectionId> = connections.map(|(id, _)| *id).collect();
         tracing::info!(user, connections = connections.len(), "sessions revoked");
-        self.around.metrics.audited(Kind::SessionRevoked);
+        self.deps.metrics.record_audit_event(Kind::SessionRevoked);
         let detail = format!("connections={}", connections.len());
         let (actor, action) = ("system", "revoke_all_sessions");
         let kind = Kind::SessionRevoked;
-        Line { kind, actor, client: None, action, failure: None, object: user, detail: &detail }.write();
+        AuditRecord { kind, actor, client: None, action, failure: None, object: user, detail: &detail }
+            .write();
         for connection in connections {
-            self.answer(connection, Answer::Revoked);
+            self.deliver(connection, ClientEvent::SessionRevoked);
         }
     }
 
-    fn seeded(&mut self, user: &str) {
+    fn on_default_user_created(&mut self, user: &str) {
         tracing::info!(user, "default user created");
-        let Some(generated) = self.around.generated.take_if(|generated| generated.is_for(user)) else {
+        let Some(generated) = self.deps.generated_password.take_if(|generated| generated.is_for(user)) else {
             return;
         };
-        if let Err(error) = generated.announce(&mut std::io::stderr()) {
-            tracing::error!(user, reason = %error, "the made up password could not be shown");
+        if let Err(error) = generated.print(&mut std::io::stderr()) {
+            tracing::error!(user, reason = %error, "failed to print the generated password");
         }
-        tracing::warn!(user, "administrator created, its password was shown once on standard error");
+        tracing::warn!(user, "administrator created; its password was printed once to standard error");
     }
 }

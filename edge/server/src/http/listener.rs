@@ -1,4 +1,4 @@
-//! Connections of the dashboard's port: a bounded number, one request each, its head within a deadline.
+//! Accepts HTTP connections: a bounded number, one request each, with a timeout on the headers.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -14,28 +14,28 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use crate::tcp::gate::Gate;
+use crate::tcp::conn_limits::ConnectionLimiter;
 
-/// Connections at one time; further ones wait in the listener's backlog.
+/// Maximum concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 1024;
-/// The same from one address; further ones are closed, so that nobody alone keeps others from asking how the node is.
+/// Maximum connections per address. Further ones are closed, so that one client cannot block health checks.
 const CONNECTIONS_PER_ADDRESS_MAX: usize = 128;
-/// From accept to the end of a request's head.
+/// Time allowed from accept to the end of the request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_millis(5000);
-/// Pause after an accept that failed for want of something, file descriptors above all.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// What the HTTP library needs at least for a head, bytes.
+/// Delay after a failed accept, typically caused by running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// The smallest header buffer that hyper accepts.
 const HEAD_BYTES_MIN: usize = 8192;
 
-/// Limits of a request's head.
+/// Limits on the request line and headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadLimits {
     pub(crate) headers_max: usize,
-    /// Below 8192 it is 8192.
+    /// Values below 8192 are raised to 8192.
     pub(crate) bytes_max: usize,
 }
 
-/// Serves until `stop` says so, then lets requests under way end.
+/// Serves until `stop` is set, then waits for in-flight requests.
 pub(super) async fn serve(
     listener: TcpListener,
     router: Router,
@@ -43,9 +43,9 @@ pub(super) async fn serve(
     mut stop: watch::Receiver<bool>,
 ) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let gate = Gate::new(Some(CONNECTIONS_PER_ADDRESS_MAX), None);
+    let limiter = ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), None);
     let mut tasks = JoinSet::new();
-    let for_connections = stop.clone();
+    let connection_stop = stop.clone();
     loop {
         let accept = async {
             let permit = permits.clone().acquire_owned().await;
@@ -54,17 +54,17 @@ pub(super) async fn serve(
         tokio::select! {
             (accepted, permit) = accept => match accepted {
                 Ok((stream, peer)) => {
-                    let entered = gate.enter(peer.ip().to_canonical());
-                    let Ok(entered) = entered else { continue };
-                    let (router, stop) = (router.clone(), for_connections.clone());
+                    let slot = limiter.acquire(peer.ip().to_canonical());
+                    let Ok(slot) = slot else { continue };
+                    let (router, stop) = (router.clone(), connection_stop.clone());
                     tasks.spawn(async move {
-                        let _held = (permit, entered);
+                        let _guards = (permit, slot);
                         connection(stream, peer, router, limits, stop).await;
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
             Some(_) = tasks.join_next() => {}
@@ -75,9 +75,9 @@ pub(super) async fn serve(
     while tasks.join_next().await.is_some() {}
 }
 
-/// Ends when the node shuts down.
+/// Waits for shutdown.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that whoever could say so is gone: the same.
+    // A dropped sender also means shutdown.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
@@ -97,14 +97,14 @@ async fn connection(
         .max_buf_size(limits.bytes_max.max(HEAD_BYTES_MIN))
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = stopped(&mut stop) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = served {
-        tracing::debug!(client = %peer.ip(), %error, "HTTP connection ended");
+    if let Err(error) = result {
+        tracing::debug!(client = %peer.ip(), %error, "HTTP connection failed");
     }
 }

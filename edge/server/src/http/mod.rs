@@ -1,9 +1,9 @@
-//! The dashboard's port: health, readiness, metrics.
+//! The HTTP endpoint (`MALACHI_DASHBOARD_PORT`): health, readiness and metrics.
 //!
-//! Owns the routes; every other path and method is a 404 in the shape all errors of this port have. Plain HTTP, for
-//! an internal network or behind a proxy.
+//! Any other path or method gets a 404 with the standard JSON error body. The port serves plain HTTP and is
+//! meant for an internal network or a reverse proxy.
 
-mod guard;
+mod auth;
 mod listener;
 
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ use axum::routing::{any, get};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::driver::WeakCore;
-use crate::identity::Doors;
+use crate::driver::WeakCoreHandle;
+use crate::identity::Auth;
 use crate::metrics::{self, Metrics};
 pub(crate) use listener::HeadLimits;
 
-/// Whether produce and consume requests are served now.
+/// Whether the node is serving produce and consume requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness(Arc<AtomicBool>);
 
@@ -37,19 +37,19 @@ impl Readiness {
     }
 }
 
-/// What the routes look at.
+/// State shared by the route handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
     pub(crate) ready: Readiness,
-    pub(crate) doors: Arc<Doors>,
+    pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) core: WeakCore,
-    /// Whether the metrics need a login.
-    pub(crate) login: bool,
+    pub(crate) core: WeakCoreHandle,
+    /// Whether `/metrics` requires authentication.
+    pub(crate) requires_login: bool,
     pub(crate) limits: HeadLimits,
 }
 
-/// Serves until `stop` says so.
+/// Serves HTTP until `stop` is set.
 pub(crate) async fn serve(listener: TcpListener, shared: Shared, stop: watch::Receiver<bool>) {
     let limits = shared.limits;
     let router = Router::new()
@@ -78,13 +78,13 @@ async fn metrics_text(
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
 ) -> Response {
-    if shared.login
-        && let Err(refusal) = guard::may_look(&shared, peer.ip().to_canonical(), &headers).await
+    if shared.requires_login
+        && let Err(refusal) = auth::authorize(&shared, peer.ip().to_canonical(), &headers).await
     {
         return refusal.into_response();
     }
-    let observed = shared.core.observe().await;
-    let text = shared.metrics.text(observed, shared.doors.sessions.count());
+    let stats = shared.core.stats().await;
+    let text = shared.metrics.render(stats, shared.auth.sessions.count());
     let headers = [(header::CONTENT_TYPE, metrics::CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
     (headers, text).into_response()
 }

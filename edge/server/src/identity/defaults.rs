@@ -1,7 +1,7 @@
-//! The users made at a start, unless they exist.
+//! The default users, created at startup if they do not exist.
 //!
-//! Owns which they are, the checks of their passwords, and the administrator's password that production makes up.
-//! An existing user is never touched: changing a variable changes no password.
+//! This module selects them, validates their passwords and generates the admin password in production.
+//! Existing users are never modified, so changing a variable does not change a password.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,31 +12,31 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::{Permissions, SeedUser};
 
-use super::is_user_name;
-use super::password::{self, Error, PASSWORD_BYTES_MAX, Passwords};
+use super::is_valid_username;
+use super::password::{self, Error, PASSWORD_BYTES_MAX, PasswordPolicy};
 use crate::config::{Environment, Values};
 
-/// Name of the administrator that production makes.
+/// Name of the administrator whose password is generated in production.
 const ADMIN: &str = "admin";
-/// Randomness in its password.
+/// Random bytes in a generated password.
 const GENERATED_BYTES: usize = 24;
 
-/// The standard users: name, setting of the password, development password, permissions.
-const STANDARD: [(&str, &str, &str, Permissions); 4] = [
+/// The standard users: name, password setting, development password, permissions.
+const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
     ("admin", "ADMIN_PASS", "admin123", Permissions { admin: true, produce: false, consume: false }),
     ("producer", "PRODUCER_PASS", "producer123", Permissions { admin: false, produce: true, consume: false }),
     ("consumer", "CONSUMER_PASS", "consumer123", Permissions { admin: false, produce: false, consume: true }),
     ("app", "APP_PASS", "app123", Permissions { admin: false, produce: true, consume: true }),
 ];
 
-/// A user of the configuration.
+/// A user defined by the configuration.
 #[derive(Clone, PartialEq, Eq)]
 struct User {
     name: String,
-    /// In clear, as configured.
+    /// The plaintext password.
     password: String,
     permissions: Permissions,
-    /// The setting it comes from.
+    /// The setting that defines this user.
     setting: &'static str,
 }
 
@@ -47,37 +47,36 @@ impl std::fmt::Debug for User {
     }
 }
 
-/// The users to make.
+/// The users to create at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Defaults {
+pub(crate) struct DefaultUsers {
     users: Vec<User>,
-    /// Whether an administrator is to be made with a password nobody chose.
+    /// Whether to create an administrator with a generated password.
     pub(crate) generate_admin: bool,
 }
 
-/// The users to make as the core takes them, and what to tell about them.
+/// The default users with hashed passwords, ready for the core.
 #[derive(Debug)]
-pub(crate) struct Seeds {
-    /// Each with the hash of its password.
+pub(crate) struct SeedUsers {
     pub(crate) users: Vec<SeedUser>,
-    /// To be told once, when the core says that the administrator is new.
-    pub(crate) generated: Option<Generated>,
+    /// Printed once, if the core reports that it created the administrator.
+    pub(crate) generated: Option<GeneratedPassword>,
 }
 
-/// A password that was made up. Not shown by accident: it has no `Debug` of its content.
-pub(crate) struct Generated(String);
+/// A generated password. Its `Debug` output omits the content.
+pub(crate) struct GeneratedPassword(String);
 
-impl std::fmt::Debug for Generated {
+impl std::fmt::Debug for GeneratedPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Generated")
+        f.write_str("GeneratedPassword")
     }
 }
 
-/// The users the configuration asks for, the first rule that fits: none, a list, the development users, those with
-/// a password.
-pub(crate) fn defaults(values: &mut Values, environment: Environment) -> Defaults {
+/// Selects the default users. The first matching rule applies: none if disabled, the explicit list, all
+/// standard users outside production, or the standard users that have a password set.
+pub(crate) fn defaults(values: &mut Values, environment: Environment) -> DefaultUsers {
     let production = environment == Environment::Production;
-    let mut defaults = Defaults::default();
+    let mut defaults = DefaultUsers::default();
     if values.flag("DISABLE_DEFAULT_USERS") {
         return defaults;
     }
@@ -90,8 +89,8 @@ pub(crate) fn defaults(values: &mut Values, environment: Environment) -> Default
             }
         }
     } else {
-        for (name, setting, known, permissions) in STANDARD {
-            let password = values.text(setting).or((!production).then_some(known));
+        for (name, setting, dev_password, permissions) in STANDARD_USERS {
+            let password = values.text(setting).or((!production).then_some(dev_password));
             defaults.users.extend(password.map(|password| User {
                 name: name.to_owned(),
                 password: password.to_owned(),
@@ -105,19 +104,19 @@ pub(crate) fn defaults(values: &mut Values, environment: Environment) -> Default
     defaults
 }
 
-/// Production refuses what development warns about.
-fn check(defaults: &Defaults, values: &mut Values, production: bool) {
-    let passwords = Passwords {
+/// Validates the passwords. A weak one is an error in production and a warning elsewhere.
+fn check(defaults: &DefaultUsers, values: &mut Values, production: bool) {
+    let policy = PasswordPolicy {
         cost: password::Cost::Full,
-        strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
+        require_strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
         chars_min: values.count("MIN_PASSWORD_LEN"),
     };
     for user in &defaults.users {
-        // The development users are what they are; only what somebody set is worth a word.
-        if !values.is_set(user.setting) && !passwords.strong {
+        // Skip the built-in development passwords unless strong passwords are required.
+        if !values.is_set(user.setting) && !policy.require_strong {
             continue;
         }
-        let Some(problem) = problem(user, &passwords) else { continue };
+        let Some(problem) = password_problem(user, &policy) else { continue };
         if production || user.password.len() > PASSWORD_BYTES_MAX {
             values.refuse(user.setting, &problem);
         } else {
@@ -125,41 +124,49 @@ fn check(defaults: &Defaults, values: &mut Values, production: bool) {
         }
     }
     if !defaults.generate_admin && !defaults.users.iter().any(|user| user.permissions.admin) {
-        values.warnings.push("no default user may administer, and none is made up".to_owned());
+        values.warnings.push(
+            "no default user has the admin permission, and no administrator will be generated".to_owned(),
+        );
     }
 }
 
-fn problem(user: &User, passwords: &Passwords) -> Option<String> {
+fn password_problem(user: &User, policy: &PasswordPolicy) -> Option<String> {
     let (name, password) = (&user.name, user.password.as_bytes());
     if password::is_well_known(password) {
-        Some(format!("is no password for {name:?}: it is empty or everybody knows it"))
+        Some(format!("is not an acceptable password for {name:?}: it is empty or well known"))
     } else if password.len() > PASSWORD_BYTES_MAX {
-        Some(format!("is no password for {name:?}: it has more than {PASSWORD_BYTES_MAX} bytes"))
-    } else if passwords.strong && passwords.is_short(password) {
-        let (has, needs) = (user.password.chars().count(), passwords.chars_min);
-        Some(format!("is no password for {name:?}: it has {has} characters, strong ones have {needs}"))
+        Some(format!(
+            "is not an acceptable password for {name:?}: it is longer than {PASSWORD_BYTES_MAX} bytes"
+        ))
+    } else if policy.require_strong && policy.is_short(password) {
+        let (length, min_length) = (user.password.chars().count(), policy.chars_min);
+        Some(format!(
+            "is not an acceptable password for {name:?}: it has {length} characters, but {min_length} \
+             are required"
+        ))
     } else {
         None
     }
 }
 
-/// `user:password:perm,perm;...`. The problem never shows an entry: it holds a password.
+/// Parses `user:password:perm,perm;...`. Errors never quote an entry, because it contains a password.
 fn parse_list(list: &str) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for (index, entry) in list.split(';').filter(|entry| !entry.trim().is_empty()).enumerate() {
         let (number, fields) = (index + 1, entry.split(':').collect::<Vec<_>>());
         let [name, password, permissions] = fields[..] else {
-            return Err(format!("has an entry, number {number}, that is not user:password:permissions"));
+            return Err(format!("has a malformed entry {number}; expected user:password:permissions"));
         };
         let name = name.trim();
-        if !is_user_name(name.as_bytes()) {
-            return Err(format!("has an entry, number {number}, whose name is no user's"));
+        if !is_valid_username(name.as_bytes()) {
+            return Err(format!("has an invalid username in entry {number}"));
         }
         if users.iter().any(|user| user.name == name) {
-            return Err(format!("names user {name:?} twice"));
+            return Err(format!("lists user {name:?} twice"));
         }
-        let permissions = parse_permissions(permissions)
-            .ok_or_else(|| format!("gives user {name:?} something other than admin, produce, consume"))?;
+        let permissions = parse_permissions(permissions).ok_or_else(|| {
+            format!("gives user {name:?} an unknown permission; use admin, produce or consume")
+        })?;
         let (name, password) = (name.to_owned(), password.to_owned());
         users.push(User { name, password, permissions, setting: "DEFAULT_USERS" });
     }
@@ -179,36 +186,37 @@ fn parse_permissions(list: &str) -> Option<Permissions> {
     Some(permissions)
 }
 
-impl Defaults {
-    /// Hashes the passwords, several at a time; takes long.
-    pub(crate) fn seeds(mut self, passwords: Passwords) -> Result<Seeds, Error> {
+impl DefaultUsers {
+    /// Hashes the passwords in parallel. Blocks until done.
+    pub(crate) fn into_seed_users(mut self, policy: PasswordPolicy) -> Result<SeedUsers, Error> {
         let mut generated = None;
         if self.generate_admin {
             let password = generate()?;
-            generated = Some(Generated(password.clone()));
+            generated = Some(GeneratedPassword(password.clone()));
             let permissions = Permissions { admin: true, ..Permissions::default() };
             self.users.push(User { name: ADMIN.to_owned(), password, permissions, setting: "ADMIN_PASS" });
         }
-        let hashes = hash_all(&self.users, passwords)?;
+        let hashes = hash_all(&self.users, policy)?;
         let seed = |(user, hash): (User, Arc<str>)| SeedUser {
             name: user.name.into(),
             hash,
             permissions: user.permissions,
         };
-        Ok(Seeds { users: self.users.into_iter().zip(hashes).map(seed).collect(), generated })
+        Ok(SeedUsers { users: self.users.into_iter().zip(hashes).map(seed).collect(), generated })
     }
 }
 
-fn hash_all(users: &[User], passwords: Passwords) -> Result<Vec<Arc<str>>, Error> {
+fn hash_all(users: &[User], policy: PasswordPolicy) -> Result<Vec<Arc<str>>, Error> {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let hash_every = |first: usize| {
-        let mine = users.iter().enumerate().skip(first).step_by(threads);
-        mine.map(|(index, user)| Ok((index, passwords.hash(user.password.as_bytes())?.into())))
+    let hash_stride = |first: usize| {
+        let assigned = users.iter().enumerate().skip(first).step_by(threads);
+        assigned
+            .map(|(index, user)| Ok((index, policy.hash(user.password.as_bytes())?.into())))
             .collect::<Result<Vec<(usize, Arc<str>)>, Error>>()
     };
-    let hash_every = &hash_every;
+    let hash_stride = &hash_stride;
     let parts = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || hash_every(first))).collect();
+        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || hash_stride(first))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap_or(Err(Error::Failed))).collect::<Vec<_>>()
     });
     let mut hashes = BTreeMap::new();
@@ -224,26 +232,29 @@ fn generate() -> Result<String, Error> {
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-impl Generated {
-    /// Whether this is the user it was made for.
+impl GeneratedPassword {
+    /// Whether the password belongs to `user`.
     pub(crate) fn is_for(&self, user: &str) -> bool {
         user == ADMIN
     }
 
-    /// Tells the password, for the only time. Not through the log, whose level or format could swallow it or
-    /// carry it further than the terminal.
-    pub(crate) fn announce(self, out: &mut dyn Write) -> std::io::Result<()> {
+    /// Prints the password once. This bypasses the logger, which could filter it out or ship it to a log
+    /// collector.
+    pub(crate) fn print(self, out: &mut dyn Write) -> std::io::Result<()> {
         let Self(password) = self;
         let rule = "=".repeat(72);
         write!(
             out,
-            "{rule}\n\
-             An administrator was made, with a password that is shown this once and cannot\n\
-             be recovered:\n\n\
-             username: {ADMIN}\n\
-             password: {password}\n\n\
-             To choose it yourself, set MALACHI_ADMIN_PASS before the first start.\n\
-             {rule}\n"
+            "{rule}
+Created an administrator with a generated password. It is shown only
+once and cannot be recovered:
+
+username: {ADMIN}
+password: {password}
+
+To choose your own, set MALACHI_ADMIN_PASS before the first startup.
+{rule}
+"
         )
     }
 }
@@ -254,10 +265,10 @@ mod tests {
     use super::super::password::Cost;
     use super::*;
 
-    const LIGHT: Passwords = Passwords { cost: Cost::Light, strong: false, chars_min: 12 };
+    const LIGHT: PasswordPolicy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
 
     #[test]
-    fn a_list_is_taken_whole_or_not_at_all_and_no_password_is_shown() {
+    fn user_list_parses_atomically_and_never_leaks_passwords() {
         let users = parse_list("alice:s3cret:produce,consume; bob::;carol:x:admin;").unwrap();
         let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
         assert_eq!(names, ["alice", "bob", "carol"]);
@@ -278,26 +289,26 @@ mod tests {
     }
 
     #[test]
-    fn seeds_carry_hashes_in_the_order_of_the_users() {
+    fn seed_users_keep_their_order_and_hashes() {
         let defaults =
-            Defaults { users: parse_list("a:1:;b:2:;c:3:;d:4:;e:5:").unwrap(), generate_admin: true };
-        let Seeds { users, generated } = defaults.seeds(LIGHT).unwrap();
+            DefaultUsers { users: parse_list("a:1:;b:2:;c:3:;d:4:;e:5:").unwrap(), generate_admin: true };
+        let SeedUsers { users, generated } = defaults.into_seed_users(LIGHT).unwrap();
         assert_eq!(users.len(), 6);
         for (user, password) in users.iter().zip(["1", "2", "3", "4", "5"]) {
             assert!(LIGHT.verify(Some(&user.hash), password.as_bytes()), "{}", user.name);
         }
-        let (admin, Generated(password)) = (&users[5], generated.unwrap());
+        let (admin, GeneratedPassword(password)) = (&users[5], generated.unwrap());
         assert!(&*admin.name == "admin" && admin.permissions.admin && password.len() == 32);
         assert!(LIGHT.verify(Some(&admin.hash), password.as_bytes()));
     }
 
     #[test]
-    fn the_announcement_has_name_and_password_on_lines_of_their_own() {
+    fn banner_prints_username_and_password_on_separate_lines() {
         let mut out = Vec::new();
-        Generated("made-up".to_owned()).announce(&mut out).unwrap();
+        GeneratedPassword("generated".to_owned()).print(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.lines().any(|line| line == "username: admin"), "{text}");
-        assert!(text.lines().any(|line| line == "password: made-up"), "{text}");
+        assert!(text.lines().any(|line| line == "password: generated"), "{text}");
         assert!(text.contains("cannot") && text.contains("MALACHI_ADMIN_PASS"));
     }
 }

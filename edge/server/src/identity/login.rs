@@ -1,7 +1,8 @@
-//! A login with a password, in the order that gives nothing away: locked, limited, right.
+//! Password login. To leak nothing about the password, it checks the lockout first, then the rate limit, then
+//! the password.
 //!
-//! The core knows the users and who is locked out; the password is compared here. A failure is counted before it
-//! is answered, so that attempts made side by side are counted too.
+//! The core stores users and lockouts, and this module verifies the hash. A failure is recorded before the
+//! reply is sent, so concurrent attempts are all counted.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,102 +12,108 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use wire::Reason;
 
-use super::{Buckets, Doors, Overloaded, is_user_name};
-use crate::line::Line;
+use super::{Auth, Overloaded, RateLimiter, is_valid_username};
+use crate::core_client::CoreClient;
 
-/// What somebody gives to prove who they are; null is nobody.
+/// The username and password that a client sent. A null value never authenticates.
 #[derive(Clone)]
-pub(crate) struct Proof {
+pub(crate) struct LoginAttempt {
     pub(crate) username: Option<Bytes>,
     pub(crate) password: Option<Bytes>,
 }
 
-/// Which attempts the limit of an address counts.
+/// Which attempts count against the rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Counted {
-    Every,
+pub(crate) enum LimitScope {
+    AllAttempts,
     Failures,
 }
 
-/// The limit of an address, if there is one.
+/// The optional per-address rate limit for a login.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limit<'a> {
-    pub(crate) buckets: Option<&'a Buckets<IpAddr>>,
-    pub(crate) counted: Counted,
+pub(crate) struct LoginLimit<'a> {
+    pub(crate) limiter: Option<&'a RateLimiter<IpAddr>>,
+    pub(crate) scope: LimitScope,
 }
 
-impl Limit<'_> {
-    fn before(self, client: IpAddr) -> Result<(), Reason> {
+impl LoginLimit<'_> {
+    fn check(self, client: IpAddr) -> Result<(), Reason> {
         let now = Instant::now();
-        let allowed = match (self.buckets, self.counted) {
+        let allowed = match (self.limiter, self.scope) {
             (None, _) => Ok(()),
-            (Some(buckets), Counted::Every) => buckets.take(&client, now),
-            (Some(buckets), Counted::Failures) => buckets.look(&client, now),
+            (Some(limiter), LimitScope::AllAttempts) => limiter.acquire(&client, now),
+            (Some(limiter), LimitScope::Failures) => limiter.check(&client, now),
         };
         allowed.map_err(|_| Reason::RateLimitExceeded)
     }
 
-    fn failed(self, client: IpAddr) {
-        if let (Some(buckets), Counted::Failures) = (self.buckets, self.counted) {
-            // An empty bucket stays empty.
-            let _ = buckets.take(&client, Instant::now());
+    fn record_failure(self, client: IpAddr) {
+        if let (Some(limiter), LimitScope::Failures) = (self.limiter, self.scope) {
+            // The login fails either way, so an empty bucket needs no handling.
+            let _ = limiter.acquire(&client, Instant::now());
         }
     }
 }
 
-/// The session of whoever the proof stands for, or the reason to answer.
+/// Authenticates `attempt`. Returns the session, or the reason to send to the client.
 pub(crate) async fn log_in(
-    doors: &Doors,
-    line: &mut Line,
+    auth: &Auth,
+    core_client: &mut CoreClient,
     client: IpAddr,
-    limit: Limit<'_>,
-    proof: Proof,
+    limit: LoginLimit<'_>,
+    attempt: LoginAttempt,
 ) -> Result<Session, Reason> {
-    let Proof { username, password } = proof;
+    let LoginAttempt { username, password } = attempt;
     let address: Arc<str> = client.to_string().into();
-    // A name that cannot be a user's goes no further than here, and takes as long.
-    let username = username.filter(|name| is_user_name(name));
+    // An invalid username is not sent to the core, but still costs a hash to keep the timing uniform.
+    let username = username.filter(|name| is_valid_username(name));
     let credentials = match &username {
-        Some(username) => credentials(line, username.clone(), address.clone()).await?,
+        Some(username) => fetch_credentials(core_client, username.clone(), address.clone()).await?,
         None => Credentials { hash: None, revision: 0, locked: false },
     };
     if credentials.locked {
         return Err(Reason::AccountLocked);
     }
-    limit.before(client)?;
-    let right = match doors.pool.verify(credentials.hash, password).await {
-        Ok(right) => right,
+    limit.check(client)?;
+    let is_valid = match auth.pool.verify(credentials.hash, password).await {
+        Ok(is_valid) => is_valid,
         Err(Overloaded) => return Err(Reason::Overloaded),
     };
     let Some(username) = username else {
-        limit.failed(client);
+        limit.record_failure(client);
         return Err(Reason::InvalidCredentials);
     };
-    if right {
+    if is_valid {
         let revision = credentials.revision;
         let login = Login::Succeeded { username, address, revision };
-        let Reply::Welcome(session) = ask(line, login).await? else { return Err(Reason::InternalError) };
+        let Reply::Authenticated(session) = request(core_client, login).await? else {
+            return Err(Reason::InternalError);
+        };
         return Ok(session);
     }
-    limit.failed(client);
-    match ask(line, Login::Failed { username, address }).await {
+    limit.record_failure(client);
+    match request(core_client, Login::Failed { username, address }).await {
         Ok(_) => {}
-        // A lock began while the password was looked at.
+        // The account was locked while the password was being verified.
         Err(Reason::AccountLocked) => return Err(Reason::AccountLocked),
-        Err(reason) => tracing::warn!(%client, reason = reason.as_str(), "failed login not counted"),
+        Err(reason) => tracing::warn!(%client, reason = reason.as_str(), "could not record failed login"),
     }
     Err(Reason::InvalidCredentials)
 }
 
-async fn credentials(line: &mut Line, username: Bytes, address: Arc<str>) -> Result<Credentials, Reason> {
-    let reply = ask(line, Login::Credentials { username, address }).await?;
+async fn fetch_credentials(
+    core_client: &mut CoreClient,
+    username: Bytes,
+    address: Arc<str>,
+) -> Result<Credentials, Reason> {
+    let reply = request(core_client, Login::Credentials { username, address }).await?;
     let Reply::Credentials(credentials) = reply else { return Err(Reason::InternalError) };
     Ok(credentials)
 }
 
-/// A step of the login; the error is what the core refused it with.
-async fn ask(line: &mut Line, login: Login) -> Result<Reply, Reason> {
-    match line.ask(|id| Event::Login { id, login }).await {
+/// Sends one login step to the core and maps a refusal to `Err`.
+async fn request(core_client: &mut CoreClient, login: Login) -> Result<Reply, Reason> {
+    match core_client.request(|id| Event::Login { id, login }).await {
         Some(Reply::Failed(reason)) => Err(reason),
         Some(reply) => Ok(reply),
         None => Err(Reason::Timeout),

@@ -1,13 +1,11 @@
-//! Who may log in, and with what.
+//! Client authentication: password hashing and policy, default users, session tokens and rate limits.
 //!
-//! Owns passwords (hashing and the rules for them), the users made at a start, session tokens, and the limits on
-//! attempts. Which users there are and who is locked out is the core's to know: `login` asks it.
+//! The core owns the user table and the lockouts; `login` queries it.
 //!
 //! Invariants:
-//! - a password is hashed on threads of its own, a bounded number at a time, and never on the core's, the disks' or
-//!   the connections';
-//! - how long a login takes does not tell whether the user exists;
-//! - every table is bounded.
+//! - Passwords are hashed in a dedicated, bounded pool, never on a core, disk or connection thread.
+//! - Login timing does not reveal whether a user exists.
+//! - Every table has a size limit.
 
 mod defaults;
 mod login;
@@ -20,62 +18,61 @@ mod session;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub(crate) use defaults::{Defaults, Generated, Seeds, defaults};
-pub(crate) use login::{Counted, Limit, Proof, log_in};
-pub(crate) use password::{Passwords, passwords};
-pub(crate) use pool::{Overloaded, Pool};
-pub(crate) use rate::{Buckets, Rate};
-pub(crate) use session::{Refused, SessionRules, Sessions, session_rules};
+pub(crate) use defaults::{DefaultUsers, GeneratedPassword, SeedUsers, defaults};
+pub(crate) use login::{LimitScope, LoginAttempt, LoginLimit, log_in};
+pub(crate) use password::{PasswordPolicy, password_policy};
+pub(crate) use pool::{HashPool, Overloaded};
+pub(crate) use rate::{Rate, RateLimiter};
+pub(crate) use session::{SessionPolicy, Sessions, TokenError, session_policy};
 
 use types::limits;
 
 use crate::config::Identity;
 
-/// What every login and every change of a password goes through.
+/// Authentication state shared by all connections.
 #[derive(Debug)]
-pub(crate) struct Doors {
-    pub(crate) passwords: Passwords,
-    pub(crate) pool: Pool,
+pub(crate) struct Auth {
+    pub(crate) passwords: PasswordPolicy,
+    pub(crate) pool: HashPool,
     pub(crate) sessions: Sessions,
-    /// Logins on the client port, by address.
-    pub(crate) attempts: Option<Buckets<IpAddr>>,
-    /// Failed logins over HTTP, by address.
-    pub(crate) http_attempts: Option<Buckets<IpAddr>>,
-    /// Produce requests, by user.
-    pub(crate) publish: Option<Buckets<Arc<str>>>,
+    /// Limits logins on the client port, per address.
+    pub(crate) login_limiter: Option<RateLimiter<IpAddr>>,
+    /// Limits failed HTTP logins, per address.
+    pub(crate) http_login_limiter: Option<RateLimiter<IpAddr>>,
+    /// Limits produce requests, per user.
+    pub(crate) produce_limiter: Option<RateLimiter<Arc<str>>>,
 }
 
-impl Doors {
+impl Auth {
     /// Starts the hashing threads.
     ///
     /// # Errors
     /// Fails when a thread cannot be started.
-    pub(crate) fn open(config: &Identity, publish: Option<Rate>) -> std::io::Result<Self> {
+    pub(crate) fn open(config: &Identity, produce_rate: Option<Rate>) -> std::io::Result<Self> {
         Ok(Self {
             passwords: config.passwords,
-            pool: Pool::start(config.passwords)?,
+            pool: HashPool::start(config.passwords)?,
             sessions: Sessions::new(config.sessions.clone()),
-            attempts: config.attempts.map(Buckets::new),
-            http_attempts: config.http_attempts.map(Buckets::new),
-            publish: publish.map(Buckets::new),
+            login_limiter: config.login_rate.map(RateLimiter::new),
+            http_login_limiter: config.http_login_rate.map(RateLimiter::new),
+            produce_limiter: produce_rate.map(RateLimiter::new),
         })
     }
 
-    /// Forgets what time has made meaningless; called now and then.
+    /// Evicts idle rate-limit buckets and expired sessions. Called periodically.
     pub(crate) fn sweep(&self) {
         let now = tokio::time::Instant::now();
-        for buckets in [&self.attempts, &self.http_attempts].into_iter().flatten() {
-            buckets.sweep(now);
+        for limiter in [&self.login_limiter, &self.http_login_limiter].into_iter().flatten() {
+            limiter.sweep(now);
         }
-        if let Some(buckets) = &self.publish {
-            buckets.sweep(now);
+        if let Some(limiter) = &self.produce_limiter {
+            limiter.sweep(now);
         }
         self.sessions.sweep(now);
     }
 }
 
-/// Whether it can be a user's name.
-pub(crate) fn is_user_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_username(name: &[u8]) -> bool {
     let allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._@:/+-".contains(b);
     !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX && name.iter().all(allowed)
 }

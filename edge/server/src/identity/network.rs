@@ -1,27 +1,27 @@
-//! Networks as CIDR: an address and how many bits of it count.
+//! CIDR networks.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// One network; a bare address is a network of one.
+/// An IP network. An address without a prefix length is a single host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Network {
     address: IpAddr,
-    bits: u32,
+    prefix_len: u32,
 }
 
 impl Network {
-    /// Whether the address, in canonical form, is in it.
+    /// Whether the network contains `address`, which must be in canonical form.
     pub(super) fn contains(&self, address: IpAddr) -> bool {
-        let (one, other, width) = match (self.address, address) {
-            (IpAddr::V4(one), IpAddr::V4(other)) => {
-                (u128::from(one.to_bits()), u128::from(other.to_bits()), 32)
+        let (network, candidate, width) = match (self.address, address) {
+            (IpAddr::V4(network), IpAddr::V4(candidate)) => {
+                (u128::from(network.to_bits()), u128::from(candidate.to_bits()), 32)
             }
-            (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits(), other.to_bits(), 128),
+            (IpAddr::V6(network), IpAddr::V6(candidate)) => (network.to_bits(), candidate.to_bits(), 128),
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
         };
-        // No bit counts in a network of everything, and a shift by the whole width is none.
-        (one ^ other).checked_shr(width - self.bits).is_none_or(|difference| difference == 0)
+        // For `::/0` the shift overflows, and every address matches.
+        (network ^ candidate).checked_shr(width - self.prefix_len).is_none_or(|difference| difference == 0)
     }
 }
 
@@ -29,16 +29,18 @@ impl FromStr for Network {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (address, bits) =
-            text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let (address, prefix_len) =
+            text.split_once('/').map_or((text, None), |(address, prefix_len)| (address, Some(prefix_len)));
         let address: IpAddr = address.parse().map_err(drop)?;
         let width = if address.is_ipv4() { 32 } else { 128 };
-        let bits = match bits {
-            Some(bits) if bits.bytes().all(|b| b.is_ascii_digit()) => bits.parse().map_err(drop)?,
+        let prefix_len = match prefix_len {
+            Some(prefix_len) if prefix_len.bytes().all(|b| b.is_ascii_digit()) => {
+                prefix_len.parse().map_err(drop)?
+            }
             Some(_) => return Err(()),
             None => width,
         };
-        if bits > width { Err(()) } else { Ok(Self { address, bits }) }
+        if prefix_len > width { Err(()) } else { Ok(Self { address, prefix_len }) }
     }
 }
 
@@ -48,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bits_that_count_decide() {
+    fn contains_compares_the_prefix() {
         for (network, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
             ("192.0.2.7", "192.0.2.7", "192.0.2.8"),
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn malformed_cidr_is_rejected() {
         for bad in
             ["", "10.0.0.0/33", "10.0.0/8", "::/129", "10.0.0.0/", "10.0.0.0/+8", "host/8", "1.2.3.4/8/8"]
         {

@@ -1,23 +1,23 @@
-//! Passwords: how they are hashed and which are allowed.
+//! Password hashing and password policy.
 //!
-//! Argon2id, stored as PHC strings. Verifying takes the parameters from the string, within bounds, so hashes made
-//! with other parameters go on working.
+//! Hashes are Argon2id, stored as PHC strings. Verification reads the parameters from the string, within
+//! limits, so hashes stay valid when the configured cost changes.
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
 
 use crate::config::{Environment, Values};
 
-/// Longest password, bytes; part of what a login costs is proportional to it.
+/// Maximum password length. Bounds the part of the hashing cost that grows with the input.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
 const SALT_BYTES: usize = 16;
 const TAG_BYTES: usize = 32;
-/// Most memory a stored string may ask for, KiB; most passes; most lanes. What is above was not made here.
+/// Limits on the memory, passes and lanes of a stored hash. This broker never produces a hash above them.
 const MEMORY_KIB_MAX: u32 = 256 * 1024;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 16;
 
-/// Passwords everybody knows.
+/// Well-known weak passwords.
 pub(super) const WELL_KNOWN: &[&str] = &[
     "",
     "admin123",
@@ -31,27 +31,27 @@ pub(super) const WELL_KNOWN: &[&str] = &[
     "qwerty",
 ];
 
-/// What hashing a new password costs.
+/// The Argon2 cost for new hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cost {
     /// 64 MiB, 3 passes, 4 lanes.
     Full,
-    /// 8 MiB, one pass: outside production, where logins should cost nothing and everybody knows the passwords.
+    /// 8 MiB, 1 pass. For development and tests, where logins should be fast and the passwords are public.
     Light,
 }
 
-/// The rules for passwords.
+/// The hashing cost and strength requirements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Passwords {
+pub(crate) struct PasswordPolicy {
     pub(super) cost: Cost,
-    /// Whether short and well-known ones are refused.
-    pub(super) strong: bool,
-    /// Characters a strong one has at least.
+    /// Whether to reject short and well-known passwords.
+    pub(super) require_strong: bool,
+    /// Minimum length of a strong password, in characters.
     pub(super) chars_min: usize,
 }
 
-/// The rules the configuration asks for.
-pub(crate) fn passwords(values: &mut Values, environment: Environment) -> Passwords {
+/// Builds the password policy from the configuration.
+pub(crate) fn password_policy(values: &mut Values, environment: Environment) -> PasswordPolicy {
     let cost = match values.text("PASSWORD_HASH") {
         Some("light") => Cost::Light,
         Some(_) => Cost::Full,
@@ -59,38 +59,38 @@ pub(crate) fn passwords(values: &mut Values, environment: Environment) -> Passwo
         None => Cost::Full,
     };
     if cost == Cost::Light && environment == Environment::Production {
-        values.refuse("PASSWORD_HASH", "is too cheap to guess against for production");
+        values.refuse("PASSWORD_HASH", "is too weak against brute force for production");
     }
-    Passwords {
+    PasswordPolicy {
         cost,
-        strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
+        require_strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
         chars_min: values.count("MIN_PASSWORD_LEN"),
     }
 }
 
-/// Why a password is not hashed.
+/// Why hashing failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    /// There is no randomness for its salt.
-    #[error("no randomness")]
+    /// The OS provided no random bytes for the salt.
+    #[error("cannot generate random bytes")]
     NoRandomness,
-    /// The hashing library refused, out of memory above all.
-    #[error("cannot hash")]
+    /// Argon2 failed, most likely for lack of memory.
+    #[error("password hashing failed")]
     Failed,
 }
 
-impl Passwords {
-    /// Whether a user may have this password from now on.
-    pub(crate) fn allow(&self, password: &[u8]) -> bool {
-        let length = !password.is_empty() && password.len() <= PASSWORD_BYTES_MAX;
-        length && !(self.strong && (self.is_short(password) || is_well_known(password)))
+impl PasswordPolicy {
+    /// Whether `password` is acceptable as a new password.
+    pub(crate) fn allows(&self, password: &[u8]) -> bool {
+        let has_valid_length = !password.is_empty() && password.len() <= PASSWORD_BYTES_MAX;
+        has_valid_length && !(self.require_strong && (self.is_short(password) || is_well_known(password)))
     }
 
     pub(super) fn is_short(&self, password: &[u8]) -> bool {
         String::from_utf8_lossy(password).chars().count() < self.chars_min
     }
 
-    /// A PHC string with a salt of its own. Takes long.
+    /// Hashes `password` with a fresh salt and returns the PHC string. CPU-intensive.
     pub(crate) fn hash(&self, password: &[u8]) -> Result<String, Error> {
         let mut salt = [0; SALT_BYTES];
         getrandom::fill(&mut salt).map_err(|_| Error::NoRandomness)?;
@@ -98,17 +98,17 @@ impl Passwords {
         Ok(hash.to_string())
     }
 
-    /// Whether this is the password of that hash. Takes long, and as long without a hash, or with one that is
-    /// none.
+    /// Whether `password` matches `hash`. A missing or malformed hash takes just as long, so timing reveals
+    /// nothing.
     pub(crate) fn verify(&self, hash: Option<&str>, password: &[u8]) -> bool {
-        // A password that cannot be anybody's is compared all the same.
-        let (password, possible) = match password.get(..PASSWORD_BYTES_MAX) {
+        // An empty or oversized password can never match, but is hashed anyway.
+        let (password, has_valid_length) = match password.get(..PASSWORD_BYTES_MAX) {
             Some(start) if password.len() > PASSWORD_BYTES_MAX => (start, false),
             Some(_) | None => (password, !password.is_empty()),
         };
         let parsed = hash.and_then(|hash| PasswordHash::new(hash).ok());
-        match parsed.filter(is_affordable) {
-            Some(parsed) => self.hasher().verify_password(password, &parsed).is_ok() && possible,
+        match parsed.filter(is_within_cost_limits) {
+            Some(parsed) => self.hasher().verify_password(password, &parsed).is_ok() && has_valid_length,
             None => {
                 let mut tag = [0; TAG_BYTES];
                 let hashed = self.hasher().hash_password_into(password, &[0; SALT_BYTES], &mut tag);
@@ -124,16 +124,11 @@ impl Passwords {
             Cost::Light => (8 * 1024, 1, 1),
         };
         let params = Params::new(memory_kib, passes, lanes, Some(TAG_BYTES));
-        Argon2::new(
-            Algorithm::Argon2id,
-            Version::V0x13,
-            params.expect("these parameters are within all bounds"),
-        )
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params.expect("the Argon2 parameters are valid"))
     }
 }
 
-/// Whether the parameters are within what this process is ready to spend.
-fn is_affordable(hash: &PasswordHash) -> bool {
+fn is_within_cost_limits(hash: &PasswordHash) -> bool {
     let within = |name, max| hash.params.get_decimal(name).is_none_or(|value| value <= max);
     within("m", MEMORY_KIB_MAX) && within("t", PASSES_MAX) && within("p", LANES_MAX)
 }
@@ -147,23 +142,23 @@ pub(super) fn is_well_known(password: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    const LIGHT: Passwords = Passwords { cost: Cost::Light, strong: false, chars_min: 12 };
+    const LIGHT: PasswordPolicy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
 
     #[test]
-    fn only_the_whole_password_opens_and_two_hashes_of_it_differ() {
-        let (one, two) = (LIGHT.hash(b"secret").unwrap(), LIGHT.hash(b"secret").unwrap());
-        assert_ne!(one, two);
-        assert!(one.starts_with("$argon2id$v=19$m=8192,t=1,p=1$"), "{one}");
-        assert!(LIGHT.verify(Some(&one), b"secret") && LIGHT.verify(Some(&two), b"secret"));
+    fn only_the_exact_password_verifies_and_hashes_are_salted() {
+        let (first, second) = (LIGHT.hash(b"secret").unwrap(), LIGHT.hash(b"secret").unwrap());
+        assert_ne!(first, second);
+        assert!(first.starts_with("$argon2id$v=19$m=8192,t=1,p=1$"), "{first}");
+        assert!(LIGHT.verify(Some(&first), b"secret") && LIGHT.verify(Some(&second), b"secret"));
         for wrong in ["secre", "secrets", "Secret", "", "secretsecret"] {
-            assert!(!LIGHT.verify(Some(&one), wrong.as_bytes()), "{wrong}");
+            assert!(!LIGHT.verify(Some(&first), wrong.as_bytes()), "{wrong}");
         }
         assert!(!LIGHT.verify(None, b"secret"));
     }
 
     #[test]
-    fn the_full_cost_is_the_documented_one_and_each_verifies_the_other() {
-        let full = Passwords { cost: Cost::Full, ..LIGHT };
+    fn full_cost_hash_has_documented_parameters_and_verifies_under_light_policy() {
+        let full = PasswordPolicy { cost: Cost::Full, ..LIGHT };
         let hash = full.hash(b"secret").unwrap();
         let parts: Vec<&str> = hash.split('$').collect();
         assert_eq!(parts[1..4], ["argon2id", "v=19", "m=65536,t=3,p=4"]);
@@ -172,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_that_is_none_or_asks_for_too_much_opens_nothing() {
+    fn malformed_or_too_expensive_hash_never_verifies() {
         let good = LIGHT.hash(b"secret").unwrap();
         for bad in [
             String::new(),
@@ -187,8 +182,8 @@ mod tests {
     }
 
     #[test]
-    fn strength_is_asked_for_when_it_is_configured_and_length_always() {
-        let strong = Passwords { strong: true, ..LIGHT };
+    fn length_is_always_checked_and_strength_only_when_required() {
+        let strong = PasswordPolicy { require_strong: true, ..LIGHT };
         for (password, weak, allowed) in [
             ("", true, false),
             ("x", true, true),
@@ -197,10 +192,10 @@ mod tests {
             ("ääääääääääää", false, true),
             ("äääääääääää", true, true),
         ] {
-            assert_eq!(LIGHT.allow(password.as_bytes()), allowed, "{password}");
-            assert_eq!(strong.allow(password.as_bytes()), allowed && !weak, "{password}");
+            assert_eq!(LIGHT.allows(password.as_bytes()), allowed, "{password}");
+            assert_eq!(strong.allows(password.as_bytes()), allowed && !weak, "{password}");
         }
-        assert!(LIGHT.allow(&[b'x'; PASSWORD_BYTES_MAX]) && !LIGHT.allow(&[b'x'; PASSWORD_BYTES_MAX + 1]));
+        assert!(LIGHT.allows(&[b'x'; PASSWORD_BYTES_MAX]) && !LIGHT.allows(&[b'x'; PASSWORD_BYTES_MAX + 1]));
         assert!(!LIGHT.verify(Some(&LIGHT.hash(&[b'x'; PASSWORD_BYTES_MAX]).unwrap()), &[b'x'; 1025]));
     }
 }

@@ -1,8 +1,8 @@
-//! How often somebody may try something.
+//! A keyed token-bucket rate limiter.
 //!
-//! A bucket holds as many tokens as the limit, is refilled evenly over its window, and loses one with each try.
-//! Kept as one instant for each identity: when its bucket will be full again. A full bucket is like none, so it
-//! is forgotten, and the table is bounded by who tried within one window.
+//! A bucket holds `limit` tokens and refills evenly over `window`; each attempt takes one. Its only state is
+//! the time at which it will be full again. A full bucket equals no bucket and is evicted, so the table holds
+//! only the keys seen within one window.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Identities remembered; a table this full takes no new one until some buckets are full again.
-const IDENTITIES_MAX: usize = 65_536;
+/// Maximum tracked keys. At the limit, new keys are rejected until some buckets refill.
+const KEYS_MAX: usize = 65_536;
 
-/// So many in so much time.
+/// `limit` attempts per `window`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     /// At least 1.
@@ -24,68 +24,68 @@ pub(crate) struct Rate {
 }
 
 impl Rate {
-    /// The time one token takes to come back.
+    /// The time to refill one token.
     fn interval(self) -> Duration {
         self.window / self.limit.max(1)
     }
 }
 
-/// The buckets of one kind of try.
+/// One token bucket per key.
 #[derive(Debug)]
-pub(crate) struct Buckets<K> {
+pub(crate) struct RateLimiter<K> {
     rate: Rate,
     full_at: Mutex<HashMap<K, Instant>>,
 }
 
-impl<K: Clone + Eq + Hash> Buckets<K> {
+impl<K: Clone + Eq + Hash> RateLimiter<K> {
     pub(crate) fn new(rate: Rate) -> Self {
         Self { rate, full_at: Mutex::default() }
     }
 
-    /// Takes a token; the error is the time until there is one.
-    pub(crate) fn take<Q>(&self, who: &Q, now: Instant) -> Result<(), Duration>
+    /// Takes a token, or returns the time until one is available.
+    pub(crate) fn acquire<Q>(&self, key: &Q, now: Instant) -> Result<(), Duration>
     where
         K: Borrow<Q>,
         Q: ?Sized + Eq + Hash + ToOwned<Owned = K>,
     {
         let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = full_at.get(who).copied();
-        self.wait(known, now)?;
-        if known.is_none() && full_at.len() >= IDENTITIES_MAX {
+        let current = full_at.get(key).copied();
+        self.check_deficit(current, now)?;
+        if current.is_none() && full_at.len() >= KEYS_MAX {
             full_at.retain(|_, full_at| *full_at > now);
-            if full_at.len() >= IDENTITIES_MAX {
+            if full_at.len() >= KEYS_MAX {
                 return Err(self.rate.interval());
             }
         }
-        let next = known.unwrap_or(now).max(now) + self.rate.interval();
-        match full_at.get_mut(who) {
+        let next = current.unwrap_or(now).max(now) + self.rate.interval();
+        match full_at.get_mut(key) {
             Some(at) => *at = next,
-            None => drop(full_at.insert(who.to_owned(), next)),
+            None => drop(full_at.insert(key.to_owned(), next)),
         }
         Ok(())
     }
 
-    /// Looks without taking.
-    pub(crate) fn look<Q>(&self, who: &Q, now: Instant) -> Result<(), Duration>
+    /// Checks for a token without taking it, or returns the time until one is available.
+    pub(crate) fn check<Q>(&self, key: &Q, now: Instant) -> Result<(), Duration>
     where
         K: Borrow<Q>,
         Q: ?Sized + Eq + Hash,
     {
-        let known = self.full_at.lock().unwrap_or_else(PoisonError::into_inner).get(who).copied();
-        self.wait(known, now)
+        let current = self.full_at.lock().unwrap_or_else(PoisonError::into_inner).get(key).copied();
+        self.check_deficit(current, now)
     }
 
-    /// Forgets full buckets.
+    /// Evicts full buckets.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
         full_at.retain(|_, full_at| *full_at > now);
     }
 
-    fn wait(&self, full_at: Option<Instant>, now: Instant) -> Result<(), Duration> {
-        let missing = full_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        // With all but one token missing there is one left.
-        let most = self.rate.window.saturating_sub(self.rate.interval());
-        if missing <= most { Ok(()) } else { Err(missing - most) }
+    fn check_deficit(&self, full_at: Option<Instant>, now: Instant) -> Result<(), Duration> {
+        let deficit = full_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        // The largest deficit that still leaves one token.
+        let deficit_max = self.rate.window.saturating_sub(self.rate.interval());
+        if deficit <= deficit_max { Ok(()) } else { Err(deficit - deficit_max) }
     }
 }
 
@@ -97,45 +97,49 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_burst_of_the_limit_and_then_one_for_each_interval() {
-        let buckets = Buckets::<String>::new(Rate { limit: 10, window: 60 * SECOND });
+    fn allows_a_full_burst_then_one_per_interval() {
+        let limiter = RateLimiter::<String>::new(Rate { limit: 10, window: 60 * SECOND });
         let start = Instant::now();
         for _ in 0..10 {
-            buckets.take("a", start).unwrap();
+            limiter.acquire("a", start).unwrap();
         }
-        assert_eq!(buckets.take("a", start), Err(6 * SECOND));
-        assert_eq!(buckets.take("b", start), Ok(()), "others have their own");
-        assert_eq!(buckets.take("a", start + 4 * SECOND), Err(2 * SECOND), "a refusal costs nothing");
-        assert_eq!(buckets.take("a", start + 6 * SECOND), Ok(()));
-        assert!(buckets.take("a", start + 6 * SECOND).is_err());
+        assert_eq!(limiter.acquire("a", start), Err(6 * SECOND));
+        assert_eq!(limiter.acquire("b", start), Ok(()), "each key has its own bucket");
+        assert_eq!(
+            limiter.acquire("a", start + 4 * SECOND),
+            Err(2 * SECOND),
+            "a rejected attempt takes no token"
+        );
+        assert_eq!(limiter.acquire("a", start + 6 * SECOND), Ok(()));
+        assert!(limiter.acquire("a", start + 6 * SECOND).is_err());
         let later = start + 3600 * SECOND;
         for _ in 0..10 {
-            buckets.take("a", later).unwrap();
+            limiter.acquire("a", later).unwrap();
         }
-        assert!(buckets.take("a", later).is_err(), "no more than the limit is saved up");
+        assert!(limiter.acquire("a", later).is_err(), "tokens do not accumulate beyond the limit");
     }
 
     #[test]
-    fn looking_takes_nothing() {
-        let buckets = Buckets::<String>::new(Rate { limit: 1, window: SECOND });
+    fn check_consumes_no_token() {
+        let limiter = RateLimiter::<String>::new(Rate { limit: 1, window: SECOND });
         let now = Instant::now();
-        assert!(buckets.look("a", now).is_ok() && buckets.look("a", now).is_ok());
-        buckets.take("a", now).unwrap();
-        assert!(buckets.look("a", now).is_err());
+        assert!(limiter.check("a", now).is_ok() && limiter.check("a", now).is_ok());
+        limiter.acquire("a", now).unwrap();
+        assert!(limiter.check("a", now).is_err());
     }
 
     #[test]
-    fn the_table_is_bounded_and_full_buckets_are_forgotten() {
-        let buckets = Buckets::<u32>::new(Rate { limit: 2, window: SECOND });
+    fn table_is_bounded_and_full_buckets_are_evicted() {
+        let limiter = RateLimiter::<u32>::new(Rate { limit: 2, window: SECOND });
         let now = Instant::now();
-        for who in 0..u32::try_from(IDENTITIES_MAX).unwrap() {
-            buckets.take(&who, now).unwrap();
+        for key in 0..u32::try_from(KEYS_MAX).unwrap() {
+            limiter.acquire(&key, now).unwrap();
         }
-        assert!(buckets.take(&u32::MAX, now).is_err());
-        assert_eq!(buckets.take(&7, now), Ok(()), "who is known goes on");
-        assert_eq!(buckets.take(&u32::MAX, now + SECOND), Ok(()));
-        assert_eq!(buckets.full_at.lock().unwrap().len(), 1);
-        buckets.sweep(now + 3 * SECOND);
-        assert!(buckets.full_at.lock().unwrap().is_empty());
+        assert!(limiter.acquire(&u32::MAX, now).is_err());
+        assert_eq!(limiter.acquire(&7, now), Ok(()), "a tracked key is still served");
+        assert_eq!(limiter.acquire(&u32::MAX, now + SECOND), Ok(()));
+        assert_eq!(limiter.full_at.lock().unwrap().len(), 1);
+        limiter.sweep(now + 3 * SECOND);
+        assert!(limiter.full_at.lock().unwrap().is_empty());
     }
 }

@@ -1,7 +1,7 @@
-//! Session tokens: what a login gives, and whom a token stands for later.
+//! Session tokens, issued at login and used for HTTP requests.
 //!
-//! Kept in this process alone: a token is good on this node until it expires, its user loses it, or the process
-//! ends. A connection of the client protocol is judged once, when it logs in; tokens are for HTTP.
+//! Tokens are kept in memory and are valid only on this node, until they expire, are revoked or the process
+//! exits. Client protocol connections authenticate once, at login, and do not use them.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -18,34 +18,36 @@ use crate::config::Values;
 
 /// Bytes of randomness in a token.
 const TOKEN_BYTES: usize = 32;
-/// Sessions at one time; the oldest goes first.
+/// Maximum live sessions. At the limit, the oldest is evicted.
 const SESSIONS_MAX: usize = 100_000;
-/// Longest User-Agent that is remembered whole, bytes.
+/// The User-Agent is truncated to this length before it is stored or compared.
 const AGENT_BYTES_MAX: usize = 256;
 
-/// What a session is bound to and how long it lasts.
+/// The lifetime and bindings of session tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SessionRules {
+pub(crate) struct SessionPolicy {
     lifetime: Duration,
     bind_address: bool,
     bind_agent: bool,
-    /// Sessions made from these are not bound to an address.
+    /// Sessions created from these networks are not bound to an address.
     proxies: Vec<Network>,
 }
 
-/// The rules the configuration asks for.
-pub(crate) fn session_rules(values: &mut Values) -> SessionRules {
+/// Builds the session policy from the configuration.
+pub(crate) fn session_policy(values: &mut Values) -> SessionPolicy {
     let mut proxies = Vec::new();
     for item in values.list("TRUSTED_PROXY_RANGES").to_vec() {
         match item.parse() {
             Ok(network) => proxies.push(network),
             Err(()) => {
-                let warning = format!("MALACHI_TRUSTED_PROXY_RANGES: {item:?} is no network and ignored");
+                let warning = format!(
+                    "MALACHI_TRUSTED_PROXY_RANGES: ignoring {item:?}, which is not a valid CIDR range"
+                );
                 values.warnings.push(warning);
             }
         }
     }
-    SessionRules {
+    SessionPolicy {
         lifetime: Duration::from_secs(values.number("SESSION_TIMEOUT_SEC")),
         bind_address: values.flag("SESSION_IP_BINDING"),
         bind_agent: values.flag("SESSION_UA_BINDING"),
@@ -53,24 +55,22 @@ pub(crate) fn session_rules(values: &mut Values) -> SessionRules {
     }
 }
 
-/// Why a token opens nothing.
+/// Why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// Nobody has it.
+pub(crate) enum TokenError {
     Unknown,
-    /// Its time is over.
     Expired,
-    /// It was given to another address or program. The session stays.
-    Elsewhere,
+    /// The token was issued to another address or User-Agent. The session remains valid.
+    BindingMismatch,
 }
 
-impl Refused {
-    /// The token of the reason.
+impl TokenError {
+    /// The reason code sent to the client.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "invalid_session",
             Self::Expired => "session_expired",
-            Self::Elsewhere => "session_hijack_attempt",
+            Self::BindingMismatch => "session_hijack_attempt",
         }
     }
 }
@@ -80,7 +80,7 @@ type Token = [u8; TOKEN_BYTES];
 #[derive(Debug)]
 struct Entry {
     session: Session,
-    /// `None` when any will do.
+    /// The bound address, or `None` if any is accepted.
     address: Option<IpAddr>,
     agent: Option<Vec<u8>>,
     expires_at: Instant,
@@ -89,23 +89,24 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Table {
     entries: HashMap<Token, Entry>,
-    /// In the order they were made, which is that in which they expire. Some are gone already.
+    /// Tokens in creation order, which is also expiry order. May include tokens that were already removed.
     order: VecDeque<Token>,
 }
 
 /// Every live session of this node.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    rules: SessionRules,
+    policy: SessionPolicy,
     table: Mutex<Table>,
 }
 
 impl Sessions {
-    pub(crate) fn new(rules: SessionRules) -> Self {
-        Self { rules, table: Mutex::default() }
+    pub(crate) fn new(policy: SessionPolicy) -> Self {
+        Self { policy, table: Mutex::default() }
     }
 
-    /// Makes a session and gives its token: 43 characters nobody can guess. The address is in canonical form.
+    /// Creates a session and returns its token, 43 random base64url characters. `address` must be in
+    /// canonical form.
     pub(crate) fn create(
         &self,
         session: Session,
@@ -115,12 +116,12 @@ impl Sessions {
     ) -> Result<String, getrandom::Error> {
         let mut token = [0; TOKEN_BYTES];
         getrandom::fill(&mut token)?;
-        let proxied = self.rules.proxies.iter().any(|network| network.contains(address));
+        let proxied = self.policy.proxies.iter().any(|network| network.contains(address));
         let entry = Entry {
             session,
-            address: (self.rules.bind_address && !proxied).then_some(address),
-            agent: self.rules.bind_agent.then(|| cut(agent).to_vec()),
-            expires_at: now + self.rules.lifetime,
+            address: (self.policy.bind_address && !proxied).then_some(address),
+            agent: self.policy.bind_agent.then(|| truncate(agent).to_vec()),
+            expires_at: now + self.policy.lifetime,
         };
         let mut table = self.lock();
         while table.entries.len() >= SESSIONS_MAX {
@@ -131,37 +132,37 @@ impl Sessions {
         Ok(URL_SAFE_NO_PAD.encode(token))
     }
 
-    /// Whom a token stands for.
+    /// Returns the session for `token` if it is unexpired and its bindings match.
     pub(crate) fn validate(
         &self,
         token: &[u8],
         address: IpAddr,
         agent: &[u8],
         now: Instant,
-    ) -> Result<Session, Refused> {
+    ) -> Result<Session, TokenError> {
         let mut bytes = [0; TOKEN_BYTES];
         match URL_SAFE_NO_PAD.decode_slice(token, &mut bytes) {
             Ok(TOKEN_BYTES) => {}
-            Ok(_) | Err(_) => return Err(Refused::Unknown),
+            Ok(_) | Err(_) => return Err(TokenError::Unknown),
         }
         let mut table = self.lock();
-        let entry = table.entries.get(&bytes).ok_or(Refused::Unknown)?;
+        let entry = table.entries.get(&bytes).ok_or(TokenError::Unknown)?;
         if entry.expires_at < now {
             table.entries.remove(&bytes);
-            return Err(Refused::Expired);
+            return Err(TokenError::Expired);
         }
         let same_address = entry.address.is_none_or(|bound| bound == address);
-        let same_agent = entry.agent.as_ref().is_none_or(|bound| bound == cut(agent));
-        if same_address && same_agent { Ok(entry.session.clone()) } else { Err(Refused::Elsewhere) }
+        let same_agent = entry.agent.as_ref().is_none_or(|bound| bound == truncate(agent));
+        if same_address && same_agent { Ok(entry.session.clone()) } else { Err(TokenError::BindingMismatch) }
     }
 
-    /// Ends a user's sessions of earlier revisions.
+    /// Revokes the user's sessions with a revision below `revision`.
     pub(crate) fn revoke(&self, user: &str, revision: u64) {
-        let stays = |session: &Session| &*session.user != user || session.revision >= revision;
-        self.lock().entries.retain(|_, entry| stays(&entry.session));
+        let is_valid = |session: &Session| &*session.user != user || session.revision >= revision;
+        self.lock().entries.retain(|_, entry| is_valid(&entry.session));
     }
 
-    /// Forgets what has expired.
+    /// Evicts expired sessions.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut table = self.lock();
         let Table { entries, order } = &mut *table;
@@ -169,7 +170,6 @@ impl Sessions {
         order.retain(|token| entries.contains_key(token));
     }
 
-    /// How many there are.
     pub(crate) fn count(&self) -> usize {
         self.lock().entries.len()
     }
@@ -183,13 +183,13 @@ impl Table {
     fn drop_oldest(&mut self) {
         match self.order.pop_front() {
             Some(token) => drop(self.entries.remove(&token)),
-            // Every entry is in the order.
+            // Not reached: every entry is in `order`.
             None => self.entries.clear(),
         }
     }
 }
 
-fn cut(agent: &[u8]) -> &[u8] {
+fn truncate(agent: &[u8]) -> &[u8] {
     &agent[..agent.len().min(AGENT_BYTES_MAX)]
 }
 
@@ -198,70 +198,70 @@ fn cut(agent: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn rules() -> SessionRules {
+    fn policy() -> SessionPolicy {
         let proxies = vec!["10.0.0.0/8".parse().unwrap()];
-        SessionRules { lifetime: Duration::from_secs(60), bind_address: true, bind_agent: false, proxies }
+        SessionPolicy { lifetime: Duration::from_secs(60), bind_address: true, bind_agent: false, proxies }
     }
 
     fn session(user: &str, revision: u64) -> Session {
         Session { user: user.into(), revision }
     }
 
-    const HOME: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
-    const AWAY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
+    const CLIENT_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const OTHER_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
     #[test]
-    fn tokens_are_43_characters_and_stand_for_one_session_until_it_expires() {
-        let (sessions, now) = (Sessions::new(rules()), Instant::now());
-        let one = sessions.create(session("alice", 1), HOME, b"", now).unwrap();
-        let two = sessions.create(session("bob", 1), HOME, b"", now).unwrap();
-        assert!(one.len() == 43 && one != two);
-        assert!(one.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'));
+    fn token_is_43_characters_and_valid_until_expiry() {
+        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let first = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
+        let second = sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
+        assert!(first.len() == 43 && first != second);
+        assert!(first.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'));
         let validate = |token: &str, address, now| sessions.validate(token.as_bytes(), address, b"x", now);
-        assert_eq!(validate(&one, HOME, now), Ok(session("alice", 1)));
+        assert_eq!(validate(&first, CLIENT_IP, now), Ok(session("alice", 1)));
         let end = now + Duration::from_secs(60);
-        assert_eq!(validate(&one, AWAY, now), Err(Refused::Elsewhere));
-        assert_eq!(validate(&one, HOME, end), Ok(session("alice", 1)), "the last instant counts");
+        assert_eq!(validate(&first, OTHER_IP, now), Err(TokenError::BindingMismatch));
+        assert_eq!(validate(&first, CLIENT_IP, end), Ok(session("alice", 1)), "the expiry time is inclusive");
         let after = end + Duration::from_millis(1);
-        assert_eq!(validate(&one, HOME, after), Err(Refused::Expired));
-        assert_eq!(validate(&one, HOME, after), Err(Refused::Unknown));
-        for bad in ["", "x", &one[..42], &format!("{one}x"), &"!".repeat(43)] {
-            assert_eq!(validate(bad, HOME, now), Err(Refused::Unknown), "{bad}");
+        assert_eq!(validate(&first, CLIENT_IP, after), Err(TokenError::Expired));
+        assert_eq!(validate(&first, CLIENT_IP, after), Err(TokenError::Unknown));
+        for bad in ["", "x", &first[..42], &format!("{first}x"), &"!".repeat(43)] {
+            assert_eq!(validate(bad, CLIENT_IP, now), Err(TokenError::Unknown), "{bad}");
         }
         sessions.sweep(after);
         assert_eq!(sessions.count(), 0);
     }
 
     #[test]
-    fn bindings_are_those_of_the_login() {
-        let bound = SessionRules { bind_agent: true, ..rules() };
+    fn bindings_are_fixed_at_login() {
+        let bound = SessionPolicy { bind_agent: true, ..policy() };
         let (sessions, now) = (Sessions::new(bound), Instant::now());
         let proxied = IpAddr::V4(std::net::Ipv4Addr::new(10, 1, 2, 3));
         let token = sessions.create(session("alice", 1), proxied, b"agent", now).unwrap();
         let validate = |address, agent: &[u8]| sessions.validate(token.as_bytes(), address, agent, now);
-        assert!(validate(AWAY, b"agent").is_ok(), "made through a proxy");
-        assert_eq!(validate(proxied, b"other"), Err(Refused::Elsewhere));
+        assert!(validate(OTHER_IP, b"agent").is_ok(), "a proxied session is not bound to an address");
+        assert_eq!(validate(proxied, b"other"), Err(TokenError::BindingMismatch));
     }
 
     #[test]
     fn revoking_ends_older_sessions_of_one_user() {
-        let (sessions, now) = (Sessions::new(rules()), Instant::now());
-        let create = |user, revision| sessions.create(session(user, revision), HOME, b"", now).unwrap();
+        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let create = |user, revision| sessions.create(session(user, revision), CLIENT_IP, b"", now).unwrap();
         let (old, new, other) = (create("alice", 1), create("alice", 2), create("bob", 1));
         sessions.revoke("alice", 2);
-        let validate = |token: &str| sessions.validate(token.as_bytes(), HOME, b"", now);
-        assert_eq!(validate(&old), Err(Refused::Unknown));
+        let validate = |token: &str| sessions.validate(token.as_bytes(), CLIENT_IP, b"", now);
+        assert_eq!(validate(&old), Err(TokenError::Unknown));
         assert!(validate(&new).is_ok() && validate(&other).is_ok());
     }
 
     #[test]
-    fn the_table_is_bounded_oldest_first() {
-        let (sessions, now) = (Sessions::new(rules()), Instant::now());
-        let first = sessions.create(session("alice", 1), HOME, b"", now).unwrap();
+    fn full_table_evicts_the_oldest_session() {
+        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let first = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
         for _ in 0..SESSIONS_MAX {
-            sessions.create(session("bob", 1), HOME, b"", now).unwrap();
+            sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
         }
         assert_eq!(sessions.count(), SESSIONS_MAX);
-        assert_eq!(sessions.validate(first.as_bytes(), HOME, b"", now), Err(Refused::Unknown));
+        assert_eq!(sessions.validate(first.as_bytes(), CLIENT_IP, b"", now), Err(TokenError::Unknown));
     }
 }

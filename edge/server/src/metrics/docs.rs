@@ -1,78 +1,85 @@
-//! `docs/metrics.md` is the series, written out. This test fails when one of them was changed alone; run it with
-//! `UPDATE_DOCS=1` to write the page anew.
+//! Generates `docs/reference/metrics.md` from the registered metrics and checks that the file is current.
+//! Run the test with `UPDATE_DOCS=1` to regenerate it.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use prometheus::core::Desc;
 
-use super::observed::DURATIONS;
+use super::sampled::DURATIONS;
 use super::{Metrics, lag};
 
-/// What one series is called and means.
+/// One row of the metrics reference.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Described {
+pub(super) struct MetricDescription {
     name: String,
     labels: Vec<String>,
     help: String,
 }
 
-impl Described {
-    pub(super) fn of(desc: &Desc) -> Self {
+impl MetricDescription {
+    pub(super) fn from_desc(desc: &Desc) -> Self {
         Self { name: desc.fq_name.clone(), labels: desc.variable_labels.clone(), help: desc.help.clone() }
     }
 }
 
-const HEAD: &str = "# Metrics
+const INTRO: &str = "\
+# Metrics reference
 
-Every series of `GET /metrics`. Written from the names and help texts in `edge/server/src/metrics/mod.rs` and \
-`edge/server/src/metrics/series.rs`; a test keeps the two equal. Names end in their unit and are not renamed. Which \
-ones are worth an alert: `docs/operations.md`. No label is a name that a client chose, but for the groups furthest \
-behind, of which there are at most `MALACHI_LAG_METRICS_MAX_GROUPS`.
+This page lists every metric that `GET /metrics` exports. It is generated from the help texts in
+[`edge/server/src/metrics`](../../edge/server/src/metrics); do not edit it by hand. See
+[Monitoring](../operators/monitoring.md) for recommended alerts.
 
-What is counted since the start ends in `_total`; everything else but the histograms (`_seconds` with `_bucket`, \
-`_sum` and `_count`) is a number of the moment. Those of the core, the store and the Raft log are asked for when \
-somebody looks; `malachi_core_seen_seconds` tells how old they are. Flushes are counted by volume \
-(`malachi_disk_*`); the ranges, segments and bytes of one topic are told by `malachi topic describe`.
+Counters end in `_total` and reset when the process restarts. Histograms export `_bucket`, `_sum` and `_count`
+series. All other metrics are gauges.
 
-| series | labels | means |
+Core, store and Raft log metrics are sampled at scrape time. If the core is too busy to reply, the previous
+sample is served, and `malachi_core_sample_age_seconds` gives its age. The `volume` label is `log` for the
+segment directory and `raft` for the Raft directory.
+
+Label cardinality is bounded. Only the consumer lag metrics carry client-chosen names, for at most
+`MALACHI_LAG_METRICS_MAX_GROUPS` consumer groups. For the ranges, segments and size of one topic, use
+`malachi topic describe`.
+
+| Metric | Labels | Description |
 |---|---|---|
 ";
 
 fn page() -> String {
-    let mut all = Metrics::new().described;
-    all.extend(DURATIONS.map(|(name, help, _)| Described {
+    let mut all = Metrics::new().descriptions;
+    all.extend(DURATIONS.map(|(name, help, _)| MetricDescription {
         name: name.to_owned(),
         labels: vec!["volume".to_owned()],
         help: help.to_owned(),
     }));
     let labels: Vec<String> = lag::LABELS.map(str::to_owned).to_vec();
-    all.extend(lag::OF_GROUP.iter().map(|(name, help, _)| Described {
+    all.extend(lag::PER_GROUP.iter().map(|(name, help, _)| MetricDescription {
         name: (*name).to_owned(),
         labels: labels.clone(),
         help: (*help).to_owned(),
     }));
-    all.extend(lag::OF_OTHERS.iter().map(|(name, help, _)| Described {
+    all.extend(lag::AGGREGATES.iter().map(|(name, help, _)| MetricDescription {
         name: (*name).to_owned(),
         labels: Vec::new(),
         help: (*help).to_owned(),
     }));
     all.sort();
-    let mut page = HEAD.to_owned();
-    for Described { name, labels, help } in all {
+    let mut page = INTRO.to_owned();
+    for MetricDescription { name, labels, help } in all {
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
-        writeln!(page, "| `{name}` | {} | {help} |", labels.join(", ")).expect("a string takes everything");
+        writeln!(page, "| `{name}` | {} | {help} |", labels.join(", "))
+            .expect("writing to a String cannot fail");
     }
     page
 }
 
 #[test]
-fn the_page_says_what_is_shown() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+fn metrics_reference_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, &page).expect("the page can be written");
     }
-    let written = std::fs::read_to_string(&path).expect("docs/metrics.md is there");
-    assert!(written == page, "docs/metrics.md is not what is shown; run this test with UPDATE_DOCS=1");
+    let written = std::fs::read_to_string(&path).expect("docs/reference/metrics.md exists");
+    assert!(written == page, "docs/reference/metrics.md is out of date; run this test with UPDATE_DOCS=1");
 }

@@ -1,63 +1,75 @@
-//! How far groups are behind: series of their own for those furthest behind, one sum for the others.
+//! Consumer lag metrics: individual series for the groups with the highest lag, and an aggregate for the
+//! rest.
 //!
-//! Built anew each time, so that a group that is among them no longer has no series that stand still. How many there may
-//! be is a setting; each of them has at most as many series as there are names here.
+//! The series are rebuilt on every scrape, so a group that drops out of the list leaves no stale series.
+//! `MALACHI_LAG_METRICS_MAX_GROUPS` bounds the cardinality.
 
 use broker::{GroupLags, LaggingGroup};
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 
-/// What one series is called and means, and how it is read off a group.
+/// A per-group metric: name, help text and accessor.
 type Series = (&'static str, &'static str, fn(&LaggingGroup) -> Option<f64>);
 
-/// The same of what is told of the other groups.
-type SumSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
+/// An aggregate metric: name, help text and accessor.
+type AggregateSeries = (&'static str, &'static str, fn(&GroupLags) -> f64);
 
-/// Labels of the series of single groups.
+/// Labels of the per-group series.
 pub(super) const LABELS: [&str; 2] = ["topic", "group"];
 
-pub(super) const OF_GROUP: [Series; 4] = [
+pub(super) const PER_GROUP: [Series; 4] = [
     (
         "malachi_group_lag_records",
-        "Records that a group has not committed; of the groups furthest behind, whose topics' metadata this node leads",
+        "Records after the consumer group's committed position; exported by the topic's vnode leader for \
+         the groups with the highest lag",
         |group| Some(float(group.lag.records)),
     ),
-    ("malachi_group_lag_seconds", "Since the oldest of them was appended", |group| {
-        if group.lag.records == 0 { Some(0.0) } else { group.lag.oldest_ms.map(seconds) }
-    }),
-    ("malachi_group_records_per_second", "Records that it has committed in a second lately", |group| {
-        group.lag.pace.map(|pace| float(pace) / 1000.0)
-    }),
     (
-        "malachi_group_loses_records_in_seconds",
-        "Until retention removes records it has not committed, if it goes on like this; absent when that is not in sight",
-        |group| group.lag.loses_in_ms.map(seconds),
+        "malachi_group_lag_seconds",
+        "Age of the oldest record that the consumer group has not committed",
+        |group| {
+            if group.lag.records == 0 { Some(0.0) } else { group.lag.oldest_ms.map(seconds) }
+        },
+    ),
+    (
+        "malachi_group_records_per_second",
+        "Recent commit rate of the consumer group, in records per second",
+        |group| group.lag.commit_rate.map(|rate| float(rate) / 1000.0),
+    ),
+    (
+        "malachi_group_retention_headroom_seconds",
+        "Estimated time until retention deletes records that the consumer group has not committed; \
+         absent if no loss is projected",
+        |group| group.lag.retention_headroom_ms.map(seconds),
     ),
 ];
 
-/// What is told of the other groups: a name, a help text, and where the number is.
-pub(super) const OF_OTHERS: [SumSeries; 2] = [
+/// Aggregates over the groups that have no series of their own.
+pub(super) const AGGREGATES: [AggregateSeries; 2] = [
     (
         "malachi_group_lag_other_groups",
-        "Groups without series of their own, whose topics' metadata this node leads",
+        "Consumer groups without their own lag series, in the vnodes this node leads",
         |lags| float(lags.others.0 as u64),
     ),
-    ("malachi_group_lag_other_records", "The most records that these lack together", |lags| {
-        float(lags.others.1)
-    }),
+    (
+        "malachi_group_lag_other_records",
+        "Upper bound on the total lag of consumer groups without their own series, in records",
+        |lags| float(lags.others.1),
+    ),
 ];
 
-/// Every series of this kind.
+/// Builds all lag metric families, omitting empty ones.
 pub(super) fn families(lags: &GroupLags) -> Vec<MetricFamily> {
-    let of_group = OF_GROUP.iter().map(|(name, help, value)| {
+    let per_group = PER_GROUP.iter().map(|(name, help, value)| {
         let metrics = lags.groups.iter().filter_map(|group| {
             let labels = LABELS.into_iter().zip([&group.topic, &group.group]);
             Some(metric(labels.map(|(name, value)| label(name, value)).collect(), value(group)?))
         });
         family(name, help, metrics.collect())
     });
-    let of_others =
-        OF_OTHERS.iter().map(|(name, help, value)| family(name, help, vec![metric(Vec::new(), value(lags))]));
-    of_group.chain(of_others).filter(|family| !family.get_metric().is_empty()).collect()
+    let aggregates = AGGREGATES
+        .iter()
+        .map(|(name, help, value)| family(name, help, vec![metric(Vec::new(), value(lags))]));
+    per_group.chain(aggregates).filter(|family| !family.get_metric().is_empty()).collect()
 }
 
 fn family(name: &str, help: &str, metrics: Vec<Metric>) -> MetricFamily {
@@ -84,7 +96,7 @@ fn metric(labels: Vec<LabelPair>, value: f64) -> Metric {
     metric
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a number for a graph")]
+#[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
 fn float(number: u64) -> f64 {
     number as f64
 }
@@ -106,12 +118,12 @@ mod tests {
     }
 
     #[test]
-    fn groups_have_series_only_of_what_is_known_and_the_rest_is_one_sum() {
+    fn unknown_values_are_omitted_and_other_groups_are_aggregated() {
         let lag = GroupLag {
             records: 7,
             oldest_ms: Some(1500),
-            pace: Some(2500),
-            loses_in_ms: Some(60_000),
+            commit_rate: Some(2500),
+            retention_headroom_ms: Some(60_000),
             ..GroupLag::default()
         };
         let lags = GroupLags {
@@ -121,16 +133,16 @@ mod tests {
         let mut text = Vec::new();
         TextEncoder::new().encode(&families(&lags), &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
-        let shown: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(
-            shown,
+            samples,
             [
                 r#"malachi_group_lag_records{topic="orders",group="bill\"ing"} 7"#,
                 r#"malachi_group_lag_records{topic="orders",group="idle"} 0"#,
                 r#"malachi_group_lag_seconds{topic="orders",group="bill\"ing"} 1.5"#,
                 r#"malachi_group_lag_seconds{topic="orders",group="idle"} 0"#,
                 r#"malachi_group_records_per_second{topic="orders",group="bill\"ing"} 2.5"#,
-                r#"malachi_group_loses_records_in_seconds{topic="orders",group="bill\"ing"} 60"#,
+                r#"malachi_group_retention_headroom_seconds{topic="orders",group="bill\"ing"} 60"#,
                 "malachi_group_lag_other_groups 3",
                 "malachi_group_lag_other_records 12",
             ]

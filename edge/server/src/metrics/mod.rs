@@ -1,37 +1,38 @@
-//! What the process counts, and every series it is shown as.
+//! Prometheus metrics: names, help texts and recording.
 //!
-//! Owns names, units and help texts. Counting costs an atomic or two and no lock; what the core and the disks keep
-//! for themselves is asked for when somebody looks (`observed`).
+//! Recording on the hot path takes one or two atomic operations and no lock. Statistics kept by the core and
+//! the disks are sampled at scrape time (see `sampled`).
 
 #[cfg(test)]
 mod docs;
 mod lag;
-mod observed;
+mod maintenance;
 mod process;
+mod sampled;
 mod series;
-mod upkeep;
 
 use std::time::Duration;
 
-use broker::{Cause, Reply, Volume};
+use broker::{Reply, SealCause, Volume};
 use prometheus::{
     Counter, Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     Opts, Registry, TextEncoder,
 };
 use wire::{ApiKey, Reason};
 
+pub(crate) use self::maintenance::scrub_result_label;
 use crate::audit::Kind;
-use crate::tcp::room::Gauges;
+use crate::tcp::recv_budget::Gauges;
 
-pub(crate) use observed::{Observed, Seen};
-pub(crate) use upkeep::UpkeepSeries;
+pub(crate) use maintenance::MaintenanceSeries;
+pub(crate) use sampled::{CoreStats, SampledMetrics};
 
-/// Content type of the text.
+/// Content type of the Prometheus text format.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// One more than the largest number of an operation.
+/// The highest API key plus one.
 const OPERATIONS: usize = ApiKey::ALL[ApiKey::ALL.len() - 1].number() as usize + 1;
 
-/// Everything that is counted where it happens.
+/// The metrics registry and the series that are updated as events happen.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
@@ -39,10 +40,10 @@ pub(crate) struct Metrics {
     pub(crate) output_bytes: IntCounter,
     connections: IntGaugeVec,
     pub(crate) connections_refused: IntCounter,
-    /// By the operation's number.
+    /// Indexed by API key.
     requests: Vec<IntCounter>,
-    answers_ok: Vec<IntCounter>,
-    answers: IntCounterVec,
+    responses_ok: Vec<IntCounter>,
+    responses: IntCounterVec,
     produce_seconds: Histogram,
     records_produced: IntCounter,
     bytes_produced: IntCounter,
@@ -57,296 +58,299 @@ pub(crate) struct Metrics {
     handshakes: IntCounterVec,
     tls_enabled: IntGauge,
     pub(crate) core_busy: Counter,
-    pub(crate) core_bursts: IntCounter,
-    notices: IntCounterVec,
-    audited: IntCounterVec,
-    sealed: IntCounterVec,
+    pub(crate) core_batches: IntCounter,
+    log_events: IntCounterVec,
+    audit_events: IntCounterVec,
+    segments_sealed: IntCounterVec,
     /// Retention, orphans, scrub.
-    pub(crate) upkeep: UpkeepSeries,
-    /// Large frames that are received.
-    pub(crate) receiving: Gauges,
-    paused_seconds: Histogram,
-    rolled_seconds: Histogram,
-    seen: Seen,
-    /// Every series there is.
+    pub(crate) maintenance: MaintenanceSeries,
+    /// Usage of the receive budget for large frames.
+    pub(crate) recv_budget: Gauges,
+    pause_seconds: Histogram,
+    roll_seconds: Histogram,
+    sampled: SampledMetrics,
+    /// Every registered metric, for generating the reference document.
     #[cfg(test)]
-    described: Vec<docs::Described>,
+    descriptions: Vec<docs::MetricDescription>,
 }
 
-/// What a connection is doing, as a label.
+/// The `state` label of `malachi_connections`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doing {
-    /// Nobody has logged in on it.
-    Welcome,
-    /// It serves requests.
+pub(crate) enum ConnectionState {
+    /// Not logged in yet.
+    Authenticating,
+    /// Serving requests.
     Serving,
-    /// It has an open stream.
+    /// Has an open push stream.
     Streaming,
 }
 
-/// One of a gauge, for as long as it lives.
+/// Decrements a gauge when dropped.
 #[derive(Debug)]
-pub(crate) struct Held(IntGauge);
+pub(crate) struct GaugeGuard(IntGauge);
 
-impl Drop for Held {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-/// Makes series and registers them.
-struct Maker<'a> {
+/// Creates and registers metrics.
+struct Registrar<'a> {
     registry: &'a Registry,
     #[cfg(test)]
-    described: std::cell::RefCell<Vec<docs::Described>>,
+    descriptions: std::cell::RefCell<Vec<docs::MetricDescription>>,
 }
 
-const DISTINCT: &str = "every name is registered once, and is a name";
+const VALID_NAME: &str = "metric names are valid and unique";
 
-impl Maker<'_> {
-    fn keep<C: prometheus::core::Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
-        let made = made.expect(DISTINCT);
+impl Registrar<'_> {
+    fn register<C: prometheus::core::Collector + Clone + 'static>(
+        &self,
+        collector: prometheus::Result<C>,
+    ) -> C {
+        let collector = collector.expect(VALID_NAME);
         #[cfg(test)]
-        self.described.borrow_mut().extend(made.desc().into_iter().map(docs::Described::of));
-        self.registry.register(Box::new(made.clone())).expect(DISTINCT);
-        made
+        self.descriptions
+            .borrow_mut()
+            .extend(collector.desc().into_iter().map(docs::MetricDescription::from_desc));
+        self.registry.register(Box::new(collector.clone())).expect(VALID_NAME);
+        collector
     }
 
     fn counter(&self, name: &str, help: &str) -> IntCounter {
-        self.keep(IntCounter::new(name, help))
+        self.register(IntCounter::new(name, help))
     }
 
     fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-        self.keep(IntCounterVec::new(Opts::new(name, help), labels))
+        self.register(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
     fn seconds_counter(&self, name: &str, help: &str) -> Counter {
-        self.keep(Counter::new(name, help))
+        self.register(Counter::new(name, help))
     }
 
     fn gauge(&self, name: &str, help: &str) -> IntGauge {
-        self.keep(IntGauge::new(name, help))
+        self.register(IntGauge::new(name, help))
     }
 
-    fn fraction(&self, name: &str, help: &str) -> Gauge {
-        self.keep(Gauge::new(name, help))
+    fn float_gauge(&self, name: &str, help: &str) -> Gauge {
+        self.register(Gauge::new(name, help))
     }
 
     fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-        self.keep(IntGaugeVec::new(Opts::new(name, help), labels))
+        self.register(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    /// Doubling every second bound from 64 microseconds to half a minute.
-    fn seconds(&self, name: &str, help: &str) -> Histogram {
+    /// A histogram with two buckets per doubling, from 64 µs to about 33 s.
+    fn latency_histogram(&self, name: &str, help: &str) -> Histogram {
         let bounds = (0..39).map(|k| 64e-6 * 2_f64.powf(f64::from(k) / 2.0)).collect();
-        self.keep(Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds)))
+        self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds)))
     }
 }
 
 impl Metrics {
     pub(crate) fn new() -> Self {
         let registry = Registry::new();
-        let make = Maker {
+        let registrar = Registrar {
             registry: &registry,
             #[cfg(test)]
-            described: std::cell::RefCell::default(),
+            descriptions: std::cell::RefCell::default(),
         };
-        let io = make.counters("malachi_io_bytes_total", "Bytes over client connections", &["direction"]);
-        let requests = make.counters("malachi_requests_total", "Requests decoded", &["operation"]);
-        let answers = make.counters(
-            "malachi_answers_total",
-            "Requests answered, by ok or the reason of the refusal",
+        let io = registrar.counters(
+            "malachi_io_bytes_total",
+            "Bytes received and sent on client connections",
+            &["direction"],
+        );
+        let requests =
+            registrar.counters("malachi_requests_total", "Client requests received", &["operation"]);
+        let responses = registrar.counters(
+            "malachi_responses_total",
+            "Responses sent to clients; `result` is `ok` or the error reason",
             &["operation", "result"],
         );
-        let auth = make.counters("malachi_auth_attempts_total", "Logins on the client port", &["result"]);
-        make.gauge("malachi_up", "Always 1").set(1);
-        make.gauges("malachi_build_info", "Always 1", &["version"])
+        let auth = registrar.counters(
+            "malachi_auth_attempts_total",
+            "Login attempts on the client port",
+            &["result"],
+        );
+        registrar.gauge("malachi_up", "Always 1 while the process is running").set(1);
+        registrar
+            .gauges("malachi_build_info", "Always 1; the label carries the broker version", &["version"])
             .with_label_values(&[env!("CARGO_PKG_VERSION")])
             .set(1);
         let metrics = Self {
             input_bytes: io.with_label_values(&["input"]),
             output_bytes: io.with_label_values(&["output"]),
-            connections: make.gauges("malachi_connections", "Client connections", &["state"]),
-            connections_refused: make.counter(
+            connections: registrar.gauges(
+                "malachi_connections",
+                "Open client connections by state: `authenticating`, `serving` or `streaming`",
+                &["state"],
+            ),
+            connections_refused: registrar.counter(
                 "malachi_connection_limit_blocked_total",
-                "Connections refused because there were as many as may be",
+                "Client connections rejected by a connection limit",
             ),
             requests: by_operation(|name| requests.with_label_values(&[name])),
-            answers_ok: by_operation(|name| answers.with_label_values(&[name, "ok"])),
-            answers,
-            produce_seconds: make.seconds(
+            responses_ok: by_operation(|name| responses.with_label_values(&[name, "ok"])),
+            responses,
+            produce_seconds: registrar.latency_histogram(
                 "malachi_produce_duration_seconds",
-                "From the arrival of a produce request to its answer, when records were stored",
+                "Latency of successful produce requests, from arrival to acknowledgement",
             ),
-            records_produced: make.counter("malachi_records_produced_total", "Records stored"),
-            bytes_produced: make.counter("malachi_bytes_produced_total", "Their bytes as encoded"),
-            records_consumed: make.counter("malachi_records_consumed_total", "Records fetched or pushed"),
-            bytes_consumed: make.counter("malachi_bytes_consumed_total", "Their bytes as encoded"),
+            records_produced: registrar
+                .counter("malachi_records_produced_total", "Records acknowledged to producers"),
+            bytes_produced: registrar.counter(
+                "malachi_bytes_produced_total",
+                "Encoded bytes of records acknowledged to producers",
+            ),
+            records_consumed: registrar
+                .counter("malachi_records_consumed_total", "Records delivered to consumers by fetch or push"),
+            bytes_consumed: registrar
+                .counter("malachi_bytes_consumed_total", "Encoded bytes of records delivered to consumers"),
             auth_ok: auth.with_label_values(&["ok"]),
             auth_error: auth.with_label_values(&["error"]),
-            failed_auth: make.counter("malachi_failed_auth_total", "Failed logins that count towards a lock"),
-            lockouts: make.counter("malachi_account_lockouts_total", "Locks after failed logins"),
-            rate_limited: make.counters(
+            failed_auth: registrar
+                .counter("malachi_failed_auth_total", "Failed logins that count toward an account lockout"),
+            lockouts: registrar
+                .counter("malachi_account_lockouts_total", "Account lockouts caused by failed logins"),
+            rate_limited: registrar.counters(
                 "malachi_rate_limit_blocked_total",
-                "Attempts refused by a rate limit",
+                "Requests rejected by a rate limit",
                 &["action"],
             ),
-            dashboard_auth: make.counters("malachi_dashboard_auth_total", "Logins over HTTP", &["outcome"]),
-            handshakes: make.counters(
-                "malachi_tls_handshakes_total",
-                "TLS handshakes of clients",
+            dashboard_auth: registrar.counters(
+                "malachi_dashboard_auth_total",
+                "Authentication attempts on the HTTP endpoint",
                 &["outcome"],
             ),
-            tls_enabled: make.gauge("malachi_tls_enabled", "Whether the client port speaks TLS"),
-            core_busy: make.seconds_counter(
-                "malachi_core_busy_seconds_total",
-                "Time the core thread has worked; its share of a second is the core's load",
+            handshakes: registrar.counters(
+                "malachi_tls_handshakes_total",
+                "TLS handshakes on the client port",
+                &["outcome"],
             ),
-            core_bursts: make.counter("malachi_core_bursts_total", "Times the core thread took up work"),
-            notices: make.counters(
-                "malachi_notices_total",
-                "Changes of state and failures the node has told of, by kind",
+            tls_enabled: registrar.gauge("malachi_tls_enabled", "1 if the client port uses TLS, otherwise 0"),
+            core_busy: registrar.seconds_counter(
+                "malachi_core_busy_seconds_total",
+                "Time the core thread spent processing events; its rate is the thread's utilization",
+            ),
+            core_batches: registrar
+                .counter("malachi_core_event_batches_total", "Event batches processed by the core thread"),
+            log_events: registrar.counters(
+                "malachi_log_events_total",
+                "State changes and failures reported by the node, by kind",
                 &["kind"],
             ),
-            audited: make.counters(
+            audit_events: registrar.counters(
                 "malachi_audit_events_total",
-                "Lines of the audit log, by what happened",
+                "Audit log records, by event type",
                 &["event_type"],
             ),
-            sealed: make.counters("malachi_segments_sealed_total", "Segments sealed, by cause", &["cause"]),
-            receiving: Gauges {
-                bytes: make.gauge("malachi_receive_bytes", "Bytes of large requests that are being received"),
-                waiting: make.gauge(
+            segments_sealed: registrar.counters(
+                "malachi_segments_sealed_total",
+                "Segments sealed, by cause",
+                &["cause"],
+            ),
+            recv_budget: Gauges {
+                bytes: registrar.gauge(
+                    "malachi_receive_bytes",
+                    "Receive budget in use by large request bodies, in bytes",
+                ),
+                waiting: registrar.gauge(
                     "malachi_receive_waiting",
-                    "Connections that are not read because too much is being received",
+                    "Connections paused because the receive budget is exhausted",
                 ),
             },
-            paused_seconds: make.seconds(
+            pause_seconds: registrar.latency_histogram(
                 "malachi_range_pause_seconds",
-                "How long producers to a range that came of a split or merge had to wait",
+                "Time producers waited for a new range to accept writes after a split or merge",
             ),
-            rolled_seconds: make.seconds(
+            roll_seconds: registrar.latency_histogram(
                 "malachi_segment_roll_seconds",
-                "From when a segment was full or old until the next one took records",
+                "Time from a segment reaching its size or age limit until the next segment accepts writes",
             ),
-            upkeep: UpkeepSeries::new(&make),
-            seen: Seen::new(&make),
+            maintenance: MaintenanceSeries::new(&registrar),
+            sampled: SampledMetrics::new(&registrar),
             #[cfg(test)]
-            described: make.described.take(),
+            descriptions: registrar.descriptions.take(),
             registry,
         };
-        // A series that appears with the first failure cannot be watched for it.
+        // Export zeros from the start: an alert cannot detect the first increment of an absent series.
         for kind in Kind::ALL {
-            metrics.audited.with_label_values(&[kind.as_str()]).reset();
+            metrics.audit_events.with_label_values(&[kind.as_str()]).reset();
         }
-        for doing in [Doing::Welcome, Doing::Serving, Doing::Streaming] {
-            metrics.state(doing).set(0);
+        for state in [ConnectionState::Authenticating, ConnectionState::Serving, ConnectionState::Streaming] {
+            metrics.connection_gauge(state).set(0);
         }
         metrics
     }
 
     /// Counts a connection in this state until the guard is dropped.
-    pub(crate) fn hold(&self, doing: Doing) -> Held {
-        let gauge = self.state(doing);
+    pub(crate) fn track_connection(&self, state: ConnectionState) -> GaugeGuard {
+        let gauge = self.connection_gauge(state);
         gauge.inc();
-        Held(gauge)
+        GaugeGuard(gauge)
     }
 
-    fn state(&self, doing: Doing) -> IntGauge {
-        let label = match doing {
-            Doing::Welcome => "welcome",
-            Doing::Serving => "serving",
-            Doing::Streaming => "streaming",
+    fn connection_gauge(&self, state: ConnectionState) -> IntGauge {
+        let label = match state {
+            ConnectionState::Authenticating => "authenticating",
+            ConnectionState::Serving => "serving",
+            ConnectionState::Streaming => "streaming",
         };
         self.connections.with_label_values(&[label])
     }
 
-    /// A request was understood.
-    pub(crate) fn requested(&self, operation: ApiKey) {
+    /// Counts a decoded request.
+    pub(crate) fn record_request(&self, operation: ApiKey) {
         self.requests[usize::from(operation.number())].inc();
     }
 
-    /// A request was refused, by whomever.
-    pub(crate) fn refused(&self, operation: ApiKey, reason: Reason) {
-        self.answers.with_label_values(&[operation.name(), reason.as_str()]).inc();
+    /// Counts an error response from the core or the connection.
+    pub(crate) fn record_refusal(&self, operation: ApiKey, reason: Reason) {
+        self.responses.with_label_values(&[operation.name(), reason.as_str()]).inc();
     }
 
-    /// The core has answered, after so long.
-    pub(crate) fn answered(&self, operation: ApiKey, reply: &Reply, after: Duration) {
+    /// Counts a reply that the core sent `elapsed` after the request arrived.
+    pub(crate) fn record_reply(&self, operation: ApiKey, reply: &Reply, elapsed: Duration) {
         if let Reply::Failed(reason) = reply {
-            return self.refused(operation, *reason);
+            return self.record_refusal(operation, *reason);
         }
-        self.answers_ok[usize::from(operation.number())].inc();
+        self.responses_ok[usize::from(operation.number())].inc();
         match reply {
             Reply::Stored(count) => {
                 self.records_produced.inc_by(u64::from(*count));
-                self.produce_seconds.observe(after.as_secs_f64());
+                self.produce_seconds.observe(elapsed.as_secs_f64());
             }
-            Reply::Fetched(fetched) => self.gave(fetched),
-            Reply::Created
-            | Reply::Committed
-            | Reply::Left
-            | Reply::Subscribed
-            | Reply::Acked
-            | Reply::Done
-            | Reply::Topics(..)
-            | Reply::Topic(..)
-            | Reply::Split { .. }
-            | Reply::Merged { .. }
-            | Reply::Producer { .. }
-            | Reply::Routes(_)
-            | Reply::Sought(_)
-            | Reply::Groups(..)
-            | Reply::Group(_)
-            | Reply::GroupLag(_)
-            | Reply::GroupMoved { .. }
-            | Reply::Credentials(_)
-            | Reply::Welcome(_)
-            | Reply::Users(_)
-            | Reply::UsersAndRoles(_)
-            | Reply::UserPage(..)
-            | Reply::Unlocked(_)
-            | Reply::Rights(_)
-            | Reply::Policy(_)
-            | Reply::Policies(_)
-            | Reply::ClusterStatus(_)
-            | Reply::NodeChanged(_)
-            | Reply::Ring(_)
-            | Reply::Resharding(_)
-            | Reply::Rebalancing(_)
-            | Reply::Flags(_)
-            | Reply::FlagEnabled(_)
-            | Reply::Segments(_)
-            | Reply::Explained(_)
-            | Reply::Failed(_) => {}
+            Reply::Fetched(fetched) => self.record_consumed(fetched),
+            _ => {}
         }
     }
 
-    /// So many bytes of records were stored.
-    pub(crate) fn stored_bytes(&self, bytes: usize) {
+    pub(crate) fn record_produced_bytes(&self, bytes: usize) {
         self.bytes_produced.inc_by(bytes as u64);
     }
 
-    /// Records were given to a reader.
-    pub(crate) fn gave(&self, fetched: &broker::Fetched) {
-        let bytes: usize = fetched.runs.iter().map(|run| run.records.len()).sum();
+    /// Counts records delivered to a consumer.
+    pub(crate) fn record_consumed(&self, fetched: &broker::Fetched) {
+        let bytes: usize = fetched.slices.iter().map(|slice| slice.records.len()).sum();
         self.records_consumed.inc_by(u64::from(fetched.count));
         self.bytes_consumed.inc_by(bytes as u64);
     }
 
-    /// A login on the client port ended; the error is what it was told.
-    pub(crate) fn login(&self, result: Result<(), Reason>) {
+    /// Counts a login on the client port.
+    pub(crate) fn record_login(&self, result: Result<(), Reason>) {
         match result {
             Ok(()) => self.auth_ok.inc(),
             Err(reason) => {
                 self.auth_error.inc();
-                self.login_failed("auth", reason);
+                self.record_login_failure("auth", reason);
             }
         }
     }
 
-    /// The same over HTTP.
-    pub(crate) fn http_login(&self, result: Result<(), Reason>) {
+    /// Counts an authentication attempt on the HTTP endpoint.
+    pub(crate) fn record_http_login(&self, result: Result<(), Reason>) {
         let outcome = match result {
             Ok(()) => "success",
             Err(Reason::RateLimitExceeded) => "blocked",
@@ -354,76 +358,64 @@ impl Metrics {
         };
         self.dashboard_auth.with_label_values(&[outcome]).inc();
         if let Err(reason) = result {
-            self.login_failed("dashboard_auth", reason);
+            self.record_login_failure("dashboard_auth", reason);
         }
     }
 
-    fn login_failed(&self, action: &str, reason: Reason) {
+    fn record_login_failure(&self, action: &str, reason: Reason) {
         if reason == Reason::InvalidCredentials {
             self.failed_auth.inc();
         } else if reason == Reason::RateLimitExceeded {
-            self.blocked(action);
+            self.record_rate_limited(action);
         }
     }
 
-    /// Whether the client port speaks TLS.
-    pub(crate) fn serves_tls(&self, enabled: bool) {
+    pub(crate) fn set_tls_enabled(&self, enabled: bool) {
         self.tls_enabled.set(i64::from(enabled));
     }
 
-    /// A TLS handshake ended.
-    pub(crate) fn handshake(&self, succeeded: bool) {
+    pub(crate) fn record_tls_handshake(&self, succeeded: bool) {
         let outcome = if succeeded { "success" } else { "failed" };
         self.handshakes.with_label_values(&[outcome]).inc();
     }
 
-    /// A rate limit refused.
-    pub(crate) fn blocked(&self, action: &str) {
+    pub(crate) fn record_rate_limited(&self, action: &str) {
         self.rate_limited.with_label_values(&[action]).inc();
     }
 
-    /// The node told of something.
-    pub(crate) fn notice(&self, kind: &str) {
-        self.notices.with_label_values(&[kind]).inc();
+    pub(crate) fn record_log_event(&self, kind: &str) {
+        self.log_events.with_label_values(&[kind]).inc();
     }
 
-    /// The audit log has a line more.
-    pub(crate) fn audited(&self, kind: Kind) {
-        self.audited.with_label_values(&[kind.as_str()]).inc();
+    pub(crate) fn record_audit_event(&self, kind: Kind) {
+        self.audit_events.with_label_values(&[kind.as_str()]).inc();
     }
 
-    /// A segment takes records; producers waited so long for parents to end, or the one before was full so long ago.
-    pub(crate) fn opened(&self, paused: Option<Duration>, rolled: Option<Duration>) {
+    /// Records the write pause before a new segment: `paused` after a split or merge, `rolled` after a
+    /// segment roll.
+    pub(crate) fn record_segment_opened(&self, paused: Option<Duration>, rolled: Option<Duration>) {
         if let Some(paused) = paused {
-            self.paused_seconds.observe(paused.as_secs_f64());
+            self.pause_seconds.observe(paused.as_secs_f64());
         }
         if let Some(rolled) = rolled {
-            self.rolled_seconds.observe(rolled.as_secs_f64());
+            self.roll_seconds.observe(rolled.as_secs_f64());
         }
     }
 
-    /// A segment ended.
-    pub(crate) fn sealed(&self, cause: Cause) {
-        let label = match cause {
-            Cause::Size => "size",
-            Cause::Restart => "restart",
-            Cause::Failure => "failure",
-            Cause::Age => "age",
-            Cause::Replaced => "replaced",
-            Cause::Moved => "moved",
-            Cause::Lost => "lost",
-        };
-        self.sealed.with_label_values(&[label]).inc();
+    pub(crate) fn record_segment_sealed(&self, cause: SealCause) {
+        let label = seal_cause_label(cause);
+        self.segments_sealed.with_label_values(&[label]).inc();
     }
 
-    /// Everything as text, with what was seen of the core just now or last.
-    pub(crate) fn text(&self, observed: Option<Observed>, sessions: usize) -> String {
-        let mut families = self.seen.update(observed, sessions);
+    /// Renders all metrics in the Prometheus text format. If `stats` is `None`, the previous core sample is
+    /// used.
+    pub(crate) fn render(&self, stats: Option<CoreStats>, sessions: usize) -> String {
+        let mut families = self.sampled.update(stats, sessions);
         families.extend(self.registry.gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&families, &mut text) {
-            tracing::error!(reason = %error, "metrics not encoded");
+            tracing::error!(reason = %error, "failed to encode metrics");
         }
         String::from_utf8_lossy(&text).into_owned()
     }
@@ -433,17 +425,31 @@ fn by_operation(counter: impl Fn(&str) -> IntCounter) -> Vec<IntCounter> {
     let name = |number| u16::try_from(number).ok().and_then(ApiKey::from_number).map(ApiKey::name);
     (0..OPERATIONS)
         .map(|number| {
-            // Numbers between operations are never asked for; a series for each would only be noise.
-            name(number).map_or_else(|| IntCounter::new("unused", "unused").expect("it is a name"), &counter)
+            // Unassigned API keys get an unregistered placeholder, so they export no series.
+            name(number)
+                .map_or_else(|| IntCounter::new("unused", "unused").expect("the name is valid"), &counter)
         })
         .collect()
 }
 
-/// A data directory as a label.
+/// The `volume` label of a data directory.
 fn volume(volume: Volume) -> &'static str {
     match volume {
         Volume::Log => "log",
         Volume::Raft => "raft",
+    }
+}
+
+/// The name of a seal cause in metric labels and log fields.
+pub(crate) fn seal_cause_label(cause: SealCause) -> &'static str {
+    match cause {
+        SealCause::Size => "size",
+        SealCause::Restart => "restart",
+        SealCause::Failure => "failure",
+        SealCause::Age => "age",
+        SealCause::Replaced => "replaced",
+        SealCause::Moved => "moved",
+        SealCause::PrimaryLost => "lost",
     }
 }
 
@@ -453,24 +459,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_has_a_place() {
+    fn every_operation_has_a_counter_slot() {
         assert!(ApiKey::ALL.iter().all(|key| usize::from(key.number()) < OPERATIONS));
     }
 
     #[test]
-    fn what_is_counted_is_shown_with_one_help_and_one_type_line() {
+    fn recorded_values_are_rendered_with_one_help_and_type_line() {
         let metrics = Metrics::new();
-        metrics.requested(ApiKey::Produce);
-        metrics.answered(ApiKey::Produce, &Reply::Stored(3), Duration::from_millis(2));
-        metrics.answered(ApiKey::Produce, &Reply::Failed(Reason::Overloaded), Duration::ZERO);
-        metrics.login(Err(Reason::InvalidCredentials));
-        metrics.sealed(Cause::Age);
-        let held = metrics.hold(Doing::Streaming);
-        let text = metrics.text(None, 5);
+        metrics.record_request(ApiKey::Produce);
+        metrics.record_reply(ApiKey::Produce, &Reply::Stored(3), Duration::from_millis(2));
+        metrics.record_reply(ApiKey::Produce, &Reply::Failed(Reason::Overloaded), Duration::ZERO);
+        metrics.record_login(Err(Reason::InvalidCredentials));
+        metrics.record_segment_sealed(SealCause::Age);
+        let guard = metrics.track_connection(ConnectionState::Streaming);
+        let text = metrics.render(None, 5);
         for line in [
             r#"malachi_requests_total{operation="produce"} 1"#,
-            r#"malachi_answers_total{operation="produce",result="ok"} 1"#,
-            r#"malachi_answers_total{operation="produce",result="overloaded"} 1"#,
+            r#"malachi_responses_total{operation="produce",result="ok"} 1"#,
+            r#"malachi_responses_total{operation="produce",result="overloaded"} 1"#,
             r#"malachi_auth_attempts_total{result="error"} 1"#,
             r#"malachi_connections{state="streaming"} 1"#,
             r#"malachi_connections{state="serving"} 0"#,
@@ -481,12 +487,12 @@ mod tests {
             "malachi_failed_auth_total 1",
             "malachi_up 1",
         ] {
-            assert!(text.lines().any(|shown| shown == line), "{line}\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line}\n{text}");
         }
-        for mark in ["# HELP ", "# TYPE "] {
+        for prefix in ["# HELP ", "# TYPE "] {
             let mut names: Vec<&str> = text
                 .lines()
-                .filter_map(|line| line.strip_prefix(mark))
+                .filter_map(|line| line.strip_prefix(prefix))
                 .filter_map(|line| line.split(' ').next())
                 .collect();
             let count = names.len();
@@ -494,7 +500,7 @@ mod tests {
             names.dedup();
             assert_eq!(names.len(), count, "{text}");
         }
-        drop(held);
-        assert!(metrics.text(None, 0).contains(r#"malachi_connections{state="streaming"} 0"#));
+        drop(guard);
+        assert!(metrics.render(None, 0).contains(r#"malachi_connections{state="streaming"} 0"#));
     }
 }

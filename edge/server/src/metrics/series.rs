@@ -1,145 +1,155 @@
-//! What is shown of the core, its store and its Raft log: a name, a help text, and where the number is.
+//! The metrics of the core, the segment store and the Raft log. Each has a name, a help text and an accessor.
 
 use prometheus::{IntCounter, IntGauge};
 
-use super::{Maker, Observed};
+use super::{CoreStats, Registrar};
 
-/// How a series is read off the core.
-pub(super) type OfCore = fn(&Observed) -> u64;
-type Series = (&'static str, &'static str, OfCore);
+/// Reads one value from a core snapshot.
+pub(super) type CoreAccessor = fn(&CoreStats) -> u64;
+type Series = (&'static str, &'static str, CoreAccessor);
 
-/// Every one of them, registered.
-pub(super) fn core_series(make: &Maker<'_>) -> Vec<(IntGauge, OfCore)> {
+/// Registers the core's gauges.
+pub(super) fn core_series(registrar: &Registrar<'_>) -> Vec<(IntGauge, CoreAccessor)> {
     let all = CORE.iter().chain(CLUSTER).chain(STORE).chain(RAFT_LOG);
-    all.map(|(name, help, value)| (make.gauge(name, help), *value)).collect()
+    all.map(|(name, help, value)| (registrar.gauge(name, help), *value)).collect()
 }
 
-/// What the core counts, registered.
-pub(super) fn core_counters(make: &Maker<'_>) -> Vec<(IntCounter, OfCore)> {
-    let mut all = vec![(make.counter(READS.0, READS.1), READS.2)];
+/// Registers the core's counters.
+pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreAccessor)> {
+    let mut all =
+        vec![(registrar.counter(PRODUCER_STATE_READS.0, PRODUCER_STATE_READS.1), PRODUCER_STATE_READS.2)];
     let labelled: [(_, _, &[_]); 3] = [
-        (REPEATS, "outcome", &REPEATS_BY),
-        (COMMITS, "result", &COMMITS_BY),
-        (FAILURES, "reason", &FAILURES_BY),
+        (DEDUP, "outcome", &DEDUP_OUTCOMES),
+        (COMMITS, "result", &COMMIT_RESULTS),
+        (FAILURES, "reason", &FAILURE_REASONS),
     ];
     for ((name, help), label, values) in labelled {
-        let counters = make.counters(name, help, &[label]);
-        all.extend(values.iter().map(|(word, value)| (counters.with_label_values(&[*word]), *value)));
+        let counters = registrar.counters(name, help, &[label]);
+        all.extend(
+            values.iter().map(|(label_value, value)| (counters.with_label_values(&[*label_value]), *value)),
+        );
     }
     all
 }
 
 #[rustfmt::skip]
 const CORE: &[Series] = &[
-    ("malachi_core_requests_waiting", "Batches of requests that wait for the core", |o| count(o.requests_waiting)),
-    ("malachi_core_completions_waiting", "Disk jobs done that wait for the core", |o| count(o.completions_waiting)),
-    ("malachi_topics", "Topics", |o| count(o.gauges.topics)),
-    ("malachi_ranges", "Ranges this node appends to, or has to end a segment of", |o| count(o.gauges.ranges)),
-    ("malachi_open_segments", "Segments that take records", |o| count(o.gauges.open_segments)),
-    ("malachi_stopped_ranges", "Ranges that take no records until a person has looked", |o| count(o.gauges.stopped_ranges)),
-    ("malachi_segments_unavailable", "Segments to be ended of which too few copies can tell where", |o| count(o.gauges.unavailable_segments)),
-    ("malachi_segments_under_replicated", "Ended segments with fewer whole copies than they shall have, as last seen by this node, which leads their vnode", |o| count(o.gauges.under_replicated_segments)),
-    ("malachi_segments_mending", "Ended segments whose copies this node looks at, or makes whole", |o| count(o.gauges.mending_segments)),
-    ("malachi_blocked_ranges", "Ranges that wait for the ones they came of to end", |o| count(o.gauges.blocked_ranges)),
-    ("malachi_produces_waiting", "Produce requests without an answer", |o| count(o.gauges.produces.0)),
-    ("malachi_produce_bytes_waiting", "Their bytes", |o| count(o.gauges.produces.1)),
-    ("malachi_parked_readers", "Long polls and streams that wait for records", |o| count(o.gauges.parked)),
-    ("malachi_streams", "Open push streams", |o| count(o.gauges.streams)),
-    ("malachi_groups", "Groups with members", |o| count(o.gauges.groups.0)),
-    ("malachi_members", "Members of groups", |o| count(o.gauges.groups.1)),
-    ("malachi_producers", "Producers remembered by the ranges this node appends to, one for each range", |o| count(o.gauges.producers.0)),
-    ("malachi_producer_requests", "Requests remembered of them", |o| count(o.gauges.producers.1)),
+    ("malachi_core_requests_waiting", "Batches of client requests queued for the core thread", |s| count(s.requests_waiting)),
+    ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
+    ("malachi_topics", "Topics in the cluster metadata", |s| count(s.gauges.topics)),
+    ("malachi_ranges", "Ranges that this node writes to or must seal a segment of", |s| count(s.gauges.ranges)),
+    ("malachi_open_segments", "Segments accepting writes with this node as primary", |s| count(s.gauges.open_segments)),
+    ("malachi_stopped_ranges", "Ranges that reject writes until an operator intervenes", |s| count(s.gauges.stopped_ranges)),
+    ("malachi_segments_unavailable", "Segments that cannot be sealed because too few replicas can report their end offset", |s| count(s.gauges.unavailable_segments)),
+    ("malachi_segments_under_replicated", "Sealed segments with fewer complete replicas than required at the last check, in the vnodes \
+         this node leads", |s| count(s.gauges.under_replicated_segments)),
+    ("malachi_segments_repairing", "Sealed segments whose replicas this node is checking or repairing", |s| count(s.gauges.repairing_segments)),
+    ("malachi_blocked_ranges", "Ranges waiting for their parents to be sealed after a split or merge", |s| count(s.gauges.blocked_ranges)),
+    ("malachi_produce_requests_in_flight", "Produce requests awaiting a response", |s| count(s.gauges.produces_in_flight.0)),
+    ("malachi_produce_bytes_in_flight", "Bytes of produce requests awaiting a response", |s| count(s.gauges.produces_in_flight.1)),
+    ("malachi_fetches_pending", "Long-poll fetches and push streams waiting for new records", |s| count(s.gauges.pending_fetches)),
+    ("malachi_streams", "Open push streams", |s| count(s.gauges.streams)),
+    ("malachi_consumer_groups", "Consumer groups with at least one member", |s| count(s.gauges.groups.0)),
+    ("malachi_consumer_group_members", "Members of consumer groups", |s| count(s.gauges.groups.1)),
+    ("malachi_producers", "Idempotent producers tracked for deduplication, counted once per range", |s| count(s.gauges.producers.0)),
+    ("malachi_producer_dedup_entries", "Produce requests tracked for deduplication", |s| count(s.gauges.producers.1)),
 ];
 
 #[rustfmt::skip]
 const CLUSTER: &[Series] = &[
-    ("malachi_nodes", "Nodes the cluster lists", |o| count(o.gauges.cluster.nodes)),
-    ("malachi_peers_up", "Other nodes this one is connected to", |o| count(o.gauges.cluster.peers_up)),
-    ("malachi_raft_groups", "Raft groups this node has a replica of", |o| count(o.gauges.cluster.groups)),
-    ("malachi_raft_groups_led", "Those it leads", |o| count(o.gauges.cluster.led)),
-    ("malachi_raft_groups_leaderless", "Those whose leader it does not know", |o| count(o.gauges.cluster.leaderless)),
-    ("malachi_raft_applied_lag", "Entries committed and not applied here, of all groups", |o| o.gauges.cluster.applied_lag),
-    ("malachi_raft_learners", "Members without a vote in the groups this node leads", |o| count(o.gauges.cluster.learners)),
-    ("malachi_raft_members_silent", "Members this node hears nothing of, in the groups it leads", |o| count(o.gauges.cluster.silent)),
-    ("malachi_raft_members_behind", "Members that answer and lack many entries, in the groups this node leads", |o| count(o.gauges.cluster.behind)),
-    ("malachi_raft_replicas_out", "Replicas of this node that take no part: their log failed, or they are damaged and wait to be replaced", |o| count(o.gauges.cluster.out)),
+    ("malachi_nodes", "Nodes registered in the cluster", |s| count(s.gauges.cluster.nodes)),
+    ("malachi_peers_up", "Peers that this node is connected to", |s| count(s.gauges.cluster.peers_up)),
+    ("malachi_raft_groups", "Raft groups with a replica on this node", |s| count(s.gauges.cluster.groups)),
+    ("malachi_raft_groups_led", "Raft groups that this node leads", |s| count(s.gauges.cluster.led)),
+    ("malachi_raft_groups_leaderless", "Raft groups on this node with no known leader", |s| count(s.gauges.cluster.leaderless)),
+    ("malachi_raft_applied_lag", "Raft entries committed but not yet applied on this node, summed over all Raft groups", |s| s.gauges.cluster.applied_lag),
+    ("malachi_raft_learners", "Learners (non-voting members) in the Raft groups this node leads", |s| count(s.gauges.cluster.learners)),
+    ("malachi_raft_members_unreachable", "Unreachable members in the Raft groups this node leads", |s| count(s.gauges.cluster.unreachable)),
+    ("malachi_raft_members_lagging", "Reachable members that lag far behind in the Raft groups this node leads", |s| count(s.gauges.cluster.lagging)),
+    ("malachi_raft_replicas_failed", "Raft replicas on this node that are out of service because their log failed or they are corrupt \
+         and await replacement", |s| count(s.gauges.cluster.failed)),
 ];
 
 #[rustfmt::skip]
 const STORE: &[Series] = &[
-    ("malachi_store_copies", "Segment copies, whatever became of them", |o| count(o.gauges.store.copies)),
-    ("malachi_store_active_copies", "Copies that take appends, as far as is known without opening them", |o| count(o.gauges.store.active)),
-    ("malachi_store_stopped_copies", "Copies a write failed on since the start", |o| count(o.gauges.store.stopped)),
-    ("malachi_store_latched_copies", "Damaged copies, out of service until they are made anew from another", |o| count(o.gauges.store.latched)),
-    ("malachi_store_unreadable_copies", "Copies whose copy.meta cannot be read", |o| count(o.gauges.store.unreadable)),
-    ("malachi_storage_failed_copies", "Copies that are stopped, latched or unreadable", |o| count(o.gauges.store.stopped + o.gauges.store.latched + o.gauges.store.unreadable)),
-    ("malachi_store_unlisted_copies", "Copies that no topic listed at the last search for orphans, and those being removed", |o| count(o.gauges.unlisted_copies)),
-    ("malachi_store_open_files", "Log files of copies that are open", |o| count(o.gauges.store.open_files)),
-    ("malachi_store_dirty_copies", "Copies with appends that were not sent to the disk yet", |o| count(o.gauges.store.dirty)),
-    ("malachi_store_tail_cache_bytes", "Batches kept in memory because they were appended lately", |o| count(o.gauges.store.tail_cache_bytes)),
-    ("malachi_store_held_bytes", "Batches in memory because the file of their copy lacks them", |o| o.gauges.store.held_bytes),
-    ("malachi_store_appends_waiting", "Appends without an answer", |o| count(o.gauges.store.unanswered)),
-    ("malachi_store_requests_waiting", "Requests that wait for their copy", |o| count(o.gauges.store.queued)),
-    ("malachi_store_reads", "Reads under way", |o| count(o.gauges.store.reads)),
-    ("malachi_store_journal_bytes", "Bytes in the present use of the journal", |o| o.gauges.store.journal_bytes),
-    ("malachi_store_journal_copies", "Copies whose own files lack what the journal holds, for each of its two files", |o| count(o.gauges.store.journal_copies)),
-    ("malachi_store_journal_usable", "1 while many small appends can share one sync", |o| u64::from(o.gauges.store.journal_usable)),
-    ("malachi_store_recycled_files", "Files of removed copies, free for reuse", |o| count(o.gauges.store.recycled_files)),
-    ("malachi_store_spare_files", "Files of zeros, free for use", |o| count(o.gauges.store.spare_files)),
+    ("malachi_store_replicas", "Segment replicas on this node, in any state", |s| count(s.gauges.store.replicas)),
+    ("malachi_store_active_replicas", "Segment replicas that accept appends, judged without opening their logs", |s| count(s.gauges.store.active)),
+    ("malachi_store_stopped_replicas", "Segment replicas stopped by a write failure since startup", |s| count(s.gauges.store.stopped)),
+    ("malachi_store_quarantined_replicas", "Corrupt segment replicas, out of service until they are rebuilt from another replica", |s| count(s.gauges.store.quarantined)),
+    ("malachi_store_unreadable_replicas", "Segment replicas whose metadata file (copy.meta) is unreadable", |s| count(s.gauges.store.unreadable)),
+    ("malachi_storage_failed_copies", "Segment replicas that are stopped, quarantined or unreadable", |s| count(s.gauges.store.stopped + s.gauges.store.quarantined + s.gauges.store.unreadable)),
+    ("malachi_store_orphaned_replicas", "Segment replicas that the metadata did not reference at the last orphan sweep, including those \
+         being deleted", |s| count(s.gauges.orphan_replicas)),
+    ("malachi_store_open_files", "Open segment log files", |s| count(s.gauges.store.open_files)),
+    ("malachi_store_dirty_replicas", "Segment replicas with appends not yet submitted to the disk", |s| count(s.gauges.store.dirty)),
+    ("malachi_store_tail_cache_bytes", "Bytes of recently appended batches in the tail cache", |s| count(s.gauges.store.tail_cache_bytes)),
+    ("malachi_store_pinned_bytes", "Bytes of batches pinned in memory until they are written to their segment log file", |s| s.gauges.store.buffered_bytes),
+    ("malachi_store_appends_in_flight", "Appends that the store has not acknowledged yet", |s| count(s.gauges.store.pending_appends)),
+    ("malachi_store_requests_waiting", "Store requests queued for their replica", |s| count(s.gauges.store.queued)),
+    ("malachi_store_reads_in_flight", "Store reads in flight", |s| count(s.gauges.store.reads)),
+    ("malachi_store_journal_bytes", "Bytes written to the current generation of the journal", |s| s.gauges.store.journal_bytes),
+    ("malachi_store_journal_replicas", "Segment replicas with data that is only in the journal, counted once per journal file", |s| count(s.gauges.store.journal_replicas)),
+    ("malachi_store_journal_usable", "1 if the journal is available, so that small appends to many segments can share one fsync; \
+         otherwise 0", |s| u64::from(s.gauges.store.journal_usable)),
+    ("malachi_store_recycled_files", "Log files of deleted replicas kept for reuse", |s| count(s.gauges.store.recycled_files)),
+    ("malachi_store_preallocated_files", "Preallocated, zero-filled log files ready for use", |s| count(s.gauges.store.preallocated_files)),
 ];
 
 #[rustfmt::skip]
 const RAFT_LOG: &[Series] = &[
-    ("malachi_raft_log_groups", "Raft groups in the log", |o| count(o.gauges.raft_log.groups)),
-    ("malachi_raft_log_damaged_groups", "Groups that cannot be vouched for", |o| count(o.gauges.raft_log.groups_damaged)),
-    ("malachi_raft_log_entry_bytes", "Entries behind the snapshots, all in memory", |o| count(o.gauges.raft_log.entry_bytes)),
-    ("malachi_raft_log_changes_waiting", "Changes that wait for the flush under way", |o| count(o.gauges.raft_log.waiting)),
-    ("malachi_raft_log_files", "Log files that are needed", |o| count(o.gauges.raft_log.files)),
-    ("malachi_raft_log_spare_files", "Log files made ahead", |o| count(o.gauges.raft_log.spare_files)),
-    ("malachi_raft_log_snapshots", "Snapshot files", |o| count(o.gauges.raft_log.snapshots)),
-    ("malachi_raft_log_failed", "1 once a write failed: the metadata takes no writes until the next start", |o| u64::from(o.gauges.raft_log.failed)),
+    ("malachi_raft_log_groups", "Raft groups stored in this node's Raft log", |s| count(s.gauges.raft_log.groups)),
+    ("malachi_raft_log_damaged_groups", "Raft groups affected by corruption in this node's Raft log", |s| count(s.gauges.raft_log.groups_damaged)),
+    ("malachi_raft_log_entry_bytes", "Bytes of Raft entries since the last snapshots, all held in memory", |s| count(s.gauges.raft_log.entry_bytes)),
+    ("malachi_raft_log_changes_waiting", "Raft log writes queued behind the in-flight flush", |s| count(s.gauges.raft_log.waiting)),
+    ("malachi_raft_log_files", "Raft log files in use", |s| count(s.gauges.raft_log.files)),
+    ("malachi_raft_log_preallocated_files", "Preallocated Raft log files", |s| count(s.gauges.raft_log.preallocated_files)),
+    ("malachi_raft_log_snapshots", "Raft snapshot files", |s| count(s.gauges.raft_log.snapshots)),
+    ("malachi_raft_log_failed", "1 if a Raft log write has failed, which blocks metadata writes on this node until it restarts; \
+         otherwise 0", |s| u64::from(s.gauges.raft_log.failed)),
 ];
 
-/// What the core counts of requests that bear a stamp.
-pub(super) const REPEATS: (&str, &str) = (
+/// Deduplication outcomes of idempotent produce requests.
+pub(super) const DEDUP: (&str, &str) = (
     "malachi_producer_requests_total",
-    "Requests of idempotent producers that were not plainly new, one for each range, by what became of them: `repeated` were answered like what they repeat, `completed` stored what an ancestor lacked, `forgotten`, `fenced` and `ahead` (of the clock here) were refused for good, `unread` for now",
+    "Idempotent produce requests that were not plain new appends, counted per range. `duplicate`: given \
+     the original result. `completed`: stored the records that a parent range lacked. `expired`, \
+     `fenced`, `clock_ahead`: rejected permanently. `state_unavailable`: rejected until producer state \
+     is recovered",
 );
 
-pub(super) const REPEATS_BY: [(&str, OfCore); 6] = [
-    ("repeated", |o| o.gauges.repeats.answered),
-    ("completed", |o| o.gauges.repeats.completed),
-    ("forgotten", |o| o.gauges.repeats.forgotten),
-    ("fenced", |o| o.gauges.repeats.fenced),
-    ("ahead", |o| o.gauges.repeats.ahead),
-    ("unread", |o| o.gauges.repeats.unread),
+pub(super) const DEDUP_OUTCOMES: [(&str, CoreAccessor); 6] = [
+    ("duplicate", |s| s.gauges.dedup.duplicates),
+    ("completed", |s| s.gauges.dedup.partial_duplicates),
+    ("expired", |s| s.gauges.dedup.forgotten),
+    ("fenced", |s| s.gauges.dedup.fenced),
+    ("clock_ahead", |s| s.gauges.dedup.clock_ahead),
+    ("state_unavailable", |s| s.gauges.dedup.unreadable),
 ];
 
 const COMMITS: (&str, &str) = (
     "malachi_replication_commits_total",
-    "Appends this node was primary of: `ok` were synced on a quorum of the copies, `no_quorum` were not in time",
+    "Appends with this node as primary: `ok` if a quorum fsynced them, `no_quorum` if they timed out",
 );
 
-const COMMITS_BY: [(&str, OfCore); 2] =
-    [("ok", |o| o.gauges.quorums.reached), ("no_quorum", |o| o.gauges.quorums.missed)];
+const COMMIT_RESULTS: [(&str, CoreAccessor); 2] =
+    [("ok", |s| s.gauges.quorums.reached), ("no_quorum", |s| s.gauges.quorums.missed)];
 
 const FAILURES: (&str, &str) = (
     "malachi_storage_failures_total",
-    "Requests to copies here that failed in storage, by why; a copy taken out of service for damage counts as `other`",
+    "Failed storage operations on local replicas, by reason; a quarantine for corruption counts as `other`",
 );
 
-const FAILURES_BY: [(&str, OfCore); 4] = [
-    ("enospc", |o| o.gauges.failures.enospc),
-    ("eio", |o| o.gauges.failures.eio),
-    ("erofs", |o| o.gauges.failures.erofs),
-    ("other", |o| o.gauges.failures.other),
+const FAILURE_REASONS: [(&str, CoreAccessor); 4] = [
+    ("enospc", |s| s.gauges.failures.enospc),
+    ("eio", |s| s.gauges.failures.eio),
+    ("erofs", |s| s.gauges.failures.erofs),
+    ("other", |s| s.gauges.failures.other),
 ];
 
-/// Reads of earlier segments for what they say of producers.
-pub(super) const READS: (&str, &str, OfCore) = (
-    "malachi_producer_reads_total",
-    "Reads of earlier segments for what they say of producers, after a change of primary",
-    |o| o.gauges.repeats.reads,
+pub(super) const PRODUCER_STATE_READS: (&str, &str, CoreAccessor) = (
+    "malachi_producer_state_reads_total",
+    "Reads of earlier segments to recover idempotent producer state after a primary change",
+    |s| s.gauges.dedup.reads,
 );
 
 fn count(count: usize) -> u64 {

@@ -1,55 +1,53 @@
-//! Pauses between attempts to reach a node: growing, bounded, and different on every node, so that a cluster that
-//! lost its power does not dial in step.
+//! Exponential backoff with jitter for dialing, so that nodes that restart together do not dial in lockstep.
 
 use std::time::Duration;
 
-/// Longest first pause.
-const FIRST: Duration = Duration::from_millis(100);
-/// Longest pause while nothing speaks against an attempt.
-const LONGEST: Duration = Duration::from_secs(5);
-/// Pause after a refusal that somebody has to do something about.
-const REFUSED: Duration = Duration::from_secs(10);
+/// Upper bound of the first delay.
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
+/// Upper bound of the delay after transient failures.
+const DELAY_MAX: Duration = Duration::from_secs(5);
+/// Upper bound of the delay after a refusal that needs operator action.
+const REFUSED_DELAY: Duration = Duration::from_secs(10);
 
-/// A series of pauses.
 #[derive(Debug)]
 pub(super) struct Backoff {
-    state: u64,
-    longest: Duration,
+    rng_state: u64,
+    ceiling: Duration,
 }
 
 impl Backoff {
     /// Jitter comes from the seed.
     pub(super) fn new(seed: u64) -> Self {
-        Self { state: seed, longest: FIRST }
+        Self { rng_state: seed, ceiling: INITIAL_DELAY }
     }
 
-    /// The next pause, from the upper half of twice the one before.
-    pub(super) fn pause(&mut self) -> Duration {
-        let longest = self.longest;
-        self.longest = (longest * 2).min(LONGEST);
-        self.jittered(longest)
+    /// Returns a delay in the upper half of the current ceiling, then doubles the ceiling.
+    pub(super) fn next_delay(&mut self) -> Duration {
+        let ceiling = self.ceiling;
+        self.ceiling = (ceiling * 2).min(DELAY_MAX);
+        self.jittered(ceiling)
     }
 
-    /// The pause after a refusal that does not pass by itself.
-    pub(super) fn pause_refused(&mut self) -> Duration {
-        self.jittered(REFUSED)
+    /// Returns the delay after a permanent refusal.
+    pub(super) fn refused_delay(&mut self) -> Duration {
+        self.jittered(REFUSED_DELAY)
     }
 
-    /// Starts over, after a success.
+    /// Resets the delay after a successful connection.
     pub(super) fn reset(&mut self) {
-        self.longest = FIRST;
+        self.ceiling = INITIAL_DELAY;
     }
 
-    fn jittered(&mut self, longest: Duration) -> Duration {
-        let half = longest / 2;
+    fn jittered(&mut self, ceiling: Duration) -> Duration {
+        let half = ceiling / 2;
         let micros = u64::try_from(half.as_micros()).unwrap_or(u64::MAX).max(1);
-        half + Duration::from_micros(self.draw() % micros)
+        half + Duration::from_micros(self.next_random() % micros)
     }
 
-    /// SplitMix64: any seed will do.
-    fn draw(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
+    /// SplitMix64, which works with any seed.
+    fn next_random(&mut self) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
@@ -61,15 +59,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound_and_start_over() {
+    fn delay_doubles_up_to_the_cap_and_resets() {
         let mut backoff = Backoff::new(7);
-        for longest in [100, 200, 400, 800, 1600, 3200, 5000, 5000] {
-            let pause = backoff.pause().as_millis();
-            assert!(pause >= longest / 2 && pause < longest, "{pause} of {longest}");
+        for ceiling in [100, 200, 400, 800, 1600, 3200, 5000, 5000] {
+            let delay = backoff.next_delay().as_millis();
+            assert!(delay >= ceiling / 2 && delay < ceiling, "{delay} of {ceiling}");
         }
-        assert!(backoff.pause_refused() >= REFUSED / 2);
+        assert!(backoff.refused_delay() >= REFUSED_DELAY / 2);
         backoff.reset();
-        assert!(backoff.pause() < FIRST);
-        assert_ne!(Backoff::new(1).pause(), Backoff::new(2).pause());
+        assert!(backoff.next_delay() < INITIAL_DELAY);
+        assert_ne!(Backoff::new(1).next_delay(), Backoff::new(2).next_delay());
     }
 }

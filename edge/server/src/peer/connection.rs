@@ -1,61 +1,61 @@
-//! One connection, from its first byte to its last: moves bytes, time, commands and events between a socket, a link
-//! and the rest of the node.
+//! Drives one peer connection: moves bytes, timers, commands and events between the socket, the protocol
+//! `Link` and the node.
 //!
-//! Nothing here waits for one thing while another could be done: a peer that does not read does not keep this node
-//! from hearing it, and events that nobody takes do not keep it from being answered.
+//! Reading, writing and event delivery proceed independently. A peer that stops reading does not block input
+//! from it, and a full event queue does not block output to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peer::{CallId, Error, Link, Parcel, Peer, Received, Refusal, Rope, Unsent};
+use peer::{CallId, Error, Link, Peer, Received, Refusal, Rope, SendError, WindowPermit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout};
 use types::NodeId;
 
-use super::table::{Commands, Entry, Heard, Orders};
-use super::{Caller, Cause, Command, Ending, Failure, PeerEvent, Shared, stopped};
-use crate::tcp::gate::Entered;
+use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
+use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, stopped};
+use crate::tcp::conn_limits::ConnectionSlot;
+use crate::telemetry::truncate;
 
-/// Least room for reading, and how much is made when there is less.
+/// The minimum free space in the read buffer, and the amount to reserve when there is less.
 const READ_BYTES: (usize, usize) = (16 * 1024, 128 * 1024);
-/// Commands obeyed before the socket is looked at again.
-const COMMANDS_AT_ONCE: usize = 256;
-/// How long the peer may take to read a last word.
+/// Commands executed before the socket is polled again.
+const COMMAND_BATCH_MAX: usize = 256;
+/// How long the peer has to read the closing frame.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What a link is driven over.
-pub(super) trait Channel: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Channel for T {}
+/// A plaintext or TLS byte stream.
+pub(super) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-/// How a connection ended.
+/// How a connection closed.
 #[derive(Debug)]
-pub(super) struct Ended {
-    /// Who it was, when that was proved.
+pub(super) struct Closed {
+    /// The peer's id, if it authenticated.
     pub(super) node: Option<NodeId>,
-    /// Whether it was the connection to that node for a while.
-    pub(super) counted: bool,
-    pub(super) cause: Cause,
+    /// Whether it ever became the active connection to that peer.
+    pub(super) was_registered: bool,
+    pub(super) cause: CloseCause,
 }
 
-impl From<Error> for Cause {
+impl From<Error> for CloseCause {
     fn from(error: Error) -> Self {
         Self::Protocol(error)
     }
 }
 
-impl From<std::io::Error> for Cause {
+impl From<std::io::Error> for CloseCause {
     fn from(error: std::io::Error) -> Self {
-        Self::Channel(error.to_string())
+        Self::Transport(error.to_string())
     }
 }
 
-impl<T> From<SendError<T>> for Cause {
-    fn from(_: SendError<T>) -> Self {
-        Self::Ending
+impl<T> From<mpsc::error::SendError<T>> for CloseCause {
+    fn from(_: mpsc::error::SendError<T>) -> Self {
+        Self::ShuttingDown
     }
 }
 
@@ -63,130 +63,138 @@ struct Connection {
     link: Link,
     shared: Arc<Shared>,
     number: u64,
-    /// Who dialled, when it was this node.
+    /// This node's id for an outbound connection; `None` for an inbound one.
     dialled_by: Option<NodeId>,
     node: Option<NodeId>,
-    /// Whether it is, or was, the connection to that node.
-    counts: bool,
-    /// The one whose place it took, until that one's end has been told of.
-    before: Option<watch::Receiver<()>>,
-    told: (watch::Sender<()>, watch::Receiver<()>),
-    commands: (Commands, Orders),
-    end: (mpsc::Sender<Ending>, mpsc::Receiver<Ending>),
-    /// Events that wait for room, with what they hold of a window: no more than the windows allow.
-    pending: VecDeque<(PeerEvent, Option<Parcel>)>,
+    /// The name from the handshake. The peer may not be in the metadata yet.
+    node_name: Option<String>,
+    /// Whether this is, or was, the active connection to the peer.
+    is_registered: bool,
+    /// The connection that this one replaced, until that one has delivered its `Down` event.
+    predecessor: Option<watch::Receiver<()>>,
+    done: (watch::Sender<()>, watch::Receiver<()>),
+    commands: (CommandSender, CommandReceiver),
+    close: (mpsc::Sender<CloseRequest>, mpsc::Receiver<CloseRequest>),
+    /// Events waiting for queue capacity, with the flow-control credit they hold. The windows bound its size.
+    pending: VecDeque<(PeerEvent, Option<WindowPermit>)>,
     tokens: BTreeMap<CallId, u64>,
     calls: BTreeMap<u64, CallId>,
-    /// Dropped once the peer is proved.
-    unproved: Option<Entered>,
-    heard: Heard,
+    /// A slot in the limit on unauthenticated connections, released after the handshake.
+    handshake_slot: Option<ConnectionSlot>,
+    last_received: LastReceived,
 }
 
-/// Drives a link until it ends. `dialled_by` is this node when it dialled, `None` when it was dialled.
+/// Drives a link until it closes. `dialled_by` is this node's id for an outbound connection and `None` for an
+/// inbound one.
 pub(super) async fn run(
     link: Link,
-    mut channel: Box<dyn Channel>,
+    mut transport: Box<dyn Transport>,
     dialled_by: Option<NodeId>,
-    unproved: Option<Entered>,
+    handshake_slot: Option<ConnectionSlot>,
     shared: Arc<Shared>,
     mut stop: watch::Receiver<bool>,
-) -> Ended {
+) -> Closed {
     let mut connection = Connection {
         link,
         number: shared.next_connection(),
         dialled_by,
         node: None,
-        counts: false,
-        before: None,
-        told: watch::channel(()),
-        commands: Commands::new(shared.queue_max),
-        end: mpsc::channel(1),
+        node_name: None,
+        is_registered: false,
+        predecessor: None,
+        done: watch::channel(()),
+        commands: CommandSender::new(shared.queue_max),
+        close: mpsc::channel(1),
         pending: VecDeque::new(),
         tokens: BTreeMap::new(),
         calls: BTreeMap::new(),
-        unproved,
-        heard: Heard::default(),
+        handshake_slot,
+        last_received: LastReceived::default(),
         shared,
     };
-    let cause = connection.drive(&mut channel, &mut stop).await;
-    connection.tell_end(&cause).await;
-    let Connection { node, counts: counted, mut link, told, .. } = connection;
-    drop(told);
-    // The last word, if there is one, and a moment to read it.
-    drop(timeout(LINGER, last_word(&mut link, &mut channel)).await);
-    Ended { node, counted, cause }
+    let cause = connection.drive(&mut transport, &mut stop).await;
+    connection.deregister(&cause).await;
+    let Connection { node, is_registered: was_registered, mut link, done, .. } = connection;
+    drop(done);
+    // Send the closing frame, if any, and give the peer time to read it.
+    drop(timeout(LINGER, close_gracefully(&mut link, &mut transport)).await);
+    Closed { node, was_registered, cause }
 }
 
-async fn last_word(link: &mut Link, channel: &mut Box<dyn Channel>) -> std::io::Result<()> {
+async fn close_gracefully(link: &mut Link, transport: &mut Box<dyn Transport>) -> std::io::Result<()> {
     while !link.outgoing().is_empty() {
-        channel.write_buf(link.outgoing()).await?;
+        transport.write_buf(link.outgoing()).await?;
     }
-    channel.flush().await?;
-    channel.shutdown().await?;
+    transport.flush().await?;
+    transport.shutdown().await?;
     let mut sink = [0; 1024];
-    while channel.read(&mut sink).await? > 0 {}
+    while transport.read(&mut sink).await? > 0 {}
     Ok(())
 }
 
 impl Connection {
-    async fn drive(&mut self, channel: &mut Box<dyn Channel>, stop: &mut watch::Receiver<bool>) -> Cause {
-        let (mut reader, mut writer) = tokio::io::split(channel);
+    async fn drive(
+        &mut self,
+        transport: &mut Box<dyn Transport>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> CloseCause {
+        let (mut reader, mut writer) = tokio::io::split(transport);
         let (mut unflushed, events) = (false, self.shared.events.clone());
-        // Kept over all turns: to ask for either anew each time costs a lock.
+        // Reuse both futures across iterations, because registering either takes a lock.
         let mut stopped = pin!(stopped(stop));
-        let mut alarm = pin!(sleep_until(self.shared.clock.at(self.link.next_wake())));
+        let mut timer = pin!(sleep_until(self.shared.clock.to_tokio(self.link.next_wake())));
         loop {
-            if let Err(cause) = self.take_received() {
+            if let Err(cause) = self.process_input() {
                 return cause;
             }
-            let wake = self.shared.clock.at(self.link.next_wake());
-            // One that comes too early costs a look.
-            if wake < alarm.deadline() {
-                alarm.as_mut().reset(wake);
+            let wake = self.shared.clock.to_tokio(self.link.next_wake());
+            // Only move the timer earlier. An early wakeup just costs one tick.
+            if wake < timer.deadline() {
+                timer.as_mut().reset(wake);
             }
             let (outgoing, incoming) = self.link.buffers();
             let has_outgoing = !outgoing.is_empty();
             if incoming.capacity() - incoming.len() < READ_BYTES.0 {
                 incoming.reserve(READ_BYTES.1);
             }
-            let next: Result<(), Cause> = tokio::select! {
+            let next: Result<(), CloseCause> = tokio::select! {
                 () = &mut stopped => {
-                    Err(self.link.refuse(Refusal::Closing, "this node shuts down".to_owned()).into())
+                    Err(self.link.refuse(Refusal::Closing, "this node is shutting down".to_owned()).into())
                 }
-                Some(Ending { refusal, detail }) = self.end.1.recv() => {
+                Some(CloseRequest { refusal, detail }) = self.close.1.recv() => {
                     Err(self.link.refuse(refusal, detail).into())
                 }
                 read = reader.read_buf(incoming) => match read {
-                    Ok(0) => Err(Cause::Channel("the peer closed the connection".to_owned())),
+                    Ok(0) => Err(CloseCause::Transport("the peer closed the connection".to_owned())),
                     Ok(_) => {
-                        self.heard.set(self.shared.clock.now());
+                        self.last_received.set(self.shared.clock.now());
                         Ok(())
                     }
                     Err(error) => Err(error.into()),
                 },
-                // TLS keeps what it could not send until it is flushed.
+                // TLS buffers unsent data until it is flushed.
                 written = write(&mut writer, outgoing), if has_outgoing || unflushed => {
                     unflushed = has_outgoing;
-                    written.map_err(Cause::from)
+                    written.map_err(CloseCause::from)
                 }
-                () = told(&mut self.before), if self.before.is_some() => {
-                    self.before = None;
+                () = wait_for_predecessor(&mut self.predecessor), if self.predecessor.is_some() => {
+                    self.predecessor = None;
                     Ok(())
                 }
-                room = events.reserve(), if self.before.is_none() && !self.pending.is_empty() => match room {
-                    Ok(room) => {
-                        self.hand_over(room);
-                        while !self.pending.is_empty() && let Ok(room) = events.try_reserve() {
-                            self.hand_over(room);
+                permit = events.reserve(), if self.predecessor.is_none() && !self.pending.is_empty() => match permit {
+                    Ok(permit) => {
+                        self.deliver_event(permit);
+                        while !self.pending.is_empty() && let Ok(permit) = events.try_reserve() {
+                            self.deliver_event(permit);
                         }
                         Ok(())
                     }
                     Err(error) => Err(error.into()),
                 },
-                Some(commands) = self.commands.1.next() => self.obey_all(commands),
-                () = &mut alarm => {
-                    let ticked = self.link.tick(self.shared.clock.now()).map_err(Cause::from);
-                    alarm.as_mut().reset(self.shared.clock.at(self.link.next_wake()));
+                Some(commands) = self.commands.1.recv() => self.execute_batch(commands),
+                () = &mut timer => {
+                    let ticked = self.link.tick(self.shared.clock.now()).map_err(CloseCause::from);
+                    timer.as_mut().reset(self.shared.clock.to_tokio(self.link.next_wake()));
                     ticked
                 }
             };
@@ -196,111 +204,122 @@ impl Connection {
         }
     }
 
-    fn take_received(&mut self) -> Result<(), Cause> {
+    fn process_input(&mut self) -> Result<(), CloseCause> {
         let now = self.shared.clock.now();
         while let Some(received) = self.link.receive(now)? {
-            self.received(received)?;
+            self.on_received(received)?;
         }
         Ok(())
     }
 
-    /// Hands the oldest event to who listens: the peer may send as much more.
-    fn hand_over(&mut self, room: mpsc::Permit<'_, PeerEvent>) {
-        if let Some((event, parcel)) = self.pending.pop_front() {
-            room.send(event);
-            parcel.iter().for_each(|parcel| self.link.release(parcel));
+    /// Delivers the oldest pending event and returns its flow-control credit to the peer.
+    fn deliver_event(&mut self, permit: mpsc::Permit<'_, PeerEvent>) {
+        if let Some((event, window_permit)) = self.pending.pop_front() {
+            permit.send(event);
+            window_permit.iter().for_each(|window_permit| self.link.release(window_permit));
         }
     }
 
-    fn received(&mut self, received: Received) -> Result<(), Cause> {
-        let (event, parcel) = match received {
-            Received::Up(peer) => return self.up(peer),
-            Received::Said { message, parcel } => {
-                (PeerEvent::Message { node: self.proved(), message }, Some(parcel))
+    fn on_received(&mut self, received: Received) -> Result<(), CloseCause> {
+        let (event, window_permit) = match received {
+            Received::Up(peer) => return self.on_authenticated(peer),
+            Received::OneWay { message, permit } => {
+                (PeerEvent::Message { node: self.peer_id(), message }, Some(permit))
             }
-            Received::Asked { call, message, parcel } => {
+            Received::Request { call, message, permit } => {
                 let caller = Caller { connection: self.number, call };
-                (PeerEvent::Asked { node: self.proved(), caller, message }, Some(parcel))
+                (PeerEvent::Request { node: self.peer_id(), caller, message }, Some(permit))
             }
-            Received::Answered { call, message, parcel } => {
-                let token = self.forget(call).expect("a call comes back once");
-                (PeerEvent::Answered { node: self.proved(), token, message }, Some(parcel))
+            Received::Reply { call, message, permit } => {
+                let token = self.remove_call(call).expect("a call completes once");
+                (PeerEvent::Response { node: self.peer_id(), token, message }, Some(permit))
             }
             Received::Failed { call, failure } => {
-                let token = self.forget(call).expect("a call comes back once");
-                (PeerEvent::Failed { node: self.proved(), token, failure: failure.into() }, None)
+                let token = self.remove_call(call).expect("a call completes once");
+                (PeerEvent::Failed { node: self.peer_id(), token, failure: failure.into() }, None)
             }
             Received::Cancelled { call } => {
                 (PeerEvent::Cancelled { caller: Caller { connection: self.number, call } }, None)
             }
-            Received::NotUnderstood { kind } => {
-                tracing::debug!(node = %self.proved(), kind, "a peer does not know a kind of message");
+            Received::Unsupported { kind } => {
+                tracing::debug!(
+                    node = %self.peer_id(), node_name = self.node_name, kind,
+                    "peer does not support a message kind"
+                );
                 return Ok(());
             }
         };
-        self.pending.push_back((event, parcel));
+        self.pending.push_back((event, window_permit));
         Ok(())
     }
 
-    /// The peer is proved: from now on this may be the connection that counts.
-    fn up(&mut self, peer: Peer) -> Result<(), Cause> {
-        let node = peer.claim.node;
+    /// Tries to register this as the active connection to the newly authenticated peer.
+    fn on_authenticated(&mut self, peer: Peer) -> Result<(), CloseCause> {
+        let node = peer.identity.node;
         let entry = Entry {
             connection: self.number,
-            incarnation: peer.claim.incarnation,
-            address: peer.claim.address.clone(),
+            incarnation: peer.identity.incarnation,
+            address: peer.identity.address.clone(),
             dialled_by: self.dialled_by.unwrap_or(node),
             commands: self.commands.0.clone(),
-            end: self.end.0.clone(),
-            told: self.told.1.clone(),
-            heard: self.heard.clone(),
+            close: self.close.0.clone(),
+            done: self.done.1.clone(),
+            last_received: self.last_received.clone(),
         };
-        self.unproved = None;
+        self.handshake_slot = None;
         self.node = Some(node);
-        match self.shared.table.enter(node, entry, self.shared.clock.now()) {
+        self.node_name = self.shared.resolve_name(node, Some(&peer.identity.name));
+        match self.shared.table.register(node, entry, self.shared.clock.now()) {
             Ok(replaced) => {
-                self.counts = true;
-                self.before = replaced.map(|entry| entry.told);
-                tracing::info!(%node, name = peer.claim.name, build = peer.claim.build, "peer connected");
+                self.is_registered = true;
+                self.predecessor = replaced.map(|entry| entry.done);
+                tracing::info!(
+                    %node, node_name = self.node_name, build = truncate(&peer.identity.build),
+                    "peer connected"
+                );
                 self.pending.push_back((PeerEvent::Up { node, peer }, None));
-                // This node came to its cluster during the handshake, when there was nothing in the table to renew.
-                if self.link.claimed() != self.shared.claim().control_plane {
-                    return Err(self.link.refuse(Refusal::Closing, "it is made anew".to_owned()).into());
+                // The node got its cluster id during this handshake, so `reconnect_all` missed this
+                // connection.
+                if self.link.advertised_cluster() != self.shared.claim().control_plane {
+                    return Err(self
+                        .link
+                        .refuse(Refusal::Closing, "reconnecting with a cluster id".to_owned())
+                        .into());
                 }
                 Ok(())
             }
             Err(refusal) => {
-                let name = peer.claim.name;
-                Err(self.link.refuse(refusal, format!("{name} ({node}) is connected already")).into())
+                let name = peer.identity.name;
+                Err(self.link.refuse(refusal, format!("{name} ({node}) is already connected")).into())
             }
         }
     }
 
-    /// Obeys commands and what waits behind them, so that small messages share a write.
-    fn obey_all(&mut self, commands: Vec<Command>) -> Result<(), Cause> {
+    /// Executes `commands` and any others already queued, so that small messages share a write.
+    fn execute_batch(&mut self, commands: Vec<Command>) -> Result<(), CloseCause> {
         let mut next = Some(commands);
         let mut count = 0;
         while let Some(commands) = next {
             count += commands.len();
-            commands.into_iter().try_for_each(|command| self.obey(command))?;
-            next = if count < COMMANDS_AT_ONCE { self.commands.1.waiting() } else { None };
+            commands.into_iter().try_for_each(|command| self.execute(command))?;
+            next = if count < COMMAND_BATCH_MAX { self.commands.1.try_recv() } else { None };
         }
         Ok(())
     }
 
-    fn obey(&mut self, command: Command) -> Result<(), Cause> {
+    fn execute(&mut self, command: Command) -> Result<(), CloseCause> {
         let sent = match command {
-            Command::Say(message) => self.link.say(&message),
-            Command::Call { token, message, within } => {
+            Command::Send(message) => self.link.send(&message),
+            Command::Call { token, message, timeout } => {
                 let now = self.shared.clock.now();
-                match self.link.call(&message, now, now.plus(within)) {
+                match self.link.call(&message, now, now.plus(timeout)) {
                     Ok(call) => {
                         self.tokens.insert(call, token);
                         self.calls.insert(token, call);
                         Ok(())
                     }
                     Err(unsent) => {
-                        let (node, failure) = (self.proved(), Failure::Unsent(unsent));
+                        let (node, failure) = (self.peer_id(), Failure::Unsent(unsent));
                         self.pending.push_back((PeerEvent::Failed { node, token, failure }, None));
                         Err(unsent)
                     }
@@ -313,64 +332,68 @@ impl Connection {
                 }
                 Ok(())
             }
-            Command::Answer { caller, message } if caller.connection == self.number => {
-                self.link.answer(caller.call, &message)
+            Command::Reply { caller, message } if caller.connection == self.number => {
+                self.link.reply(caller.call, &message)
             }
-            Command::Answer { .. } => Ok(()),
+            Command::Reply { .. } => Ok(()),
         };
         match sent {
             Ok(()) => Ok(()),
-            Err(Unsent::Full) => {
-                let detail = "it does not keep up with what it is sent".to_owned();
+            Err(SendError::QueueFull) => {
+                let detail = "the peer is too slow to receive its messages".to_owned();
                 Err(self.link.refuse(Refusal::Busy, detail).into())
             }
-            Err(unsent @ (Unsent::TooLarge | Unsent::NotUp)) => {
-                tracing::warn!(node = %self.proved(), reason = %unsent, "message not sent");
+            Err(unsent @ (SendError::TooLarge | SendError::NotConnected)) => {
+                tracing::warn!(
+                    node = %self.peer_id(), node_name = self.node_name, reason = %unsent,
+                    "failed to send peer message"
+                );
                 Ok(())
             }
         }
     }
 
-    fn forget(&mut self, call: CallId) -> Option<u64> {
+    fn remove_call(&mut self, call: CallId) -> Option<u64> {
         let token = self.tokens.remove(&call)?;
         self.calls.remove(&token);
         Some(token)
     }
 
-    fn proved(&self) -> NodeId {
-        self.node.expect("messages and commands come after the proof")
+    fn peer_id(&self) -> NodeId {
+        self.node.expect("messages and commands flow only after authentication")
     }
 
-    /// Tells of the end what there is to tell: every call without an answer, then that the node is down. Its place is
-    /// free only after that: a connection that found none would tell that the node is up before this one has told that
-    /// it is down, and whoever listens would go on without a node that is there.
-    async fn tell_end(&mut self, cause: &Cause) {
+    /// Reports the pending calls as failed and the peer as down, then frees the table entry.
+    ///
+    /// The order matters. If the entry were freed first, a new connection could report `Up` before this one
+    /// reports `Down`, and the core would treat a connected peer as down.
+    async fn deregister(&mut self, cause: &CloseCause) {
         let Some(node) = self.node else { return };
-        self.tell_all(node, cause).await;
-        self.shared.table.leave(node, self.number);
+        self.report_closed(node, cause).await;
+        self.shared.table.deregister(node, self.number);
     }
 
-    async fn tell_all(&mut self, node: NodeId, cause: &Cause) {
-        // From here on nobody hands anything over; what was handed over last is seen by the loop below.
+    async fn report_closed(&mut self, node: NodeId, cause: &CloseCause) {
+        // Reject new commands. The loop below drains those already queued.
         self.commands.1.close();
         let mut failed: Vec<u64> =
-            self.link.abandon().into_iter().filter_map(|call| self.forget(call)).collect();
-        while let Some(commands) = self.commands.1.waiting() {
+            self.link.drain_pending_calls().into_iter().filter_map(|call| self.remove_call(call)).collect();
+        while let Some(commands) = self.commands.1.try_recv() {
             failed.extend(commands.into_iter().filter_map(|command| match command {
                 Command::Call { token, .. } => Some(token),
-                Command::Say(_) | Command::Cancel { .. } | Command::Answer { .. } => None,
+                Command::Send(_) | Command::Cancel { .. } | Command::Reply { .. } => None,
             }));
         }
         for token in failed {
             let event = PeerEvent::Failed { node, token, failure: Failure::Disconnected };
             self.pending.push_back((event, None));
         }
-        if self.counts {
-            tracing::info!(%node, reason = %cause, "peer disconnected");
-            self.pending.push_back((PeerEvent::Down { node, why: cause.to_string() }, None));
+        if self.is_registered {
+            tracing::info!(%node, node_name = self.node_name, reason = cause.to_string(), "peer disconnected");
+            self.pending.push_back((PeerEvent::Down { node, reason: cause.to_string() }, None));
         }
-        told(&mut self.before).await;
-        // All of them and in order: whoever counts on one `Down` for each `Up` is not let down by a full queue.
+        wait_for_predecessor(&mut self.predecessor).await;
+        // Wait for queue capacity instead of dropping events: every `Up` must get its `Down`.
         for (event, _) in self.pending.drain(..) {
             if self.shared.events.send(event).await.is_err() {
                 return;
@@ -379,15 +402,15 @@ impl Connection {
     }
 }
 
-/// Writes some of what there is, or flushes when there is nothing. Given up half-way, it has done nothing.
+/// Writes part of `outgoing`, or flushes if it is empty. Cancel safe.
 async fn write(writer: &mut (impl AsyncWrite + Unpin), outgoing: &mut Rope) -> std::io::Result<()> {
     if outgoing.is_empty() { writer.flush().await } else { writer.write_buf(outgoing).await.map(drop) }
 }
 
-/// Ends when the connection before, if there is one, has told of its end.
-async fn told(before: &mut Option<watch::Receiver<()>>) {
-    if let Some(before) = before {
-        // Nothing is ever sent: an error means that the sender is gone.
-        while before.changed().await.is_ok() {}
+/// Waits until the replaced connection, if any, has delivered its final events.
+async fn wait_for_predecessor(predecessor: &mut Option<watch::Receiver<()>>) {
+    if let Some(predecessor) = predecessor {
+        // No value is ever sent; the signal is the sender being dropped.
+        while predecessor.changed().await.is_ok() {}
     }
 }

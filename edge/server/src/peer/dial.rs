@@ -1,7 +1,7 @@
-//! Whom this node dials, and when again.
+//! Outbound peer connections.
 //!
-//! One task for each target: it looks the name up at every attempt, tries each address, and rests longer after every
-//! failure. While there is a connection to the node that answered there last, by whichever side, it waits.
+//! Each target has a task that resolves the name on every attempt, tries each address and backs off after a
+//! failure. The task is idle while the node last seen at that address is connected, in either direction.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,165 +17,179 @@ use tokio::time::{sleep, timeout};
 use types::limits;
 
 use super::backoff::Backoff;
-use super::connection::{self, Channel};
-use super::{Cause, Shared, Target, log_panic, stopped};
+use super::connection::{self, Transport};
+use super::{CloseCause, Shared, Target, log_panic, stopped};
 use crate::tcp::socket;
 
-/// For one address to answer.
-const CONNECT: Duration = Duration::from_secs(2);
-/// For the TLS handshake.
-const HANDSHAKE: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
-/// For a name to be looked up.
-const LOOK_UP: Duration = Duration::from_secs(5);
-/// Addresses of one name that are tried.
+/// Connect timeout per resolved address.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum resolved addresses tried per attempt.
 const ADDRESSES_MAX: usize = 16;
 
-/// Keeps one task for each target until `stop` says so, then waits until the last one is done.
-pub(super) async fn keep(
+/// Runs one dial task per target until `stop` is set, then waits for all of them.
+pub(super) async fn supervise(
     shared: Arc<Shared>,
     mut targets: watch::Receiver<Vec<Target>>,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut tasks = JoinSet::new();
-    // A task whose sender is dropped dials no more; the connection it may have stays.
-    let mut dialled: BTreeMap<Target, watch::Sender<bool>> = BTreeMap::new();
+    // Dropping a sender stops that task from dialing, but leaves its connection open.
+    let mut dialers: BTreeMap<Target, watch::Sender<bool>> = BTreeMap::new();
     loop {
-        let wanted = targets.borrow_and_update().clone();
-        dialled.retain(|target, _| wanted.contains(target));
-        for target in wanted {
-            dialled.entry(target.clone()).or_insert_with(|| {
-                let (wanted, unwanted) = watch::channel(false);
-                tasks.spawn(keep_dialled(target, Arc::clone(&shared), unwanted, stop.clone()));
-                wanted
+        let current = targets.borrow_and_update().clone();
+        dialers.retain(|target, _| current.contains(target));
+        for target in current {
+            dialers.entry(target.clone()).or_insert_with(|| {
+                let (cancel_tx, cancelled) = watch::channel(false);
+                tasks.spawn(dial_loop(target, Arc::clone(&shared), cancelled, stop.clone()));
+                cancel_tx
             });
         }
         tokio::select! {
             changed = targets.changed() => if changed.is_err() { break },
-            Some(ended) = tasks.join_next() => log_panic(ended),
+            Some(result) = tasks.join_next() => log_panic(result),
             () = stopped(&mut stop) => break,
         }
     }
-    drop(dialled);
-    while let Some(ended) = tasks.join_next().await {
-        log_panic(ended);
+    drop(dialers);
+    while let Some(result) = tasks.join_next().await {
+        log_panic(result);
     }
 }
 
-async fn keep_dialled(
+async fn dial_loop(
     target: Target,
     shared: Arc<Shared>,
-    mut unwanted: watch::Receiver<bool>,
+    mut cancelled: watch::Receiver<bool>,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut backoff = Backoff::new(seed());
-    let mut known = target.node;
-    let mut told = None;
+    let mut known_node = target.node;
+    let mut last_logged = None;
     loop {
-        let next = async {
-            if let Some(node) = known {
-                shared.table.gone(node).await;
+        let attempt = async {
+            if let Some(node) = known_node {
+                shared.table.wait_disconnected(node).await;
             }
             open(&target, &shared).await
         };
         let opened = tokio::select! {
-            opened = next => opened,
-            () = stopped(&mut unwanted) => return,
+            opened = attempt => opened,
+            () = stopped(&mut cancelled) => return,
             () = stopped(&mut stop) => return,
         };
-        let (counted, cause) = match opened {
+        let (was_connected, cause) = match opened {
             Err(error) => (false, error.into()),
-            Ok((link, channel)) => {
-                let (shared, stop, own) = (Arc::clone(&shared), stop.clone(), shared.claim().node);
-                let ended = connection::run(link, channel, Some(own), None, shared, stop).await;
-                known = target.node.or(ended.node).or(known);
-                // The other side may prove itself before it refuses.
-                (ended.counted && !is_refused(&ended.cause), ended.cause)
+            Ok((link, transport)) => {
+                let (shared, stop, local_node) = (Arc::clone(&shared), stop.clone(), shared.claim().node);
+                let closed = connection::run(link, transport, Some(local_node), None, shared, stop).await;
+                known_node = target.node.or(closed.node).or(known_node);
+                // The peer may complete the handshake and refuse afterwards.
+                (closed.was_registered && !is_refused(&closed.cause), closed.cause)
             }
         };
-        let pause = if counted {
-            told = None;
+        let delay = if was_connected {
+            last_logged = None;
             backoff.reset();
-            backoff.pause()
+            backoff.next_delay()
         } else {
-            tell(&target, &cause, &mut told, &shared);
-            if needs_somebody(&cause) { backoff.pause_refused() } else { backoff.pause() }
+            report_failure(&target, known_node, &cause, &mut last_logged, &shared);
+            if is_permanent_refusal(&cause) { backoff.refused_delay() } else { backoff.next_delay() }
         };
         tokio::select! {
-            () = sleep(pause) => {}
-            () = stopped(&mut unwanted) => return,
+            () = sleep(delay) => {}
+            () = stopped(&mut cancelled) => return,
             () = stopped(&mut stop) => return,
         }
     }
 }
 
-/// One line for each change of what is wrong.
-fn tell(target: &Target, cause: &Cause, told: &mut Option<Cause>, shared: &Shared) {
-    if told.as_ref() != Some(cause) {
-        if passes(cause) {
-            tracing::info!(address = target.address, reason = %cause, "node not reached");
+/// Reports a failed attempt, and logs it only if the cause has changed.
+fn report_failure(
+    target: &Target,
+    node: Option<types::NodeId>,
+    cause: &CloseCause,
+    last_logged: &mut Option<CloseCause>,
+    shared: &Shared,
+) {
+    if last_logged.as_ref() != Some(cause) {
+        let node_name = node.and_then(|node| shared.resolve_name(node, None));
+        let (node, reason) = (node.map(tracing::field::display), cause.to_string());
+        if is_transient_refusal(cause) {
+            tracing::info!(node, node_name, address = target.address, reason, "failed to connect to peer");
         } else {
-            tracing::warn!(address = target.address, reason = %cause, "node not reached");
+            tracing::warn!(node, node_name, address = target.address, reason, "failed to connect to peer");
         }
-        *told = Some(cause.clone());
+        *last_logged = Some(cause.clone());
     }
-    shared.refused(&target.address, cause);
+    shared.report_refusal(&target.address, cause);
 }
 
-/// Whether this node was told that there shall be no connection, other than by one that ends itself.
-fn is_refused(cause: &Cause) -> bool {
-    matches!(cause, Cause::Protocol(Error::RefusedBy(refusal)) if *refusal != Refusal::Closing)
+/// Whether the peer refused the connection for any reason other than an orderly close.
+fn is_refused(cause: &CloseCause) -> bool {
+    matches!(cause, CloseCause::Protocol(Error::RefusedByPeer(refusal)) if *refusal != Refusal::Closing)
 }
 
-/// Whether it is about a connection that there is, or will be, without anybody doing anything.
-fn passes(cause: &Cause) -> bool {
+/// Whether the cause is a refusal that resolves by itself.
+fn is_transient_refusal(cause: &CloseCause) -> bool {
     match cause {
-        Cause::Protocol(Error::Refuses { refusal, .. } | Error::RefusedBy(refusal)) => refusal.passes(),
-        Cause::Protocol(Error::RefusedByLater(_) | Error::Unproved | Error::Silent | Error::Malformed(_))
-        | Cause::Channel(_)
-        | Cause::Ending => false,
+        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
+            refusal.is_transient()
+        }
+        CloseCause::Protocol(
+            Error::UnknownRefusal(_) | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
+        )
+        | CloseCause::Transport(_)
+        | CloseCause::ShuttingDown => false,
     }
 }
 
-/// Whether nothing changes until somebody does something.
-fn needs_somebody(cause: &Cause) -> bool {
+/// Whether the cause is a refusal that needs operator action.
+fn is_permanent_refusal(cause: &CloseCause) -> bool {
     match cause {
-        Cause::Protocol(Error::Refuses { refusal, .. } | Error::RefusedBy(refusal)) => !refusal.passes(),
-        Cause::Protocol(Error::RefusedByLater(_) | Error::Unproved | Error::Silent | Error::Malformed(_))
-        | Cause::Channel(_)
-        | Cause::Ending => false,
+        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
+            !refusal.is_transient()
+        }
+        CloseCause::Protocol(
+            Error::UnknownRefusal(_) | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
+        )
+        | CloseCause::Transport(_)
+        | CloseCause::ShuttingDown => false,
     }
 }
 
-async fn open(target: &Target, shared: &Shared) -> io::Result<(Link, Box<dyn Channel>)> {
+async fn open(target: &Target, shared: &Shared) -> io::Result<(Link, Box<dyn Transport>)> {
     let stream = connect(&target.address).await?;
-    socket::prepare(&stream);
-    let (channel, binding): (Box<dyn Channel>, _) = match &shared.tls {
+    socket::configure(&stream);
+    let (transport, binding): (Box<dyn Transport>, _) = match &shared.tls {
         None => (Box::new(stream), Bytes::new()),
         Some(tls) => {
             let host = host(&target.address);
-            let (stream, binding) = timeout(HANDSHAKE, tls.connect(host, stream)).await??;
+            let (stream, binding) = timeout(HANDSHAKE_TIMEOUT, tls.connect(host, stream)).await??;
             (Box::new(stream), binding)
         }
     };
     let link = Link::dial(shared.setup(binding)?, target.node, shared.clock.now());
-    Ok((link, channel))
+    Ok((link, transport))
 }
 
-/// The first address of the name that answers.
+/// Resolves `address` and connects to the first result that accepts.
 async fn connect(address: &str) -> io::Result<TcpStream> {
-    let addresses = timeout(LOOK_UP, lookup_host(address)).await??;
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let addresses = timeout(DNS_TIMEOUT, lookup_host(address)).await??;
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for address in addresses.take(ADDRESSES_MAX) {
-        match timeout(CONNECT, TcpStream::connect(address)).await {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => last = error,
-            Err(elapsed) => last = elapsed.into(),
+            Ok(Err(error)) => last_error = error,
+            Err(elapsed) => last_error = elapsed.into(),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// The name or number in front of the port, without the brackets of IPv6.
+/// The host part of `host:port`, without IPv6 brackets.
 fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
@@ -183,7 +197,7 @@ fn host(address: &str) -> &str {
 
 fn seed() -> u64 {
     let mut seed = [0; 8];
-    // Without randomness the pauses are those of every node; that is no reason not to dial.
+    // On failure the seed stays zero. That only removes the jitter between nodes, so continue.
     let _ = getrandom::fill(&mut seed);
     u64::from_be_bytes(seed)
 }
@@ -193,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_of_an_address_is_a_name_or_a_number() {
+    fn host_strips_port_and_brackets() {
         for (address, expected) in
             [("h.example:4043", "h.example"), ("10.0.0.1:1", "10.0.0.1"), ("[::1]:2", "::1")]
         {

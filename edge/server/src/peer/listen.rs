@@ -1,4 +1,4 @@
-//! Who may come in: the peer port, and the limits on those who have not proved anything.
+//! Inbound peer connections, with a separate limit on those that have not authenticated yet.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,119 +12,128 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use types::limits;
 
-use super::connection::{self, Channel};
-use super::{Cause, Shared, Tls, log_panic, stopped};
-use crate::tcp::gate::{Entered, Gate};
+use super::connection::{self, Transport};
+use super::{CloseCause, Shared, Tls, log_panic, stopped};
+use crate::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
 use crate::tcp::socket;
 
-/// Pause after an accept that failed for want of something, file descriptors above all.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// From accept to the end of the TLS handshake.
-const HANDSHAKE: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
+/// Delay after a failed accept, typically caused by running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Time allowed from accept to the end of the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_HANDSHAKE_MS);
 
-/// Accepts connections until `stop` says so, then waits until the last one is done.
+/// Accepts connections until `stop` is set, then waits for all of them to close.
 pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let gate = Gate::new(Some(limits::PEER_CONNECTIONS_PER_ADDRESS_MAX), Some(limits::PEER_CONNECTIONS_MAX));
-    let unproved = Gate::new(Some(limits::PEER_UNPROVED_PER_ADDRESS_MAX), Some(limits::PEER_UNPROVED_MAX));
+    let limiter = ConnectionLimiter::new(
+        Some(limits::PEER_CONNECTIONS_PER_ADDRESS_MAX),
+        Some(limits::PEER_CONNECTIONS_MAX),
+    );
+    let handshake_limiter = ConnectionLimiter::new(
+        Some(limits::PEER_UNAUTHENTICATED_PER_ADDRESS_MAX),
+        Some(limits::PEER_UNAUTHENTICATED_MAX),
+    );
     let mut tasks = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, address)) => {
                     let address = address.ip().to_canonical();
-                    let (Ok(entered), Ok(waits)) = (gate.enter(address), unproved.enter(address)) else {
-                        turn_away(&stream, address, &shared);
+                    let (Ok(slot), Ok(handshake_slot)) = (limiter.acquire(address), handshake_limiter.acquire(address)) else {
+                        reject_busy(&stream, address, &shared);
                         continue;
                     };
                     let (shared, stop) = (Arc::clone(&shared), stop.clone());
                     tasks.spawn(async move {
-                        admit(stream, address, waits, shared, stop).await;
-                        drop(entered);
+                        handle_connection(stream, address, handshake_slot, shared, stop).await;
+                        drop(slot);
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
-            // Finished tasks are collected as they end, so that their number stays that of the open ones.
-            Some(ended) = tasks.join_next() => log_panic(ended),
+            // Reap finished tasks so that the set holds only open connections.
+            Some(result) = tasks.join_next() => log_panic(result),
             () = stopped(&mut stop) => break,
         }
     }
     drop(listener);
-    while let Some(ended) = tasks.join_next().await {
-        log_panic(ended);
+    while let Some(result) = tasks.join_next().await {
+        log_panic(result);
     }
 }
 
-/// Too many are here: said in one frame if that costs nothing.
-fn turn_away(stream: &TcpStream, address: IpAddr, shared: &Shared) {
-    tracing::debug!(client = %address, "peer connection turned away");
+/// Rejects a connection over the limit. Sends a `Busy` frame unless that would need a TLS handshake.
+fn reject_busy(stream: &TcpStream, address: IpAddr, shared: &Shared) {
+    tracing::debug!(client = %address, "peer connection rejected: too many connections");
     if shared.tls.is_some() {
         return;
     }
     if let Ok(setup) = shared.setup(Bytes::new()) {
         let mut link = Link::accept(setup, shared.clock.now());
         link.refuse(Refusal::Busy, "too many connections".to_owned());
-        // A new socket has room for so little, or it does not matter.
+        // Best effort: the frame fits in a new socket's send buffer.
         drop(stream.try_write(link.outgoing().chunk()));
     }
 }
 
-async fn admit(
+async fn handle_connection(
     stream: TcpStream,
     address: IpAddr,
-    waits: Entered,
+    handshake_slot: ConnectionSlot,
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
     let port = stream.peer_addr().map_or(0, |address| address.port());
     let address = SocketAddr::from((address, port)).to_string();
-    let (cause, is_mistake) = match open(stream, &shared).await {
-        Ok((link, channel)) => {
-            let ended = connection::run(link, channel, None, Some(waits), Arc::clone(&shared), stop).await;
-            if ended.counted {
+    let (cause, should_warn) = match open(stream, &shared).await {
+        Ok((link, transport)) => {
+            let closed =
+                connection::run(link, transport, None, Some(handshake_slot), Arc::clone(&shared), stop).await;
+            if closed.was_registered {
                 return;
             }
-            let is_mistake = is_worth_a_line(&ended.cause);
-            (ended.cause, is_mistake)
+            let should_warn = is_misconfiguration(&closed.cause);
+            (closed.cause, should_warn)
         }
         Err(error) => {
-            let is_mistake = Tls::is_about_certificates(&error);
-            (Cause::from(error), is_mistake)
+            let should_warn = Tls::is_certificate_error(&error);
+            (CloseCause::from(error), should_warn)
         }
     };
-    if is_mistake && shared.may_tell() {
-        tracing::warn!(client = address, reason = %cause, "peer connection refused");
+    if should_warn && shared.should_log_refusal() {
+        tracing::warn!(client = address, reason = cause.to_string(), "peer connection refused");
     } else {
-        tracing::debug!(client = address, reason = %cause, "peer connection refused");
+        tracing::debug!(client = address, reason = cause.to_string(), "peer connection refused");
     }
-    if matches!(cause, Cause::Protocol(_)) {
-        shared.refused(&address, &cause);
+    if matches!(cause, CloseCause::Protocol(_)) {
+        shared.report_refusal(&address, &cause);
     }
 }
 
-/// Whether it looks like a node that somebody set up wrongly, and not like a stranger who tries doors.
-fn is_worth_a_line(cause: &Cause) -> bool {
+/// Whether the failure suggests a misconfigured node rather than a port scanner.
+fn is_misconfiguration(cause: &CloseCause) -> bool {
     match cause {
-        Cause::Protocol(Error::Refuses { refusal, .. } | Error::RefusedBy(refusal)) => !refusal.passes(),
-        Cause::Protocol(Error::RefusedByLater(_)) => true,
-        Cause::Protocol(Error::Unproved | Error::Silent | Error::Malformed(_))
-        | Cause::Channel(_)
-        | Cause::Ending => false,
+        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
+            !refusal.is_transient()
+        }
+        CloseCause::Protocol(Error::UnknownRefusal(_)) => true,
+        CloseCause::Protocol(Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_))
+        | CloseCause::Transport(_)
+        | CloseCause::ShuttingDown => false,
     }
 }
 
-async fn open(stream: TcpStream, shared: &Shared) -> std::io::Result<(Link, Box<dyn Channel>)> {
-    socket::prepare(&stream);
-    let (channel, binding): (Box<dyn Channel>, _) = match &shared.tls {
+async fn open(stream: TcpStream, shared: &Shared) -> std::io::Result<(Link, Box<dyn Transport>)> {
+    socket::configure(&stream);
+    let (transport, binding): (Box<dyn Transport>, _) = match &shared.tls {
         None => (Box::new(stream), Bytes::new()),
         Some(tls) => {
-            let (stream, binding) = timeout(HANDSHAKE, tls.accept(stream)).await??;
+            let (stream, binding) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
             (Box::new(stream), binding)
         }
     };
     let link = Link::accept(shared.setup(binding)?, shared.clock.now());
-    Ok((link, channel))
+    Ok((link, transport))
 }

@@ -1,13 +1,12 @@
-//! Connections to the other nodes: dialled, accepted, kept at one for each node, and driven.
+//! Connections to other nodes: dialing, accepting and keeping exactly one per peer.
 //!
-//! Owns the peer port's listener, who is dialled and when again, and which of two connections stays. What is said on
-//! one is decided elsewhere: messages come out as [`PeerEvent`]s and go in by [`Peers::send`]. The protocol itself is
-//! the `peer` crate's.
+//! Incoming messages are delivered as [`PeerEvent`]s, and outgoing ones are queued with [`Peers::send`]. The
+//! `peer` crate implements the protocol.
 //!
 //! Invariants:
-//! - a node is up at most once at a time: `Up` and `Down` of one node alternate, beginning with `Up`;
-//! - a connection whose queue is full is given up, and nothing here ever waits for a slow peer;
-//! - a stream whose messages the events' receiver does not take comes to a stop at the sender, within its window.
+//! - For each node, `Up` and `Down` events alternate, starting with `Up`.
+//! - Sending never blocks on a slow peer. A connection whose queue overflows is closed.
+//! - If the receiver stops taking events, flow control stops the sending peer within one window.
 
 mod backoff;
 mod connection;
@@ -21,43 +20,44 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use peer::message::Shape;
-use peer::{CallFailure, CallId, Claim, Message, Peer, Refusal, Setup, Trust, Unsent};
+use peer::message::Category;
+use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, SendError, Setup, Trust};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use types::{ControlPlaneId, Instant, NodeId};
 
 use crate::clock::Clock;
-use table::Table;
-pub use tls::{Tls, TlsFiles, Unusable};
+use crate::log_events::names::{Id, NameCache};
+use table::ConnectionTable;
+pub use tls::{Tls, TlsError, TlsFiles};
 
-/// Between two lines about those who come and are refused.
-const LINES_APART: Duration = Duration::from_secs(1);
+/// Minimum interval between log lines about rejected inbound connections.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How this node meets the others.
+/// Settings for peer connections.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Who it is. Its texts are printable and short: [`Claim::is_valid`].
-    pub claim: Claim,
-    /// What it believes a peer for. [`Trust::Certificate`] without TLS is a mistake of the caller's.
+    /// This node's identity. Must satisfy [`Claim::is_valid`].
+    pub claim: PeerIdentity,
+    /// How peers are authenticated. [`Trust::Certificate`] requires `tls`.
     pub trust: Trust,
     /// Mutual TLS; `None` is plaintext.
     pub tls: Option<Tls>,
-    /// Commands that wait for one peer's connection; one more, and the connection is given up.
+    /// Maximum queued commands per peer. Exceeding it closes the connection.
     pub queue_max: usize,
 }
 
-/// Somebody to be dialled.
+/// An address to dial.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// `host:port`; the host is a name, looked up at each attempt, or a number, IPv6 in brackets.
+    /// `host:port`. The host is a name, resolved on each attempt, or an IP address (IPv6 in brackets).
     pub address: String,
-    /// Who has to answer; `None` takes whoever does.
+    /// The node expected at this address; `None` accepts any.
     pub node: Option<NodeId>,
 }
 
-/// A call that a peer made, and the connection it came by.
+/// Identifies an inbound call and the connection it arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
     connection: u64,
@@ -66,194 +66,156 @@ pub struct Caller {
 
 #[cfg(test)]
 impl Caller {
-    pub(crate) fn of(connection: u64, call: u32) -> Self {
+    pub(crate) fn new(connection: u64, call: u32) -> Self {
         Self { connection, call: CallId(call) }
     }
 }
 
-/// What happens with the other nodes.
+/// An event on a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// A node is connected and has proved who it is.
-    Up {
-        /// Which one.
+    /// A peer connected and authenticated.
+    Up { node: NodeId, peer: Peer },
+    /// A peer disconnected. Each of its pending calls has already been reported as `Failed`.
+    Down { node: NodeId, reason: String },
+    /// A one-way message arrived.
+    Message { node: NodeId, message: Message },
+    /// A request arrived.
+    Request {
         node: NodeId,
-        /// What it claims.
-        peer: Peer,
-    },
-    /// It is no longer connected. Calls without an answer have failed by now, each by itself.
-    Down {
-        /// Which one.
-        node: NodeId,
-        /// One line.
-        why: String,
-    },
-    /// It says something.
-    Message {
-        /// Who.
-        node: NodeId,
-        /// What.
-        message: Message,
-    },
-    /// It asks something.
-    Asked {
-        /// Who.
-        node: NodeId,
-        /// Where the answer goes: [`Command::Answer`].
+        /// Pass this to [`Command::Reply`].
         caller: Caller,
-        /// What.
         message: Message,
     },
-    /// It no longer wants the answer.
-    Cancelled {
-        /// Which one.
-        caller: Caller,
-    },
-    /// The answer to a [`Command::Call`].
-    Answered {
-        /// Who answers.
-        node: NodeId,
-        /// The call's.
-        token: u64,
-        /// The answer.
-        message: Message,
-    },
-    /// A [`Command::Call`] has no answer and will have none.
-    Failed {
-        /// Who was asked.
-        node: NodeId,
-        /// The call's.
-        token: u64,
-        /// Why.
-        failure: Failure,
-    },
-    /// A connection did not come about, or somebody was refused. Told as far as there is room: a stranger cannot fill
-    /// the queue with it.
+    /// The peer cancelled a request.
+    Cancelled { caller: Caller },
+    /// The response to the [`Command::Call`] with this token.
+    Response { node: NodeId, token: u64, message: Message },
+    /// The [`Command::Call`] with this token failed and will get no response.
+    Failed { node: NodeId, token: u64, failure: Failure },
+    /// A connection attempt failed or was rejected. Dropped if the event queue is full, so unauthenticated
+    /// clients cannot flood it.
     Refused {
-        /// Where the other side is.
+        /// The remote address.
         address: String,
-        /// Why.
-        cause: Cause,
+        cause: CloseCause,
     },
 }
 
-/// Why a connection ended or did not come about; one line for a person.
+/// Why a connection closed or could not be established.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Cause {
-    /// By the protocol.
+pub enum CloseCause {
+    /// A peer protocol error or refusal.
     #[error("{0}")]
     Protocol(peer::Error),
-    /// By what is below it: names, TCP, TLS.
+    /// A DNS, TCP or TLS error.
     #[error("{0}")]
-    Channel(String),
-    /// This node does not listen any more.
-    #[error("this node ends")]
-    Ending,
+    Transport(String),
+    /// This node no longer receives events.
+    #[error("this node is shutting down")]
+    ShuttingDown,
 }
 
-/// Why a call has no answer.
+/// Why a call got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Its time is over; it may have been done.
-    Overdue,
-    /// The peer does not know such calls; nothing was done.
-    NotUnderstood,
-    /// The connection ended; it may have been done.
+    /// The call timed out. The peer may have executed it.
+    TimedOut,
+    /// The peer does not support this message kind and did not execute it.
+    Unsupported,
+    /// The connection closed. The peer may have executed the call.
     Disconnected,
-    /// It was never sent.
-    Unsent(Unsent),
+    /// The call was never sent.
+    Unsent(SendError),
 }
 
 impl From<CallFailure> for Failure {
     fn from(failure: CallFailure) -> Self {
         match failure {
-            CallFailure::Overdue => Self::Overdue,
-            CallFailure::NotUnderstood => Self::NotUnderstood,
+            CallFailure::TimedOut => Self::TimedOut,
+            CallFailure::Unsupported => Self::Unsupported,
         }
     }
 }
 
-/// What to do on a node's connection.
+/// An operation on a peer's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Say something that wants no answer.
-    Say(Message),
-    /// Ask something; the answer or a failure comes back with the token.
+    /// Sends a one-way message.
+    Send(Message),
+    /// Sends a request. The response or failure event carries the same token.
     Call {
-        /// The caller's own; not in use on this connection.
+        /// Chosen by the caller; must be unique among this connection's pending calls.
         token: u64,
-        /// The question.
         message: Message,
-        /// For how long the answer is of use.
-        within: Duration,
+        /// How long to wait for the response.
+        timeout: Duration,
     },
-    /// The answer to a call is not wanted any more and does not come back.
-    Cancel {
-        /// The call's.
-        token: u64,
-    },
-    /// Answer what a peer asked. Nothing happens when its connection is gone.
-    Answer {
-        /// Who asked.
-        caller: Caller,
-        /// The answer.
-        message: Message,
-    },
+    /// Cancels a call. No response is delivered for it.
+    Cancel { token: u64 },
+    /// Replies to a peer's request. Ignored if that connection has closed.
+    Reply { caller: Caller, message: Message },
 }
 
 impl Command {
-    /// Whether its message is of the shape it is for.
-    fn fits(&self) -> bool {
+    /// Whether the message type (one-way, request or response) matches the command.
+    fn is_well_formed(&self) -> bool {
         match self {
-            Self::Say(message) => message.kind().shape() == Shape::Says,
-            Self::Call { message, .. } => message.kind().shape() == Shape::Asks,
-            Self::Answer { message, .. } => message.kind().shape() == Shape::Answers,
+            Self::Send(message) => message.kind().category() == Category::OneWay,
+            Self::Call { message, .. } => message.kind().category() == Category::Request,
+            Self::Reply { message, .. } => message.kind().category() == Category::Reply,
             Self::Cancel { .. } => true,
         }
     }
 }
 
-/// Why a command was not taken.
+/// Why commands could not be queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum EnqueueError {
     /// There is no connection to that node.
     #[error("not connected")]
     NotConnected,
-    /// Its queue is full; the connection is given up.
+    /// The queue is full, and the connection is being closed.
     #[error("the queue is full")]
     Full,
 }
 
-/// A connection is to end.
+/// A request to close a connection, with the reason to send to the peer.
 #[derive(Clone, Debug)]
-struct Ending {
+struct CloseRequest {
     refusal: Refusal,
     detail: String,
 }
 
-/// What all connections share.
+/// State shared by all peer connections.
 #[derive(Debug)]
 struct Shared {
-    claim: Mutex<Claim>,
+    claim: Mutex<PeerIdentity>,
     trust: Trust,
     tls: Option<Tls>,
     queue_max: usize,
     clock: Clock,
-    table: Table,
+    table: ConnectionTable,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
-    /// When a line was last written about somebody who was refused.
-    told: Mutex<Option<Instant>>,
+    /// When a rejected inbound connection was last logged.
+    last_refusal_log: Mutex<Option<Instant>>,
+    /// Node names from handshakes, gossip and the metadata.
+    names: Mutex<NameCache>,
 }
 
 impl Shared {
-    fn setup(&self, binding: Bytes) -> std::io::Result<Setup> {
-        let mut nonce = [0; 32];
-        getrandom::fill(&mut nonce).map_err(|error| std::io::Error::other(error.to_string()))?;
-        Ok(Setup { claim: self.claim(), trust: self.trust.clone(), binding, nonce })
+    fn resolve_name(&self, node: NodeId, latest: Option<&str>) -> Option<String> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner).resolve(Id::Node(node), latest)
     }
 
-    fn claim(&self) -> Claim {
+    fn setup(&self, channel_binding: Bytes) -> std::io::Result<Setup> {
+        let mut nonce = [0; 32];
+        getrandom::fill(&mut nonce).map_err(|error| std::io::Error::other(error.to_string()))?;
+        Ok(Setup { identity: self.claim(), trust: self.trust.clone(), channel_binding, nonce })
+    }
+
+    fn claim(&self) -> PeerIdentity {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -261,26 +223,26 @@ impl Shared {
         self.connections.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether another line may be written about those who come: strangers can be refused as often as they like.
-    fn may_tell(&self) -> bool {
+    /// Rate-limits logging of rejected connections, which unauthenticated clients can trigger at will.
+    fn should_log_refusal(&self) -> bool {
         let now = self.clock.now();
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let may = told.is_none_or(|told| now.since(told) >= LINES_APART);
-        if may {
-            *told = Some(now);
+        let mut last_refusal_log = self.last_refusal_log.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last_refusal_log.is_none_or(|last| now.since(last) >= REFUSAL_LOG_INTERVAL);
+        if is_due {
+            *last_refusal_log = Some(now);
         }
-        may
+        is_due
     }
 
-    /// Tells of a connection that did not come about.
-    fn refused(&self, address: &str, cause: &Cause) {
+    /// Reports a failed or rejected connection attempt.
+    fn report_refusal(&self, address: &str, cause: &CloseCause) {
         let (address, cause) = (address.to_owned(), cause.clone());
-        // A full queue has more important things in it.
+        // Drop the report rather than delay more important events.
         drop(self.events.try_send(PeerEvent::Refused { address, cause }));
     }
 }
 
-/// The connections of this node to all others. Cheap to copy; all copies are the same.
+/// A handle to this node's peer connections. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Peers {
     shared: Arc<Shared>,
@@ -290,12 +252,12 @@ pub struct Peers {
 
 /// The tasks behind a [`Peers`].
 #[derive(Debug)]
-pub struct Running(JoinHandle<()>);
+pub struct PeerTasks(JoinHandle<()>);
 
-impl Running {
-    /// Waits until the last connection has ended, after [`Peers::stop`]. What there is to tell of their ends is told
-    /// first, so take the events meanwhile, or drop their receiver.
-    pub async fn ended(self) {
+impl PeerTasks {
+    /// Waits for all connections to close after [`Peers::stop`]. They deliver their final events first, so
+    /// the caller must keep receiving events or drop the receiver.
+    pub async fn join(self) {
         if let Err(error) = self.0.await {
             tracing::error!(%error, "peer connections failed");
         }
@@ -303,82 +265,89 @@ impl Running {
 }
 
 impl Peers {
-    /// Begins to listen and to dial; needs a runtime. What happens goes to `events`, whose receiver decides by its
-    /// pace how fast the peers may send.
+    /// Starts listening and dialing. Must be called inside a runtime. A slow `events` receiver applies
+    /// backpressure to the peers.
     ///
-    /// Panics when the settings contradict themselves.
+    /// # Panics
+    /// Panics if the claim is invalid, or if certificate authentication is requested without TLS.
     #[must_use]
     pub fn start(
         settings: Settings,
         listener: TcpListener,
         events: mpsc::Sender<PeerEvent>,
-    ) -> (Self, Running) {
+    ) -> (Self, PeerTasks) {
         let Settings { claim, trust, tls, queue_max } = settings;
-        assert!(claim.is_valid(), "a node's own texts are checked where they come from");
-        assert!(trust != Trust::Certificate || tls.is_some(), "certificates are seen by TLS alone");
+        assert!(claim.is_valid(), "the node's claim was validated with the configuration");
+        assert!(trust != Trust::Certificate || tls.is_some(), "certificate authentication requires TLS");
         let shared = Arc::new(Shared {
             claim: Mutex::new(claim),
             trust,
             tls,
             queue_max: queue_max.max(1),
             clock: Clock::new(),
-            table: Table::new(),
+            table: ConnectionTable::new(),
             events,
             connections: AtomicU64::new(1),
-            told: Mutex::new(None),
+            last_refusal_log: Mutex::new(None),
+            names: Mutex::default(),
         });
         let (targets, stop) = (watch::Sender::new(Vec::new()), watch::Sender::new(false));
         let mut tasks = JoinSet::new();
         tasks.spawn(listen::serve(listener, Arc::clone(&shared), stop.subscribe()));
-        tasks.spawn(dial::keep(Arc::clone(&shared), targets.subscribe(), stop.subscribe()));
-        let running = tokio::spawn(async move {
-            while let Some(ended) = tasks.join_next().await {
-                log_panic(ended);
+        tasks.spawn(dial::supervise(Arc::clone(&shared), targets.subscribe(), stop.subscribe()));
+        let supervisor = tokio::spawn(async move {
+            while let Some(result) = tasks.join_next().await {
+                log_panic(result);
             }
         });
-        (Self { shared, targets, stop }, Running(running))
+        (Self { shared, targets, stop }, PeerTasks(supervisor))
     }
 
-    /// Sets who is dialled from now on. Connections that are up stay up.
+    /// The node's name for log lines. Remembers `latest`, or falls back to the last name seen.
+    pub(crate) fn resolve_name(&self, node: NodeId, latest: Option<&str>) -> Option<String> {
+        self.shared.resolve_name(node, latest)
+    }
+
+    /// Replaces the set of dial targets. Established connections stay open.
     pub fn dial(&self, mut targets: Vec<Target>) {
         targets.sort_unstable();
         targets.dedup();
         self.targets.send_replace(targets);
     }
 
-    /// Hands over what to do on the connection to `node`, in order; never waits. Gives back all of it when it is not
-    /// taken.
+    /// Queues `commands` for `node` in order, without blocking. On failure, returns all of them.
     ///
-    /// Panics on a command with a message of another shape than it is for.
-    pub fn send(&self, node: NodeId, commands: Vec<Command>) -> Result<(), (Trouble, Vec<Command>)> {
-        assert!(commands.iter().all(Command::fits), "a message fits its command");
+    /// # Panics
+    /// Panics if a message's type does not match its command.
+    pub fn send(&self, node: NodeId, commands: Vec<Command>) -> Result<(), (EnqueueError, Vec<Command>)> {
+        assert!(commands.iter().all(Command::is_well_formed), "each message must match its command");
         self.shared.table.send(node, commands)
     }
 
-    /// This node belongs to a cluster from now on; said on connections that come.
-    pub fn join(&self, control_plane: ControlPlaneId) {
+    /// Sets the cluster id announced in future handshakes.
+    pub fn set_cluster_id(&self, control_plane: ControlPlaneId) {
         self.shared.claim.lock().unwrap_or_else(PoisonError::into_inner).control_plane = Some(control_plane);
     }
 
-    /// Ends every connection so that it is made anew: what this node claims is another now.
-    pub fn renew(&self) {
-        self.shared.table.end_all(Refusal::Closing, "it is made anew");
+    /// Closes all connections so that they reconnect with this node's updated claim.
+    pub fn reconnect_all(&self) {
+        self.shared.table.close_all(Refusal::Closing, "reconnecting with a cluster id");
     }
 
-    /// Ends every connection, after telling the other side.
+    /// Closes all connections gracefully.
     pub fn stop(&self) {
         self.stop.send_replace(true);
     }
 }
 
-/// Ends when the node shuts down.
+/// Waits for shutdown.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that whoever could say so is gone: the same.
+    // A dropped sender also means shutdown.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
-fn log_panic(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended
+fn log_panic(result: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = result
         && error.is_panic()
     {
         tracing::error!(%error, "peer connection task failed");
@@ -386,5 +355,5 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
+#[allow(clippy::unwrap_used)]
 mod tests;

@@ -1,12 +1,12 @@
-//! Which connection to which node counts.
+//! The table of active peer connections, with at most one per node.
 //!
-//! Two nodes keep one connection. Of one dialled each way the one dialled by the smaller node id stays, so that both
-//! sides choose the same without asking; of two dialled by the same side the newer, since nobody dials who knows of
-//! one. What is left of an earlier start is refused.
+//! If two nodes dial each other, the connection dialed by the smaller node id wins, so both sides agree
+//! without negotiating. If one side dials twice, the newer connection wins, because a node dials only after
+//! losing the old one. A connection from an older incarnation is refused.
 //!
-//! A node that was started again has to wait until the connection of its former self is gone, which takes no longer
-//! than a dead peer is believed in. If that one is heard of meanwhile, its process lives: two processes run on copies
-//! of one data directory, and it is the later one that is refused, because its copy may lack what was done since.
+//! A restarted node must wait for its previous connection to close, which takes at most the peer timeout. If
+//! that connection keeps receiving data, two processes are running on clones of one data directory. The newer
+//! process is refused, because its data may be stale.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -17,156 +17,156 @@ use peer::Refusal;
 use tokio::sync::{mpsc, watch};
 use types::{Incarnation, Instant, NodeId};
 
-use super::{Command, Ending, Trouble};
+use super::{CloseRequest, Command, EnqueueError};
 
-/// A process that is heard of so long after a later one has come is alive: what it sent before it died, if it did,
-/// has arrived by then.
+/// If the old connection receives data this long after a contender appeared, its process is alive. Data sent
+/// before a crash would have arrived sooner.
 const ALIVE_AFTER: Duration = Duration::from_secs(1);
 
-/// A connection that is up, as others reach it.
+/// The handle to an active connection.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// Its number in this process.
+    /// The connection number, unique within this process.
     pub(super) connection: u64,
     pub(super) incarnation: Incarnation,
-    /// Where it says it is.
+    /// The peer's advertised address.
     pub(super) address: String,
     pub(super) dialled_by: NodeId,
-    pub(super) commands: Commands,
-    pub(super) end: mpsc::Sender<Ending>,
-    /// Its sender is dropped when the connection has told of its end.
-    pub(super) told: watch::Receiver<()>,
-    pub(super) heard: Heard,
+    pub(super) commands: CommandSender,
+    pub(super) close: mpsc::Sender<CloseRequest>,
+    /// Closes once the connection has delivered its final events.
+    pub(super) done: watch::Receiver<()>,
+    pub(super) last_received: LastReceived,
 }
 
-/// The way to a connection for what is to be done on it.
+/// The sending half of a connection's command queue.
 #[derive(Clone, Debug)]
-pub(super) struct Commands {
+pub(super) struct CommandSender {
     sender: mpsc::Sender<Vec<Command>>,
-    /// How many wait.
-    waiting: Arc<AtomicUsize>,
-    most: usize,
+    /// Number of queued commands, across all batches.
+    queued: Arc<AtomicUsize>,
+    capacity: usize,
 }
 
-/// The connection's end of it.
+/// The receiving half of a connection's command queue.
 #[derive(Debug)]
-pub(super) struct Orders {
+pub(super) struct CommandReceiver {
     receiver: mpsc::Receiver<Vec<Command>>,
-    waiting: Arc<AtomicUsize>,
+    queued: Arc<AtomicUsize>,
 }
 
-impl Commands {
-    /// A way on which so many may wait, at least 1.
-    pub(super) fn new(most: usize) -> (Self, Orders) {
-        // None of them is empty, so that there is always room for one more within the bound.
-        let (sender, receiver) = mpsc::channel(most);
-        let waiting = Arc::<AtomicUsize>::default();
-        (Self { sender, waiting: Arc::clone(&waiting), most }, Orders { receiver, waiting })
+impl CommandSender {
+    /// Creates a queue for up to `capacity` commands. `capacity` must be at least 1.
+    pub(super) fn new(capacity: usize) -> (Self, CommandReceiver) {
+        // Batches are never empty, so the channel cannot fill before the command limit is reached.
+        let (sender, receiver) = mpsc::channel(capacity);
+        let queued = Arc::<AtomicUsize>::default();
+        (Self { sender, queued: Arc::clone(&queued), capacity }, CommandReceiver { receiver, queued })
     }
 
-    fn send(&self, commands: Vec<Command>) -> Result<(), (Trouble, Vec<Command>)> {
+    fn send(&self, commands: Vec<Command>) -> Result<(), (EnqueueError, Vec<Command>)> {
         let count = commands.len();
         if count == 0 {
             return Ok(());
         }
-        if self.waiting.fetch_add(count, Ordering::Relaxed) + count > self.most {
-            self.waiting.fetch_sub(count, Ordering::Relaxed);
-            return Err((Trouble::Full, commands));
+        if self.queued.fetch_add(count, Ordering::Relaxed) + count > self.capacity {
+            self.queued.fetch_sub(count, Ordering::Relaxed);
+            return Err((EnqueueError::Full, commands));
         }
-        self.sender.try_send(commands).map_err(|unsent| {
-            self.waiting.fetch_sub(count, Ordering::Relaxed);
-            match unsent {
-                mpsc::error::TrySendError::Closed(commands) => (Trouble::NotConnected, commands),
-                mpsc::error::TrySendError::Full(commands) => (Trouble::Full, commands),
+        self.sender.try_send(commands).map_err(|error| {
+            self.queued.fetch_sub(count, Ordering::Relaxed);
+            match error {
+                mpsc::error::TrySendError::Closed(commands) => (EnqueueError::NotConnected, commands),
+                mpsc::error::TrySendError::Full(commands) => (EnqueueError::Full, commands),
             }
         })
     }
 }
 
-impl Orders {
-    /// The next ones, in order; `None` when there will be none. Given up, it has taken none.
-    pub(super) async fn next(&mut self) -> Option<Vec<Command>> {
+impl CommandReceiver {
+    /// Waits for the next batch. Returns `None` once the queue is closed and empty. Cancel safe.
+    pub(super) async fn recv(&mut self) -> Option<Vec<Command>> {
         let commands = self.receiver.recv().await?;
-        self.waiting.fetch_sub(commands.len(), Ordering::Relaxed);
+        self.queued.fetch_sub(commands.len(), Ordering::Relaxed);
         Some(commands)
     }
 
-    /// The next ones that wait already.
-    pub(super) fn waiting(&mut self) -> Option<Vec<Command>> {
+    /// Returns the next batch without waiting.
+    pub(super) fn try_recv(&mut self) -> Option<Vec<Command>> {
         let commands = self.receiver.try_recv().ok()?;
-        self.waiting.fetch_sub(commands.len(), Ordering::Relaxed);
+        self.queued.fetch_sub(commands.len(), Ordering::Relaxed);
         Some(commands)
     }
 
-    /// Nothing more is taken; what was taken is still here.
+    /// Rejects further commands. Queued ones can still be received.
     pub(super) fn close(&mut self) {
         self.receiver.close();
     }
 }
 
-/// When something was heard last on a connection.
+/// When a connection last received data.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Heard(Arc<AtomicU64>);
+pub(super) struct LastReceived(Arc<AtomicU64>);
 
-impl Heard {
+impl LastReceived {
     pub(super) fn set(&self, now: Instant) {
         self.0.store(now.0, Ordering::Relaxed);
     }
 
-    fn at(&self) -> Instant {
+    fn get(&self) -> Instant {
         Instant(self.0.load(Ordering::Relaxed))
     }
 }
 
-/// A later start of a node that is connected already.
+/// Another process that claims the id of a node that is still connected.
 #[derive(Clone, Copy, Debug)]
-struct Newcomer {
+struct Contender {
     incarnation: Incarnation,
-    /// The connection it found.
-    found: u64,
-    came: Instant,
+    /// Number of the existing connection.
+    blocked_by: u64,
+    first_seen: Instant,
 }
 
-/// What becomes of a new connection.
+/// What to do with a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Stays,
-    /// The one that was there ends, for that reason.
-    Replaces(Refusal),
-    Refused(Refusal),
+enum Decision {
+    Accept,
+    /// Accept it and close the existing one with this reason.
+    Replace(Refusal),
+    Refuse(Refusal),
 }
 
-/// All connections that are up, one for each node.
+/// The active connection of each connected node.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct ConnectionTable {
     entries: Mutex<BTreeMap<NodeId, Entry>>,
-    newcomers: Mutex<BTreeMap<NodeId, Newcomer>>,
-    /// Changes whenever the table does.
+    contenders: Mutex<BTreeMap<NodeId, Contender>>,
+    /// Notified on every change to `entries`.
     changes: watch::Sender<()>,
 }
 
-impl Table {
+impl ConnectionTable {
     pub(super) fn new() -> Self {
-        Self { entries: Mutex::default(), newcomers: Mutex::default(), changes: watch::Sender::new(()) }
+        Self { entries: Mutex::default(), contenders: Mutex::default(), changes: watch::Sender::new(()) }
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a connection to `node`; gives the one it replaces, which is told to end.
-    pub(super) fn enter(&self, node: NodeId, new: Entry, now: Instant) -> Result<Option<Entry>, Refusal> {
+    /// Registers a connection to `node`. If it replaces another, closes that one and returns its entry.
+    pub(super) fn register(&self, node: NodeId, new: Entry, now: Instant) -> Result<Option<Entry>, Refusal> {
         let mut entries = self.entries();
-        if let Some(old) = entries.get(&node).filter(|old| is_another(old, &new)) {
-            return Err(self.wait(node, old, new.incarnation, now));
+        if let Some(old) = entries.get(&node).filter(|old| is_other_process(old, &new)) {
+            return Err(self.refuse_contender(node, old, new.incarnation, now));
         }
-        let replaced = match judge(entries.get(&node), &new) {
-            Verdict::Refused(refusal) => return Err(refusal),
-            Verdict::Stays => None,
-            Verdict::Replaces(refusal) => entries.remove(&node).inspect(|old| {
-                let detail = "another connection to it took this one's place".to_owned();
-                // One that is ending already needs no telling.
-                drop(old.end.try_send(Ending { refusal, detail }));
+        let replaced = match arbitrate(entries.get(&node), &new) {
+            Decision::Refuse(refusal) => return Err(refusal),
+            Decision::Accept => None,
+            Decision::Replace(refusal) => entries.remove(&node).inspect(|old| {
+                let detail = "replaced by another connection to the same node".to_owned();
+                // A failed send means that it is already closing.
+                drop(old.close.try_send(CloseRequest { refusal, detail }));
             }),
         };
         entries.insert(node, new);
@@ -175,77 +175,86 @@ impl Table {
         Ok(replaced)
     }
 
-    /// What a later start is told while an earlier one is connected.
-    fn wait(&self, node: NodeId, old: &Entry, incarnation: Incarnation, now: Instant) -> Refusal {
-        let mut newcomers = self.newcomers.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = newcomers.get(&node).copied();
-        let known = known.filter(|known| (known.incarnation, known.found) == (incarnation, old.connection));
+    /// Chooses the refusal for a new process while the old one is connected: `Duplicate` if the old one is
+    /// provably alive, otherwise `Connected` (retry later).
+    fn refuse_contender(&self, node: NodeId, old: &Entry, incarnation: Incarnation, now: Instant) -> Refusal {
+        let mut contenders = self.contenders.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = contenders.get(&node).copied();
+        let known =
+            known.filter(|known| (known.incarnation, known.blocked_by) == (incarnation, old.connection));
         match known {
             None => {
-                newcomers.insert(node, Newcomer { incarnation, found: old.connection, came: now });
-                Refusal::Connected
+                contenders
+                    .insert(node, Contender { incarnation, blocked_by: old.connection, first_seen: now });
+                Refusal::AlreadyConnected
             }
-            Some(known) if old.heard.at() >= known.came.plus(ALIVE_AFTER) => Refusal::Duplicate,
-            Some(_) => Refusal::Connected,
+            Some(known) if old.last_received.get() >= known.first_seen.plus(ALIVE_AFTER) => {
+                Refusal::Duplicate
+            }
+            Some(_) => Refusal::AlreadyConnected,
         }
     }
 
-    /// Tells every connection to end.
-    pub(super) fn end_all(&self, refusal: Refusal, detail: &str) {
+    /// Asks every connection to close.
+    pub(super) fn close_all(&self, refusal: Refusal, detail: &str) {
         for entry in self.entries().values() {
-            // One that is ending already needs no telling.
-            drop(entry.end.try_send(Ending { refusal, detail: detail.to_owned() }));
+            // A failed send means that it is already closing.
+            drop(entry.close.try_send(CloseRequest { refusal, detail: detail.to_owned() }));
         }
     }
 
-    /// A connection is over, whether or not it still counts.
-    pub(super) fn leave(&self, node: NodeId, connection: u64) {
+    /// Removes a closed connection, unless it was already replaced.
+    pub(super) fn deregister(&self, node: NodeId, connection: u64) {
         let mut entries = self.entries();
         if entries.get(&node).is_some_and(|entry| entry.connection == connection) {
             entries.remove(&node);
             drop(entries);
-            self.newcomers.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+            self.contenders.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
             self.changes.send_replace(());
         }
     }
 
-    /// Hands commands to the connection of `node`, all or none. One whose queue is full is ended.
-    pub(super) fn send(&self, node: NodeId, commands: Vec<Command>) -> Result<(), (Trouble, Vec<Command>)> {
+    /// Queues all of `commands` for `node`, or none. A full queue closes the connection.
+    pub(super) fn send(
+        &self,
+        node: NodeId,
+        commands: Vec<Command>,
+    ) -> Result<(), (EnqueueError, Vec<Command>)> {
         let entries = self.entries();
-        let Some(entry) = entries.get(&node) else { return Err((Trouble::NotConnected, commands)) };
+        let Some(entry) = entries.get(&node) else { return Err((EnqueueError::NotConnected, commands)) };
         let sent = entry.commands.send(commands);
-        if let Err((Trouble::Full, _)) = &sent {
-            let detail = "its queue is full".to_owned();
-            drop(entry.end.try_send(Ending { refusal: Refusal::Busy, detail }));
+        if let Err((EnqueueError::Full, _)) = &sent {
+            let detail = "the send queue is full".to_owned();
+            drop(entry.close.try_send(CloseRequest { refusal: Refusal::Busy, detail }));
         }
         sent
     }
 
     /// Waits until there is no connection to `node`.
-    pub(super) async fn gone(&self, node: NodeId) {
+    pub(super) async fn wait_disconnected(&self, node: NodeId) {
         let mut changes = self.changes.subscribe();
         while self.entries().contains_key(&node) {
-            // The sender is this table's, which is there.
+            // Cannot fail: the table owns the sender.
             drop(changes.changed().await);
         }
     }
 }
 
-/// Whether the new connection is another process's, and not of an earlier start. A directory that was copied while
-/// nobody used it gives two of them the same incarnation.
-fn is_another(old: &Entry, new: &Entry) -> bool {
+/// Whether the new connection comes from a different process that is not an older incarnation. Clones of a
+/// stopped node's directory share an incarnation, so the address is compared too.
+fn is_other_process(old: &Entry, new: &Entry) -> bool {
     new.incarnation > old.incarnation || (new.incarnation == old.incarnation && new.address != old.address)
 }
 
-fn judge(old: Option<&Entry>, new: &Entry) -> Verdict {
-    let Some(old) = old else { return Verdict::Stays };
+fn arbitrate(old: Option<&Entry>, new: &Entry) -> Decision {
+    let Some(old) = old else { return Decision::Accept };
     if new.incarnation < old.incarnation {
-        return Verdict::Refused(Refusal::Superseded);
+        return Decision::Refuse(Refusal::Superseded);
     }
     if new.dialled_by <= old.dialled_by {
-        Verdict::Replaces(Refusal::Connected)
+        Decision::Replace(Refusal::AlreadyConnected)
     } else {
-        Verdict::Refused(Refusal::Connected)
+        Decision::Refuse(Refusal::AlreadyConnected)
     }
 }
 
@@ -254,89 +263,97 @@ fn judge(old: Option<&Entry>, new: &Entry) -> Verdict {
 mod tests {
     use super::*;
 
-    fn entry(connection: u64, incarnation: u64, dialled_by: u128) -> (Entry, mpsc::Receiver<Ending>) {
-        let (commands, _) = Commands::new(1);
-        let (end, ends) = mpsc::channel(1);
-        let (_, told) = watch::channel(());
+    fn entry(connection: u64, incarnation: u64, dialled_by: u128) -> (Entry, mpsc::Receiver<CloseRequest>) {
+        let (commands, _) = CommandSender::new(1);
+        let (close, close_rx) = mpsc::channel(1);
+        let (_, done) = watch::channel(());
         let (incarnation, dialled_by) = (Incarnation(incarnation), NodeId(dialled_by));
-        let heard = Heard::default();
+        let last_received = LastReceived::default();
         let address = String::new();
-        (Entry { connection, incarnation, address, dialled_by, commands, end, told, heard }, ends)
+        (
+            Entry { connection, incarnation, address, dialled_by, commands, close, done, last_received },
+            close_rx,
+        )
     }
 
-    fn kept(table: &Table) -> Option<u64> {
+    fn active_connection(table: &ConnectionTable) -> Option<u64> {
         table.entries().values().next().map(|entry| entry.connection)
     }
 
-    fn replaced(entered: Result<Option<Entry>, Refusal>) -> Option<u64> {
-        entered.unwrap().map(|entry| entry.connection)
+    fn replaced(result: Result<Option<Entry>, Refusal>) -> Option<u64> {
+        result.unwrap().map(|entry| entry.connection)
     }
 
     #[test]
-    fn both_sides_keep_the_same_of_two() {
-        // The smaller id dialled one, the larger the other; each side hears of them in its own order.
+    fn both_sides_keep_the_same_connection_after_simultaneous_dials() {
+        // Each node dialed one connection, and each side may see the two in either order.
         for order in [[1, 2], [2, 1]] {
-            let table = Table::new();
+            let table = ConnectionTable::new();
             let node = NodeId(9);
             for id in order {
-                let entered = table.enter(node, entry(id as u64, 5, id).0, Instant(0));
-                assert_eq!(entered.is_ok(), id == 1 || order[0] == 2);
+                let result = table.register(node, entry(id as u64, 5, id).0, Instant(0));
+                assert_eq!(result.is_ok(), id == 1 || order[0] == 2);
             }
-            assert_eq!(kept(&table), Some(1));
+            assert_eq!(active_connection(&table), Some(1));
         }
     }
 
     #[test]
-    fn a_later_start_takes_the_place_of_an_earlier_one_that_is_gone() {
-        let (table, now) = (Table::new(), Instant(0));
+    fn newer_incarnation_is_accepted_once_the_old_connection_closes() {
+        let (table, now) = (ConnectionTable::new(), Instant(0));
         let node = NodeId(9);
-        assert_eq!(replaced(table.enter(node, entry(1, 5, 1).0, now)), None);
-        assert_eq!(table.enter(node, entry(2, 4, 1).0, now).unwrap_err(), Refusal::Superseded);
-        let later = |at| table.enter(node, entry(3, 6, 9).0, at).unwrap_err();
-        assert_eq!(later(now), Refusal::Connected);
-        // Nothing is heard of the earlier one: sooner or later its connection ends.
-        assert_eq!(later(now.plus(3 * ALIVE_AFTER)), Refusal::Connected);
-        table.leave(node, 1);
-        assert_eq!(replaced(table.enter(node, entry(3, 6, 9).0, now)), None);
-        let again = replaced(table.enter(node, entry(4, 6, 9).0, now));
-        assert_eq!(again, Some(3), "the one who dials again has lost the first");
-        table.leave(node, 1);
-        assert_eq!(kept(&table), Some(4));
-        table.leave(node, 4);
-        assert_eq!(kept(&table), None);
+        assert_eq!(replaced(table.register(node, entry(1, 5, 1).0, now)), None);
+        assert_eq!(table.register(node, entry(2, 4, 1).0, now).unwrap_err(), Refusal::Superseded);
+        let connect_newer = |at| table.register(node, entry(3, 6, 9).0, at).unwrap_err();
+        assert_eq!(connect_newer(now), Refusal::AlreadyConnected);
+        // The old connection is silent, so it will eventually time out.
+        assert_eq!(connect_newer(now.plus(3 * ALIVE_AFTER)), Refusal::AlreadyConnected);
+        table.deregister(node, 1);
+        assert_eq!(replaced(table.register(node, entry(3, 6, 9).0, now)), None);
+        let redialed = replaced(table.register(node, entry(4, 6, 9).0, now));
+        assert_eq!(redialed, Some(3), "a redial replaces the previous connection");
+        table.deregister(node, 1);
+        assert_eq!(active_connection(&table), Some(4));
+        table.deregister(node, 4);
+        assert_eq!(active_connection(&table), None);
     }
 
     #[test]
-    fn of_two_processes_of_one_node_the_later_is_refused() {
-        let (table, node) = (Table::new(), NodeId(9));
-        let came = Instant(0).plus(Duration::from_secs(100));
-        let (old, mut ends) = entry(1, 5, 1);
-        let heard = old.heard.clone();
-        table.enter(node, old, Instant(0)).unwrap();
-        let later = |incarnation| table.enter(node, entry(2, incarnation, 9).0, came).unwrap_err();
-        assert_eq!(later(6), Refusal::Connected);
-        // What was on its way when the later one came proves nothing.
-        heard.set(came.plus(ALIVE_AFTER / 2));
-        assert_eq!(later(6), Refusal::Connected);
-        heard.set(came.plus(ALIVE_AFTER));
-        assert_eq!(later(6), Refusal::Duplicate);
-        assert_eq!(later(7), Refusal::Connected, "each is judged by what is heard after it came");
+    fn second_live_process_with_the_same_node_id_is_refused() {
+        let (table, node) = (ConnectionTable::new(), NodeId(9));
+        let first_seen = Instant(0).plus(Duration::from_secs(100));
+        let (old, mut close_rx) = entry(1, 5, 1);
+        let last_received = old.last_received.clone();
+        table.register(node, old, Instant(0)).unwrap();
+        let connect_newer =
+            |incarnation| table.register(node, entry(2, incarnation, 9).0, first_seen).unwrap_err();
+        assert_eq!(connect_newer(6), Refusal::AlreadyConnected);
+        // Data that was already in flight does not prove that the old process is alive.
+        last_received.set(first_seen.plus(ALIVE_AFTER / 2));
+        assert_eq!(connect_newer(6), Refusal::AlreadyConnected);
+        last_received.set(first_seen.plus(ALIVE_AFTER));
+        assert_eq!(connect_newer(6), Refusal::Duplicate);
+        assert_eq!(
+            connect_newer(7),
+            Refusal::AlreadyConnected,
+            "each contender is timed from its own first attempt"
+        );
         // The same incarnation at another address is another process too.
-        let elsewhere = || Entry { address: "elsewhere:1".to_owned(), ..entry(2, 5, 9).0 };
-        assert_eq!(table.enter(node, elsewhere(), came).unwrap_err(), Refusal::Connected);
-        assert_eq!(table.enter(node, elsewhere(), came).unwrap_err(), Refusal::Duplicate);
-        assert!(ends.try_recv().is_err() && kept(&table) == Some(1));
+        let other_address = || Entry { address: "elsewhere:1".to_owned(), ..entry(2, 5, 9).0 };
+        assert_eq!(table.register(node, other_address(), first_seen).unwrap_err(), Refusal::AlreadyConnected);
+        assert_eq!(table.register(node, other_address(), first_seen).unwrap_err(), Refusal::Duplicate);
+        assert!(close_rx.try_recv().is_err() && active_connection(&table) == Some(1));
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_a_node_to_go_hears_of_it() {
-        let table = Table::new();
+    async fn wait_disconnected_wakes_on_deregister() {
+        let table = ConnectionTable::new();
         let node = NodeId(9);
-        table.enter(node, entry(1, 5, 1).0, Instant(0)).unwrap();
-        let gone = table.gone(node);
-        tokio::pin!(gone);
-        assert!(tokio::time::timeout(std::time::Duration::ZERO, &mut gone).await.is_err());
-        table.leave(node, 1);
-        gone.await;
+        table.register(node, entry(1, 5, 1).0, Instant(0)).unwrap();
+        let disconnected = table.wait_disconnected(node);
+        tokio::pin!(disconnected);
+        assert!(tokio::time::timeout(std::time::Duration::ZERO, &mut disconnected).await.is_err());
+        table.deregister(node, 1);
+        disconnected.await;
     }
 }

@@ -1,7 +1,7 @@
-//! Mutual TLS between nodes: the same files serve for answering and for dialling.
+//! Mutual TLS between nodes. The same files serve inbound and outbound connections.
 //!
-//! Both sides show a certificate of the same authority, and whoever dials checks that it is of the name it dialled.
-//! Each channel has a value that no other channel has, which the proof of the secret is tied to.
+//! Both sides present a certificate from a trusted CA, and the dialer also verifies the host name. Each
+//! connection exports a unique channel binding, to which the proof of the cluster secret is tied.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,30 +15,30 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-use crate::tls::files::{self, Files};
+use crate::tls::files::{self, CertifiedKey};
 
-/// What a channel's own value is derived under.
+/// TLS exporter label for the channel binding.
 const LABEL: &[u8] = b"EXPORTER-malachi-peer";
-/// Bytes of it.
+/// Length of the channel binding.
 const BINDING_BYTES: usize = 32;
 
-/// The files, all PEM.
+/// Paths of the PEM files for peer TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This node's certificate and its chain. It needs the names it is dialled by.
+    /// This node's certificate chain. It must cover every name that other nodes dial.
     pub certificate: PathBuf,
-    /// Its key.
+    /// This node's private key.
     pub key: PathBuf,
-    /// The authorities whose certificates are nodes of this cluster.
-    pub authorities: PathBuf,
+    /// The CA certificates trusted for cluster nodes.
+    pub ca: PathBuf,
 }
 
-/// The files do not serve; one line for a person, naming the file.
+/// A TLS file cannot be used. The message names the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unusable(String);
+pub struct TlsError(String);
 
-/// Both ends of mutual TLS.
+/// The server and client configurations for peer TLS.
 #[derive(Clone)]
 pub struct Tls {
     server: Arc<ServerConfig>,
@@ -52,45 +52,46 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificate, key and CA bundle.
     ///
     /// # Errors
-    /// Fails when a file cannot be read or does not hold what it should, or the key is another certificate's.
-    pub fn open(settings: &TlsFiles) -> Result<Self, Unusable> {
-        let unusable =
-            |error: &dyn std::fmt::Display| Unusable(format!("{}: {error}", settings.certificate.display()));
+    /// Fails if a file is unreadable or malformed, or if the key does not match the certificate.
+    pub fn open(settings: &TlsFiles) -> Result<Self, TlsError> {
+        let to_error =
+            |error: &dyn std::fmt::Display| TlsError(format!("{}: {error}", settings.certificate.display()));
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let read = || Files::read(&settings.certificate, &settings.key);
-        let Files { chain, key } = read().map_err(|error| Unusable(error.to_string()))?;
-        let roots = files::roots(&settings.authorities).map_err(|error| Unusable(error.to_string()))?;
+        let read = || CertifiedKey::read(&settings.certificate, &settings.key);
+        let CertifiedKey { chain, key } = read().map_err(|error| TlsError(error.to_string()))?;
+        let roots = files::roots(&settings.ca).map_err(|error| TlsError(error.to_string()))?;
         let roots = Arc::new(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
-            .map_err(|error| Unusable(format!("{}: {error}", settings.authorities.display())))?;
+            .map_err(|error| TlsError(format!("{}: {error}", settings.ca.display())))?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| unusable(&error))?
+            .map_err(|error| to_error(&error))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(|error| unusable(&error))?;
+            .map_err(|error| to_error(&error))?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| unusable(&error))?
+            .map_err(|error| to_error(&error))?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
-            .map_err(|error| unusable(&error))?;
+            .map_err(|error| to_error(&error))?;
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// Whether a handshake failed over certificates: a node that somebody set up wrongly, and not a stranger who
-    /// knows nothing of TLS.
-    pub(super) fn is_about_certificates(error: &io::Error) -> bool {
+    /// Whether a handshake failed on a certificate, which suggests a misconfigured node rather than a non-TLS
+    /// client.
+    pub(super) fn is_certificate_error(error: &io::Error) -> bool {
         use rustls::{AlertDescription as Alert, Error};
         let error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
         error.is_some_and(|error| {
-            let of_theirs = matches!(error, Error::InvalidCertificate(_) | Error::NoCertificatesPresented);
-            // The last is of an authority of the same name and another key.
-            let of_ours = [
+            let rejected_locally =
+                matches!(error, Error::InvalidCertificate(_) | Error::NoCertificatesPresented);
+            // `DecryptError` comes from a CA with the same name but a different key.
+            let rejection_alerts = [
                 Alert::BadCertificate,
                 Alert::UnsupportedCertificate,
                 Alert::CertificateExpired,
@@ -99,7 +100,8 @@ impl Tls {
                 Alert::UnknownCA,
                 Alert::DecryptError,
             ];
-            of_theirs || of_ours.into_iter().any(|alert| *error == Error::AlertReceived(alert))
+            rejected_locally
+                || rejection_alerts.into_iter().any(|alert| *error == Error::AlertReceived(alert))
         })
     }
 
@@ -113,7 +115,7 @@ impl Tls {
         Ok((stream, Bytes::copy_from_slice(&binding)))
     }
 
-    /// `host` is a name or a number, and has to be in the other side's certificate.
+    /// Runs the client handshake. The peer's certificate must cover `host`, a DNS name or IP address.
     pub(super) async fn connect(
         &self,
         host: &str,

@@ -1,25 +1,24 @@
-//! One client connection after its login, to its last byte.
+//! Serves one authenticated client connection.
 //!
-//! Owns the connection's states, timers and buffers, and the order of its requests: produce requests overlap
-//! with one another, everything else runs alone, so each request finds what the ones before it did. Frames
-//! that nobody can work on yet stay in the buffer, and a full buffer is not read into: that is the back
-//! pressure.
+//! Produce requests are pipelined. Every other request runs alone, so it observes the effects of all earlier
+//! ones. Frames that cannot start yet stay in the read buffer, and a full buffer stops reads from the socket,
+//! which applies backpressure.
 //!
 //! ```text
 //! requests ──(subscribe accepted)──▶ streaming: acknowledgements in, pushes out, no idle timeout
 //! ```
 //!
 //! Invariants:
-//! - at most one frame is in work that is not a produce request, and then nothing else is;
-//! - an answer is written whole, or the connection closes;
-//! - the core is told of a push once it was written, so at most one of each stream waits here;
-//! - a large frame is received only with room for all of it (`room`);
-//! - packed records are checked before the core sees them, by one connection of each thread at a time.
+//! - A request that cannot be pipelined is the only one in flight.
+//! - A response is written completely, or the connection closes.
+//! - The core is notified after a push is written, so at most one push per stream is buffered.
+//! - A large frame is read only after its full size is reserved (see `recv_budget`).
+//! - Compressed batches are validated before they reach the core, by one connection per thread at a time.
 
 use std::net::IpAddr;
 use std::pin::pin;
 
-use broker::{Event, Form, Request, RequestId, Session};
+use broker::{Event, FetchFormat, Request, RequestId, Session};
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -27,455 +26,473 @@ use tokio::time::Instant;
 use types::limits;
 use wire::frame::{self, PREFIX_BYTES};
 use wire::request::Envelope;
-use wire::{ApiKey, Gather, Reason, Response};
+use wire::{ApiKey, Reason, Response, VectoredBuf};
 
-use super::in_work::{InWork, Slot, Then};
-use super::room::{Place, Room, Share};
+use super::handshake::{self, AuthenticatedConn};
+use super::in_flight::{Continuation, InFlightRequests, Slot};
+use super::recv_budget::{PendingReservation, RecvBudget, Reservation};
 use super::socket::{self, READ_BYTES_MIN, Socket};
 use super::streams::Streams;
-use super::translate::{self, Ask};
-use super::welcome::{self, Guest};
+use super::translate::{self, Dispatch};
 use super::{Shared, stopped};
 use crate::audit::Change;
-use crate::line::Line;
-use crate::metrics::{Doing, Held};
+use crate::core_client::CoreClient;
+use crate::metrics::{ConnectionState, GaugeGuard};
 
-/// Most room made in one go for a frame that was announced: a claim until its bytes arrive.
+/// Maximum buffer growth per step. A frame's length prefix is untrusted until its bytes arrive.
 const READ_BYTES_MAX: usize = 1024 * 1024;
-/// Room that is worth a read.
-const READ_ROOM_MIN: usize = READ_BYTES_MIN / 4;
-/// Unread frames kept while requests are in work, so that a close is noticed.
-const AHEAD_BYTES_MAX: usize = limits::RECEIVE_FREE_BYTES;
-/// How long one connection decodes frames before the others on its thread go on.
-const TURN: std::time::Duration = std::time::Duration::from_millis(1);
+/// Minimum free buffer capacity for a read.
+const READ_CAPACITY_MIN: usize = READ_BYTES_MIN / 4;
+/// How far to read ahead while requests are in flight, so that a disconnect is noticed.
+const READAHEAD_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
+/// How long a connection decodes frames before it yields to the others on its thread.
+const TIME_SLICE: std::time::Duration = std::time::Duration::from_millis(1);
 
-/// Serves a connection until it ends.
+/// Authenticates a connection and serves it until it closes.
 pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: watch::Receiver<bool>) {
-    let waiting = shared.metrics.hold(Doing::Welcome);
-    let Some(guest) = welcome::receive(socket, client, shared, stop.clone()).await else { return };
-    drop(waiting);
-    let Guest { socket, buffer, line, session, out } = guest;
+    let authenticating = shared.metrics.track_connection(ConnectionState::Authenticating);
+    let Some(authenticated) = handshake::authenticate(socket, client, shared, stop.clone()).await else {
+        return;
+    };
+    drop(authenticating);
+    let AuthenticatedConn { socket, buffer, core_client, session, out } = authenticated;
     let connection = Connection {
         socket,
         client,
-        in_work: InWork::starting_at(line.next),
-        line,
+        in_flight: InFlightRequests::starting_at(core_client.next_number),
+        core_client,
         session,
         shared,
         buffer,
-        share: None,
-        place: None,
+        reservation: None,
+        pending_reservation: None,
         out,
         events: Vec::new(),
         next: None,
-        input: Input::Open,
-        arrived: Instant::now(),
+        input: InputState::Open,
+        last_read_at: Instant::now(),
         now: Instant::now(),
         streams: Streams::default(),
         revoked: false,
         features: 0,
-        doing: shared.metrics.hold(Doing::Serving),
+        state_gauge: shared.metrics.track_connection(ConnectionState::Serving),
     };
     connection.serve(stop).await;
 }
 
-/// A connection that serves requests.
+/// An authenticated client connection.
 pub(super) struct Connection<'a> {
     socket: Socket,
     pub(super) client: IpAddr,
-    pub(super) line: Line,
+    pub(super) core_client: CoreClient,
     pub(super) session: Session,
     pub(super) shared: &'a Shared,
     buffer: BytesMut,
-    /// Room for the large frame that is being received.
-    share: Option<Share>,
-    /// The wait for it.
-    place: Option<Place>,
-    pub(super) out: Gather,
-    /// For the core, in order.
+    /// The receive budget held for the large frame being read.
+    reservation: Option<Reservation>,
+    /// A queued request for receive budget.
+    pending_reservation: Option<PendingReservation>,
+    pub(super) out: VectoredBuf,
+    /// Events to send to the core, in order.
     pub(super) events: Vec<Event>,
-    pub(super) in_work: InWork,
-    /// Decoded, but not its turn.
-    next: Option<Next>,
-    pub(super) input: Input,
-    /// When bytes came last.
-    arrived: Instant,
-    /// When the answers came that are being taken.
+    pub(super) in_flight: InFlightRequests,
+    /// A decoded frame that cannot start yet.
+    next: Option<Decoded>,
+    pub(super) input: InputState,
+    last_read_at: Instant,
+    /// When the replies now being processed were received.
     pub(super) now: Instant,
     pub(super) streams: Streams,
-    /// Whether the user was changed or deleted: what is in work is answered, then the connection closes.
+    /// Set when the user is modified or deleted. In-flight requests complete, and then the connection closes.
     pub(super) revoked: bool,
-    /// What the client said in its `hello` that it understands.
+    /// The feature bits from the client's `hello`.
     pub(super) features: u64,
-    /// Counts it.
-    pub(super) doing: Held,
+    /// Counts this connection in `malachi_connections`.
+    pub(super) state_gauge: GaugeGuard,
 }
 
-/// What the peer may still send.
+/// The state of the connection's inbound side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Input {
+pub(super) enum InputState {
     Open,
-    /// The peer sends nothing more; what it sent is still answered.
-    Ended,
-    /// Nothing that comes can be understood or is wanted: answer what is in work, say this, close.
+    /// The client closed its write half. Requests already received are still served.
+    Eof,
+    /// Further input is ignored. Finish the in-flight requests, send this error and close.
     Refused(Reason),
-    /// What is to be said was said: write it, close.
+    /// Flush the buffered output and close.
     Closing,
 }
 
-/// A frame whose turn has not come.
-enum Next {
-    Ask(Slot, Request),
-    /// The same once its records were unpacked and found to be records.
-    Unpack(Slot, broker::Produce),
-    /// Hashing, or a refusal, for administrators only: the core is asked whether the session is one.
-    Check(Slot),
-    Say(u32, Response),
+/// A decoded frame and what to do with it.
+enum Decoded {
+    Request(Slot, Request),
+    /// A compressed produce request, which must be decompressed and validated first.
+    Decompress(Slot, broker::Produce),
+    /// The core must confirm that the session is an administrator before a password is hashed or an error is
+    /// revealed.
+    AdminCheck(Slot),
+    Respond(u32, Response),
 }
 
-/// Why the connection is over.
-enum End {
-    /// Nothing more is owed.
+/// Why the event loop exited.
+enum Exit {
+    /// No response is outstanding.
     Done,
-    /// The peer is gone, or too slow to be told anything.
+    /// The client disconnected or timed out.
     Lost,
-    /// The node shuts down.
+    /// The node is shutting down.
     Shutdown,
 }
 
 impl Connection<'_> {
     async fn serve(mut self, mut stop: watch::Receiver<bool>) {
-        match self.work(&mut stop).await {
-            End::Lost => {}
-            End::Done => match self.input {
-                Input::Refused(reason) => self.say(reason).await,
-                Input::Closing => socket::drain(&mut self.socket).await,
-                Input::Open | Input::Ended => {}
+        match self.event_loop(&mut stop).await {
+            Exit::Lost => {}
+            Exit::Done => match self.input {
+                InputState::Refused(reason) => self.close_with(reason).await,
+                InputState::Closing => socket::drain(&mut self.socket).await,
+                InputState::Open | InputState::Eof => {}
             },
-            End::Shutdown => self.say(Reason::ServerShutdown).await,
+            Exit::Shutdown => self.close_with(Reason::ServerShutdown).await,
         }
     }
 
-    /// A last word under no request, then the close.
-    async fn say(mut self, reason: Reason) {
+    /// Sends a final error with correlation id 0 and closes the connection.
+    async fn close_with(mut self, reason: Reason) {
         Response::Error(reason).encode(0, &mut self.out);
         if self.flush().await {
             socket::drain(&mut self.socket).await;
         }
     }
 
-    async fn work(&mut self, stop: &mut watch::Receiver<bool>) -> End {
-        let mut quiet_since = Instant::now();
-        let mut answers = Vec::new();
+    async fn event_loop(&mut self, stop: &mut watch::Receiver<bool>) -> Exit {
+        let mut last_activity = Instant::now();
+        let mut inbox_events = Vec::new();
         let mut stopping = false;
-        // Kept over all turns: to ask for either anew each time costs a lock.
+        // Reuse both futures across iterations, because registering either takes a lock.
         let mut stopped = pin!(stopped(stop));
-        let mut quiet = pin!(tokio::time::sleep_until(quiet_since + self.shared.limits.recv_timeout));
+        let mut idle_timer = pin!(tokio::time::sleep_until(last_activity + self.shared.limits.recv_timeout));
         loop {
-            let has_more = !stopping && !self.revoked && self.take_turn().await;
-            if !(self.flush().await && self.tell_core().await) {
-                return End::Lost;
+            let has_more = !stopping && !self.revoked && self.dispatch_fairly().await;
+            if !(self.flush().await && self.send_to_core().await) {
+                return Exit::Lost;
             }
             if has_more {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let idle = self.in_work.is_empty();
-            let over = idle || self.in_work.is_polling();
-            if self.revoked && over {
-                self.part();
+            let idle = self.in_flight.is_empty();
+            let can_close = idle || self.in_flight.is_polling();
+            if self.revoked && can_close {
+                self.close_revoked();
             }
-            if stopping && over {
-                return End::Shutdown;
+            if stopping && can_close {
+                return Exit::Shutdown;
             }
-            if self.input == Input::Closing {
-                return if self.flush().await { End::Done } else { End::Lost };
+            if self.input == InputState::Closing {
+                return if self.flush().await { Exit::Done } else { Exit::Lost };
             }
-            if idle && self.input != Input::Open {
-                return End::Done;
+            if idle && self.input != InputState::Open {
+                return Exit::Done;
             }
-            let wanted =
-                self.input == Input::Open && !stopping && (idle || self.buffer.len() < AHEAD_BYTES_MAX);
-            let reading = wanted && self.has_room();
+            let wants_input = self.input == InputState::Open
+                && !stopping
+                && (idle || self.buffer.len() < READAHEAD_BYTES_MAX);
+            let reading = wants_input && self.reserve_recv_budget();
             if reading {
-                self.make_room();
+                self.grow_buffer();
             }
-            if !wanted {
-                self.place = None;
+            if !wants_input {
+                self.pending_reservation = None;
             }
-            let overdue = self
-                .share
-                .as_ref()
-                .map(|share| share.until(self.buffer.len(), frame::missing(&self.buffer).unwrap_or(0)));
+            let deadline = self.reservation.as_ref().map(|reservation| {
+                reservation.deadline(self.buffer.len(), frame::missing_bytes(&self.buffer).unwrap_or(0))
+            });
             tokio::select! {
                 biased;
-                goes_on = self.line.inbox.take_all(&mut answers) => {
-                    if !goes_on {
-                        return End::Lost;
+                is_open = self.core_client.inbox.recv_all(&mut inbox_events) => {
+                    if !is_open {
+                        return Exit::Lost;
                     }
                     self.now = Instant::now();
-                    quiet_since = self.now;
-                    answers.drain(..).for_each(|answer| self.answer(answer));
+                    last_activity = self.now;
+                    inbox_events.drain(..).for_each(|event| self.on_client_event(event));
                 }
                 read = self.socket.read_buf(&mut self.buffer), if reading => match read {
                     Ok(0) => {
-                        self.input = Input::Ended;
-                        // A long poll has nobody left to wait for.
-                        if self.in_work.is_polling() {
-                            return End::Lost;
+                        self.input = InputState::Eof;
+                        // Abandon a long poll whose client has disconnected.
+                        if self.in_flight.is_polling() {
+                            return Exit::Lost;
                         }
                     }
                     Ok(read) => {
                         self.shared.metrics.input_bytes.inc_by(read as u64);
-                        self.arrived = Instant::now();
-                        quiet_since = self.arrived;
+                        self.last_read_at = Instant::now();
+                        last_activity = self.last_read_at;
                     }
-                    Err(_) => return End::Lost,
+                    Err(_) => return Exit::Lost,
                 },
-                share = given(&mut self.place), if self.place.is_some() => {
-                    (self.share, self.place) = (Some(share), None);
-                    // Bytes may have waited for it.
-                    quiet_since = Instant::now();
+                reservation = wait_for_reservation(&mut self.pending_reservation), if self.pending_reservation.is_some() => {
+                    (self.reservation, self.pending_reservation) = (Some(reservation), None);
+                    // Time spent waiting for budget does not count as idle.
+                    last_activity = Instant::now();
                 }
                 () = &mut stopped, if !stopping => stopping = true,
-                () = Share::overdue(overdue), if overdue.is_some() => self.hurry(),
-                () = &mut quiet, if idle && self.streams.is_empty() && self.place.is_none() => {
-                    // It was set when less had been heard.
-                    let idle_until = quiet_since + self.shared.limits.recv_timeout;
+                () = Reservation::sleep_until(deadline), if deadline.is_some() => self.on_receive_deadline(),
+                () = &mut idle_timer, if idle && self.streams.is_empty() && self.pending_reservation.is_none() => {
+                    // The timer is reset lazily, so check for activity since it was set.
+                    let idle_until = last_activity + self.shared.limits.recv_timeout;
                     if idle_until <= Instant::now() {
-                        return End::Lost;
+                        return Exit::Lost;
                     }
-                    quiet.as_mut().reset(idle_until);
+                    idle_timer.as_mut().reset(idle_until);
                 }
             }
         }
     }
 
-    /// [`dispatch`](Self::dispatch). A few packed bytes can be much work to check: connections queue for that, so that
-    /// however many do, everybody else gets on between any two of them.
-    async fn take_turn(&mut self) -> bool {
-        if !matches!(self.next, Some(Next::Unpack(..))) {
+    /// Runs [`dispatch`](Self::dispatch), with a permit if it must decompress. A few compressed bytes can
+    /// take much CPU to validate, so connections queue for the permit and other tasks run between any two of
+    /// them.
+    async fn dispatch_fairly(&mut self) -> bool {
+        if !matches!(self.next, Some(Decoded::Decompress(..))) {
             return self.dispatch(false);
         }
-        let _turn = self.shared.unpacking.acquire().await;
+        let _permit = self.shared.decompress_permits.acquire().await;
         let has_more = self.dispatch(true);
         tokio::task::yield_now().await;
         has_more
     }
 
-    /// Starts every request whose turn it is; `true` when it stopped only to give other connections theirs.
-    fn dispatch(&mut self, may_unpack: bool) -> bool {
-        let mut began = None;
-        while !self.in_work.is_opening() && (self.next.is_some() || !self.buffer.is_empty()) {
-            let began = *began.get_or_insert_with(Instant::now);
+    /// Starts every request that may start now. Returns `true` if it yielded with work left.
+    fn dispatch(&mut self, may_decompress: bool) -> bool {
+        let mut started_at = None;
+        while !self.in_flight.is_opening_stream() && (self.next.is_some() || !self.buffer.is_empty()) {
+            let started_at = *started_at.get_or_insert_with(Instant::now);
             let Some(next) = self.next.take().or_else(|| self.decode()) else { break };
             match next {
-                Next::Ask(slot, mut request) if self.in_work.admits(&request) => {
-                    if let (Request::Fetch(fetch), Input::Ended) = (&mut request, self.input) {
+                Decoded::Request(slot, mut request) if self.in_flight.can_start(&request) => {
+                    if let (Request::Fetch(fetch), InputState::Eof) = (&mut request, self.input) {
                         fetch.wait_ms = 0;
                     }
-                    self.ask(slot, request);
+                    self.submit(slot, request);
                 }
-                Next::Unpack(slot, produce) if may_unpack => {
-                    self.next =
-                        Some(match translate::check_packed(&produce, self.shared.limits.frame_bytes_max) {
-                            Ok(()) => Next::Ask(slot, Request::Produce(produce)),
+                Decoded::Decompress(slot, produce) if may_decompress => {
+                    self.next = Some(
+                        match translate::validate_compressed(&produce, self.shared.limits.frame_bytes_max) {
+                            Ok(()) => Decoded::Request(slot, Request::Produce(produce)),
                             Err(reason) => self.refusal(slot, reason),
-                        });
+                        },
+                    );
                 }
-                Next::Unpack(..) => {
+                Decoded::Decompress(..) => {
                     self.next = Some(next);
                     return true;
                 }
-                Next::Check(slot) if self.in_work.is_empty() => {
-                    self.ask(slot, Request::Users(broker::Users::Check));
+                Decoded::AdminCheck(slot) if self.in_flight.is_empty() => {
+                    self.submit(slot, Request::Users(broker::UserRequest::CheckAdmin));
                 }
-                Next::Say(correlation_id, response) if self.in_work.is_empty() => {
+                Decoded::Respond(correlation_id, response) if self.in_flight.is_empty() => {
                     response.encode(correlation_id, &mut self.out);
                 }
-                Next::Ask(..) | Next::Check(_) | Next::Say(..) => {
+                Decoded::Request(..) | Decoded::AdminCheck(_) | Decoded::Respond(..) => {
                     self.next = Some(next);
                     break;
                 }
             }
-            if !self.buffer.is_empty() && began.elapsed() >= TURN {
+            if !self.buffer.is_empty() && started_at.elapsed() >= TIME_SLICE {
                 return true;
             }
         }
         false
     }
 
-    /// Hands a request to the core.
-    pub(super) fn ask(&mut self, slot: Slot, request: Request) {
-        self.shared.metrics.requested(slot.operation);
-        let number = self.in_work.start(slot, &request);
-        let id = RequestId { connection: self.line.id, number };
+    /// Marks a request as in flight and buffers it for the core.
+    pub(super) fn submit(&mut self, slot: Slot, request: Request) {
+        self.shared.metrics.record_request(slot.operation);
+        let number = self.in_flight.start(slot, &request);
+        let id = RequestId { connection: self.core_client.id, number };
         self.events.push(Event::Request { id, session: self.session.clone(), request });
     }
 
-    /// Sends what was gathered; `false` when the core is gone.
-    async fn tell_core(&mut self) -> bool {
-        let connection = self.line.id;
+    /// Sends the buffered events. Returns `false` if the core has stopped.
+    async fn send_to_core(&mut self) -> bool {
+        let connection = self.core_client.id;
         let pushed = |number| Event::Pushed { stream: RequestId { connection, number } };
-        self.events.extend(self.streams.written().map(pushed));
-        self.events.is_empty() || self.line.core.send_all(&mut self.events).await
+        self.events.extend(self.streams.take_written().map(pushed));
+        self.events.is_empty() || self.core_client.core.send_all(&mut self.events).await
     }
 
-    /// The next whole frame, decoded.
-    fn decode(&mut self) -> Option<Next> {
-        if matches!(self.input, Input::Refused(_) | Input::Closing) {
+    /// Decodes the next complete frame, if there is one.
+    fn decode(&mut self) -> Option<Decoded> {
+        if matches!(self.input, InputState::Refused(_) | InputState::Closing) {
             return None;
         }
         match frame::take(&mut self.buffer, self.shared.limits.frame_bytes_max) {
             Ok(body) => Some(match Envelope::split(body?) {
                 None => refusal(0, Reason::MalformedRequest),
-                Some((envelope, payload)) if self.streams.is_exclusive() => self.streaming(envelope, payload),
-                Some((envelope, payload)) => self.request(envelope, payload),
+                Some((envelope, payload)) if self.streams.is_exclusive() => {
+                    self.decode_stream_ack(envelope, payload)
+                }
+                Some((envelope, payload)) => self.decode_request(envelope, payload),
             }),
             Err(_) => {
-                self.input = Input::Refused(Reason::FrameTooLarge);
+                self.input = InputState::Refused(Reason::FrameTooLarge);
                 None
             }
         }
     }
 
-    fn request(&mut self, envelope: Envelope, payload: bytes::Bytes) -> Next {
+    fn decode_request(&mut self, envelope: Envelope, payload: bytes::Bytes) -> Decoded {
         let Envelope { api_key, correlation_id } = envelope;
-        let asked = translate::request(api_key, payload, self.shared.limits.frame_bytes_max);
-        let slot = |then| self.slot(envelope, then);
-        match asked {
-            Ok(Ask::Node(mut request, form)) => {
-                let mut slot = slot(Then::Answer(form));
+        let translated = translate::request(api_key, payload, self.shared.limits.frame_bytes_max);
+        let slot = |continuation| self.slot(envelope, continuation);
+        match translated {
+            Ok(Dispatch::Core(mut request, form)) => {
+                let mut slot = slot(Continuation::Respond(form));
                 if let Err(reason) = self.streams.admit(correlation_id, &mut request) {
                     return self.refusal(slot, reason);
                 }
-                slot.change = Change::of(&request).map(Box::new);
+                slot.change = Change::from_request(&request).map(Box::new);
                 if let Request::Produce(produce) = request {
-                    if !self.may_publish() {
+                    if !self.check_produce_rate() {
                         return self.refusal(slot, Reason::RateLimited);
                     }
-                    // What packed records may come to in the core is what they count for.
-                    slot.bytes = compression::plain_len(produce.compression, &produce.records, usize::MAX)
-                        .unwrap_or(0);
+                    // Charge the decompressed size, which is what the batch may occupy in the core.
+                    slot.bytes =
+                        compression::uncompressed_len(produce.compression, &produce.records, usize::MAX)
+                            .unwrap_or(0);
                     return if produce.compression.is_none() {
-                        Next::Ask(slot, Request::Produce(produce))
+                        Decoded::Request(slot, Request::Produce(produce))
                     } else {
-                        Next::Unpack(slot, produce)
+                        Decoded::Decompress(slot, produce)
                     };
                 }
                 if let Request::Subscribe(_) | Request::OpenStream(_) = &request {
-                    slot.then = Then::Stream;
+                    slot.continuation = Continuation::OpenStream;
                 }
-                Next::Ask(slot, request)
+                Decoded::Request(slot, request)
             }
-            Ok(Ask::Hash(new, password)) => {
-                let change = Some(Box::new(new.change()));
-                let allowed = self.shared.doors.passwords.allow(&password);
-                let refused = Then::Refuse(Reason::InvalidPassword);
-                let then = if allowed { Then::Hash(new, password) } else { refused };
-                Next::Check(Slot { change, ..slot(then) })
+            Ok(Dispatch::HashPassword(pending, password)) => {
+                let change = Some(Box::new(pending.audit_change()));
+                let allowed = self.shared.auth.passwords.allows(&password);
+                let refused = Continuation::Refuse(Reason::InvalidPassword);
+                let continuation =
+                    if allowed { Continuation::HashPassword(pending, password) } else { refused };
+                Decoded::AdminCheck(Slot { change, ..slot(continuation) })
             }
-            Ok(Ask::Refuse(reason)) => Next::Check(slot(Then::Refuse(reason))),
-            Ok(Ask::Hello(response, features)) => {
+            Ok(Dispatch::Refuse(reason)) => Decoded::AdminCheck(slot(Continuation::Refuse(reason))),
+            Ok(Dispatch::Hello(response, features)) => {
                 self.features = features;
-                self.shared.metrics.requested(ApiKey::Hello);
-                self.shared.metrics.answered(ApiKey::Hello, &broker::Reply::Done, std::time::Duration::ZERO);
-                Next::Say(correlation_id, response)
+                self.shared.metrics.record_request(ApiKey::Hello);
+                self.shared.metrics.record_reply(
+                    ApiKey::Hello,
+                    &broker::Reply::Done,
+                    std::time::Duration::ZERO,
+                );
+                Decoded::Respond(correlation_id, response)
             }
             Err(reason) => match ApiKey::from_number(api_key) {
-                Some(_) => self.refusal(slot(Then::Refuse(reason)), reason),
+                Some(_) => self.refusal(slot(Continuation::Refuse(reason)), reason),
                 None => refusal(correlation_id, reason),
             },
         }
     }
 
-    /// A refusal of an operation there is.
-    fn refusal(&self, slot: Slot, reason: Reason) -> Next {
-        self.shared.metrics.refused(slot.operation, reason);
+    /// Builds and counts an error response for a known operation.
+    fn refusal(&self, slot: Slot, reason: Reason) -> Decoded {
+        self.shared.metrics.record_refusal(slot.operation, reason);
         refusal(slot.correlation_id, reason)
     }
 
-    fn streaming(&self, envelope: Envelope, payload: bytes::Bytes) -> Next {
+    fn decode_stream_ack(&self, envelope: Envelope, payload: bytes::Bytes) -> Decoded {
         match translate::stream_ack(envelope.api_key, payload) {
-            Ok(request) => Next::Ask(self.slot(envelope, Then::Answer(Form::Records)), request),
-            Err((reason, attributed)) => {
-                refusal(if attributed { envelope.correlation_id } else { 0 }, reason)
+            Ok(request) => {
+                Decoded::Request(self.slot(envelope, Continuation::Respond(FetchFormat::Records)), request)
+            }
+            Err((reason, has_correlation_id)) => {
+                refusal(if has_correlation_id { envelope.correlation_id } else { 0 }, reason)
             }
         }
     }
 
-    fn slot(&self, envelope: Envelope, then: Then) -> Slot {
-        let operation =
-            ApiKey::from_number(envelope.api_key).expect("a request has an operation this build knows");
+    fn slot(&self, envelope: Envelope, continuation: Continuation) -> Slot {
+        let operation = ApiKey::from_number(envelope.api_key).expect("the API key was validated");
         Slot {
             correlation_id: envelope.correlation_id,
             operation,
-            arrived: self.arrived,
+            received_at: self.last_read_at,
             bytes: 0,
-            then,
+            continuation,
             change: None,
         }
     }
 
-    fn may_publish(&self) -> bool {
-        let publish = self.shared.doors.publish.as_ref();
-        let may = publish.is_none_or(|buckets| buckets.take(&self.session.user, self.arrived).is_ok());
-        if !may {
-            self.shared.metrics.blocked("publish");
+    fn check_produce_rate(&self) -> bool {
+        let limiter = self.shared.auth.produce_limiter.as_ref();
+        let is_allowed =
+            limiter.is_none_or(|limiter| limiter.acquire(&self.session.user, self.last_read_at).is_ok());
+        if !is_allowed {
+            self.shared.metrics.record_rate_limited("publish");
         }
-        may
+        is_allowed
     }
 
-    /// The user was changed or deleted: streams are told so.
-    fn part(&mut self) {
-        for correlation_id in self.streams.end_all() {
+    /// Ends all streams with `PermissionDenied` and starts closing, after the session was revoked.
+    fn close_revoked(&mut self) {
+        for correlation_id in self.streams.remove_all() {
             Response::Error(Reason::PermissionDenied).encode(correlation_id, &mut self.out);
         }
-        self.input = Input::Closing;
+        self.input = InputState::Closing;
     }
 
-    /// Whether what comes next may be read: a large frame only with room for all of it, which is asked for here.
-    fn has_room(&mut self) -> bool {
-        let missing = frame::missing(&self.buffer).unwrap_or(0);
+    /// Returns whether the socket may be read. A large frame needs a reservation for its full size, which
+    /// this requests.
+    fn reserve_recv_budget(&mut self) -> bool {
+        let missing = frame::missing_bytes(&self.buffer).unwrap_or(0);
         let frame_bytes = self.buffer.len() + missing;
-        if missing == 0 || !Room::is_for(frame_bytes) {
-            (self.share, self.place) = (None, None);
+        if missing == 0 || !RecvBudget::applies_to(frame_bytes) {
+            (self.reservation, self.pending_reservation) = (None, None);
             return true;
         }
         if frame_bytes > self.shared.limits.frame_bytes_max + PREFIX_BYTES {
-            // It is refused when it is decoded, and never received.
+            // The decoder rejects an oversized frame before its body is read.
             return true;
         }
-        if self.share.is_none() && self.place.is_none() {
-            self.place = Some(self.shared.room.queue(frame_bytes));
+        if self.reservation.is_none() && self.pending_reservation.is_none() {
+            self.pending_reservation = Some(self.shared.recv_budget.reserve(frame_bytes));
         }
-        self.share.is_some()
+        self.reservation.is_some()
     }
 
-    /// A large frame takes long. While others wait for its room it may not take longer.
-    fn hurry(&mut self) {
-        if self.shared.room.is_wanted() {
-            self.input = Input::Refused(Reason::Timeout);
-        } else if let Some(share) = &mut self.share {
-            share.extend();
+    /// Handles a large frame that arrives too slowly: times it out if others are waiting for budget, and
+    /// otherwise extends its deadline.
+    fn on_receive_deadline(&mut self) {
+        if self.shared.recv_budget.has_waiters() {
+            self.input = InputState::Refused(Reason::Timeout);
+        } else if let Some(reservation) = &mut self.reservation {
+            reservation.extend();
         }
     }
 
-    fn make_room(&mut self) {
-        let wanted = frame::missing(&self.buffer).unwrap_or(PREFIX_BYTES);
-        if self.buffer.capacity() - self.buffer.len() >= wanted.clamp(READ_ROOM_MIN, READ_BYTES_MAX / 2) {
+    fn grow_buffer(&mut self) {
+        let needed = frame::missing_bytes(&self.buffer).unwrap_or(PREFIX_BYTES);
+        if self.buffer.capacity() - self.buffer.len() >= needed.clamp(READ_CAPACITY_MIN, READ_BYTES_MAX / 2) {
             return;
         }
-        if self.share.is_some() {
-            // It is counted whole, so it is received where it stays, with the beginning of the next.
-            return self.buffer.reserve(wanted.min(READ_BYTES_MAX) + READ_ROOM_MIN);
+        if self.reservation.is_some() {
+            // The frame is already charged in full. Allocate for it and the start of the next one, to avoid
+            // copying.
+            return self.buffer.reserve(needed.min(READ_BYTES_MAX) + READ_CAPACITY_MIN);
         }
-        // Twice what has arrived at most: memory follows bytes, not claims.
-        let most = READ_BYTES_MAX.min((2 * self.buffer.len()).max(READ_BYTES_MIN));
-        self.buffer.reserve(wanted.clamp(READ_BYTES_MIN, most));
+        // Reserve at most twice what has arrived, so memory use follows received bytes and not the length
+        // prefix.
+        let max = READ_BYTES_MAX.min((2 * self.buffer.len()).max(READ_BYTES_MIN));
+        self.buffer.reserve(needed.clamp(READ_BYTES_MIN, max));
     }
 
-    /// Writes what there is to write; `false` when that cannot be done in time.
+    /// Writes the buffered output. Returns `false` on an error or timeout.
     async fn flush(&mut self) -> bool {
         if !self.out.has_remaining() {
             return true;
@@ -485,14 +502,14 @@ impl Connection<'_> {
     }
 }
 
-/// The room that was waited for.
-async fn given(place: &mut Option<Place>) -> Share {
-    match place {
-        Some(place) => place.await,
+/// Waits for the pending reservation, or forever if there is none.
+async fn wait_for_reservation(pending_reservation: &mut Option<PendingReservation>) -> Reservation {
+    match pending_reservation {
+        Some(pending_reservation) => pending_reservation.await,
         None => std::future::pending().await,
     }
 }
 
-fn refusal(correlation_id: u32, reason: Reason) -> Next {
-    Next::Say(correlation_id, Response::Error(reason))
+fn refusal(correlation_id: u32, reason: Reason) -> Decoded {
+    Decoded::Respond(correlation_id, Response::Error(reason))
 }

@@ -1,17 +1,17 @@
-//! The client port.
+//! The client port: the listener and connection limits.
 //!
-//! Owns the listener and the limits on connections; each connection is a task of its own (`connection`).
-//! Decides nothing about topics or records: requests go to the core and answers come back.
+//! Each connection runs in its own task (see `connection`), which forwards requests to the core and writes
+//! its replies.
 
-mod answers;
+pub(crate) mod conn_limits;
 mod connection;
-pub(crate) mod gate;
-mod in_work;
-pub(crate) mod room;
+mod handshake;
+mod in_flight;
+pub(crate) mod recv_budget;
+mod replies;
 pub(crate) mod socket;
 mod streams;
 mod translate;
-mod welcome;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,37 +22,38 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use wire::Reason;
 
+pub(crate) use self::translate::policies::settings as policy_settings;
 use crate::config::Connections;
-use crate::driver::Core;
-use crate::identity::Doors;
+use crate::driver::CoreHandle;
+use crate::identity::Auth;
 use crate::metrics::Metrics;
 use crate::tls::Tls;
-use gate::Gate;
-use room::Room;
+use conn_limits::ConnectionLimiter;
+use recv_budget::RecvBudget;
 use socket::Socket;
 
 const BACKLOG: u32 = 4096;
-/// Pause after an accept that failed for want of something, file descriptors above all.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Delay after a failed accept, typically caused by running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// What every connection shares.
+/// State shared by all client connections.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) limits: Connections,
-    pub(crate) doors: Arc<Doors>,
-    pub(crate) core: Core,
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) core: CoreHandle,
     pub(crate) metrics: Arc<Metrics>,
-    /// For frames while they are received.
-    pub(crate) room: Arc<Room>,
-    /// Turns at unpacking: one for each thread that serves connections.
-    pub(crate) unpacking: tokio::sync::Semaphore,
+    /// Memory budget for receiving large frames.
+    pub(crate) recv_budget: Arc<RecvBudget>,
+    /// Limits concurrent decompression to one per connection thread.
+    pub(crate) decompress_permits: tokio::sync::Semaphore,
     /// `None` serves plaintext.
     pub(crate) tls: Option<Arc<Tls>>,
 }
 
-/// A socket bound to the port on every address, IPv6 included when the host has it; it does not listen yet.
+/// Binds `port` on all interfaces, dual-stack if the host has IPv6, without listening yet.
 ///
-/// Binding early finds a port in use before anything else is touched.
+/// Binding early detects a port conflict before anything is modified.
 pub(crate) fn bind(port: u16) -> std::io::Result<TcpSocket> {
     let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
     let any4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -69,83 +70,82 @@ fn prepare(socket: TcpSocket, address: SocketAddr) -> std::io::Result<TcpSocket>
     Ok(socket)
 }
 
-/// Starts to listen.
 pub(crate) fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Accepts connections until `stop` says so, then waits until the last one is done.
+/// Accepts connections until `stop` is set, then waits for all of them to close.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let gate = Gate::new(shared.limits.per_address_max, shared.limits.total_max);
+    let limiter = ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max);
     let mut tasks = JoinSet::new();
-    let for_connections = stop.clone();
+    let connection_stop = stop.clone();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    tasks.spawn(admit(stream, peer, Arc::clone(&gate), Arc::clone(&shared), for_connections.clone()));
+                    tasks.spawn(handle_connection(stream, peer, Arc::clone(&limiter), Arc::clone(&shared), connection_stop.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
-            // Finished tasks are collected as they end, so that their number stays that of the open ones.
-            Some(ended) = tasks.join_next() => log_panic(ended),
+            // Reap finished tasks so that the set holds only open connections.
+            Some(result) = tasks.join_next() => log_panic(result),
             () = stopped(&mut stop) => break,
         }
     }
     drop(listener);
-    while let Some(ended) = tasks.join_next().await {
-        log_panic(ended);
+    while let Some(result) = tasks.join_next().await {
+        log_panic(result);
     }
 }
 
-/// Ends when the node shuts down.
+/// Waits for shutdown.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that whoever could say so is gone: the same.
+    // A dropped sender also means shutdown.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
-fn log_panic(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended
+fn log_panic(result: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = result
         && error.is_panic()
     {
         tracing::error!(%error, "connection task failed");
     }
 }
 
-async fn admit(
+async fn handle_connection(
     stream: TcpStream,
     peer: SocketAddr,
-    gate: Arc<Gate>,
+    limiter: Arc<ConnectionLimiter>,
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
     let client = peer.ip().to_canonical();
-    // Counted before the handshake, which costs more than anything that follows.
-    let entered = gate.enter(client);
-    let turned_away = entered.is_err().then(|| gate.turn_away());
-    if let Some(None) = turned_away {
+    // Apply the limits before the TLS handshake, which is the most expensive step.
+    let slot = limiter.acquire(client);
+    let rejection_permit = slot.is_err().then(|| limiter.rejection_permit());
+    if let Some(None) = rejection_permit {
         shared.metrics.connections_refused.inc();
         return;
     }
-    socket::prepare(&stream);
-    let Some(mut socket) = shake_hands(stream, client, &shared).await else { return };
-    let refused = match entered {
-        Ok(_entered) => return connection::run(socket, client, &shared, stop).await,
-        Err(gate::Full::Address) => Reason::ConnectionLimitExceeded,
-        Err(gate::Full::Total) => Reason::GlobalLimitExceeded,
+    socket::configure(&stream);
+    let Some(mut socket) = tls_handshake(stream, client, &shared).await else { return };
+    let reason = match slot {
+        Ok(_slot) => return connection::run(socket, client, &shared, stop).await,
+        Err(conn_limits::LimitExceeded::Address) => Reason::ConnectionLimitExceeded,
+        Err(conn_limits::LimitExceeded::Total) => Reason::GlobalLimitExceeded,
     };
     shared.metrics.connections_refused.inc();
-    tracing::debug!(%client, reason = refused.as_str(), "connection refused");
-    socket::refuse(&mut socket, 0, refused, shared.limits.send_timeout).await;
+    tracing::debug!(%client, reason = reason.as_str(), "connection refused");
+    socket::refuse(&mut socket, 0, reason, shared.limits.send_timeout).await;
 }
 
-async fn shake_hands(stream: TcpStream, client: IpAddr, shared: &Shared) -> Option<Socket> {
+async fn tls_handshake(stream: TcpStream, client: IpAddr, shared: &Shared) -> Option<Socket> {
     let Some(tls) = &shared.tls else { return Some(Socket::Plain(stream)) };
     let handshake = tls.accept(stream).await;
-    shared.metrics.handshake(handshake.is_ok());
+    shared.metrics.record_tls_handshake(handshake.is_ok());
     match handshake {
         Ok(stream) => Some(Socket::Tls(Box::new(stream))),
         Err(error) => {

@@ -1,7 +1,7 @@
-//! The bytes of one connection, and how it ends.
+//! A plaintext or TLS client socket: options, writes with a timeout, and graceful close.
 //!
-//! Owns the socket's options and the last word: a socket that is closed with unread input takes back what was
-//! written to it, so the peer gets a moment to read.
+//! Closing a socket with unread input sends a reset that can discard the last response, so the input is
+//! drained first.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -15,24 +15,23 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
-use wire::{Gather, Reason, Response};
+use wire::{Reason, Response, VectoredBuf};
 
-/// How long the peer may take to read a last word before the connection is torn down.
+/// How long the client has to read the final response before the socket is dropped.
 const LINGER: Duration = Duration::from_secs(1);
-/// A silent peer is asked for a sign of life after this long, so often, so many times. An open stream has no other
-/// way to notice that its peer is gone.
+/// TCP keepalive idle time, probe interval and probe count. An open stream has no other way to detect a dead
+/// client.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
 
-/// Least room for reading.
+/// Minimum size of the read buffer.
 pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
 
-/// A connection as the listener was told to serve it.
 pub(super) enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Does the same with either kind.
+/// Runs `$work` on the inner stream of either variant.
 macro_rules! either {
     ($socket:expr, $inner:ident => $work:expr) => {
         match $socket {
@@ -87,48 +86,49 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Sets what every connection needs. What the system refuses is left: the connection works without.
-pub(crate) fn prepare(stream: &TcpStream) {
-    let (idle, interval, times) = KEEPALIVE;
+/// Enables `TCP_NODELAY` and keepalive. Errors are ignored, because the connection works without them.
+pub(crate) fn configure(stream: &TcpStream) {
+    let (idle, interval, probes) = KEEPALIVE;
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(stream, true);
     let _ = sockopt::set_tcp_keepidle(stream, idle);
     let _ = sockopt::set_tcp_keepintvl(stream, interval);
-    let _ = sockopt::set_tcp_keepcnt(stream, times);
+    let _ = sockopt::set_tcp_keepcnt(stream, probes);
 }
 
-/// Writes all of `out`; `false` when that cannot be done in time.
-pub(super) async fn write(socket: &mut Socket, out: &mut Gather, limit: Duration) -> bool {
+/// Writes all of `out`. Returns `false` on an error or timeout.
+pub(super) async fn write(socket: &mut Socket, out: &mut VectoredBuf, time_limit: Duration) -> bool {
     let write = async {
-        // One slice goes by `send`, a shorter way through the kernel than a gathered write.
+        // A single slice uses `send`, which is cheaper than a vectored write.
         if out.chunk().len() == out.remaining() {
             socket.write_all(out.chunk()).await?;
             out.advance(out.remaining());
         }
         socket.write_all_buf(out).await?;
-        // TLS keeps what it could not send.
+        // TLS buffers unsent data until it is flushed.
         socket.flush().await
     };
-    // Most writes are over at once, and need no timer.
+    // Most writes complete immediately, so poll once before creating a timer.
     let mut write = pin!(write);
     match poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await {
         Poll::Ready(written) => written.is_ok(),
-        Poll::Pending => matches!(timeout(limit, write).await, Ok(Ok(()))),
+        Poll::Pending => matches!(timeout(time_limit, write).await, Ok(Ok(()))),
     }
 }
 
-/// Writes one last refusal and closes.
-pub(super) async fn refuse(socket: &mut Socket, correlation_id: u32, reason: Reason, limit: Duration) {
-    let mut out = Gather::new();
+/// Sends a final error and closes the connection.
+pub(super) async fn refuse(socket: &mut Socket, correlation_id: u32, reason: Reason, time_limit: Duration) {
+    let mut out = VectoredBuf::new();
     Response::Error(reason).encode(correlation_id, &mut out);
-    if write(socket, &mut out, limit).await {
+    if write(socket, &mut out, time_limit).await {
         drain(socket).await;
     }
 }
 
-/// Lets the peer read what was written before the socket is dropped.
+/// Shuts down the write half and discards input until EOF or `LINGER`, so the client can read the last
+/// response.
 pub(super) async fn drain(socket: &mut Socket) {
-    let rest = async {
+    let discard_input = async {
         socket.shutdown().await?;
         let mut sink = BytesMut::with_capacity(READ_BYTES_MIN);
         while socket.read_buf(&mut sink).await? > 0 {
@@ -136,5 +136,5 @@ pub(super) async fn drain(socket: &mut Socket) {
         }
         std::io::Result::Ok(())
     };
-    drop(timeout(LINGER, rest).await);
+    drop(timeout(LINGER, discard_input).await);
 }

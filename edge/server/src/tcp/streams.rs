@@ -1,22 +1,21 @@
-//! The push streams of one connection: the one of a `subscribe`, which has the connection to itself, or many.
+//! The push streams of one connection: either one exclusive `subscribe` stream or many multiplexed streams.
 //!
-//! A client names a stream by the correlation id that opened it, the core by the number of that request.
+//! The client identifies a stream by the correlation id that opened it. The core uses that request's number.
 
 use std::collections::BTreeMap;
 
-use broker::{Form, Request};
+use broker::{FetchFormat, Request};
 use types::limits;
 use wire::Reason;
 
-/// The open streams.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
-    /// Correlation ids, by the core's numbers.
+    /// Maps the core's request numbers to correlation ids.
     open: BTreeMap<u64, u32>,
-    /// The connection takes nothing but acknowledgements, and ends with its stream.
+    /// Whether the connection accepts only stream acknowledgements and closes when its stream ends.
     exclusive: bool,
-    /// Those with a push that is not written yet.
-    pushing: Vec<u64>,
+    /// Streams with a push that has not been written to the socket yet.
+    unwritten: Vec<u64>,
 }
 
 impl Streams {
@@ -28,7 +27,7 @@ impl Streams {
         self.exclusive
     }
 
-    /// Refuses a request that does not go with the streams there are, and has it name its stream as the core does.
+    /// Validates a request against the open streams, and rewrites its stream id to the core's number.
     pub(super) fn admit(&self, correlation_id: u32, request: &mut Request) -> Result<(), Reason> {
         if let Request::AckStream { stream, .. } | Request::CloseStream { stream } = request {
             *stream = self.number_of(*stream).ok_or(Reason::NoSuchStream)?;
@@ -49,30 +48,31 @@ impl Streams {
         self.open.iter().find(|(_, id)| u64::from(**id) == correlation_id).map(|(number, _)| *number)
     }
 
-    pub(super) fn opened(&mut self, number: u64, correlation_id: u32, exclusive: bool) {
+    pub(super) fn insert(&mut self, number: u64, correlation_id: u32, exclusive: bool) {
         self.open.insert(number, correlation_id);
         self.exclusive = exclusive;
     }
 
-    /// A push is about to be written: under which id, and in which form. `None` when its stream is over.
-    pub(super) fn push(&mut self, number: u64) -> Option<(u32, Form)> {
+    /// Records a pending push and returns its correlation id and record form, or `None` if the stream has
+    /// ended.
+    pub(super) fn begin_push(&mut self, number: u64) -> Option<(u32, FetchFormat)> {
         let correlation_id = *self.open.get(&number)?;
-        self.pushing.push(number);
-        Some((correlation_id, if self.exclusive { Form::Records } else { Form::Packed }))
+        self.unwritten.push(number);
+        Some((correlation_id, if self.exclusive { FetchFormat::Records } else { FetchFormat::Compressed }))
     }
 
-    /// Everything was written: gives the streams that may push again.
-    pub(super) fn written(&mut self) -> impl Iterator<Item = u64> {
-        self.pushing.drain(..)
+    /// Returns the streams that may push again. Call after the output is flushed.
+    pub(super) fn take_written(&mut self) -> impl Iterator<Item = u64> {
+        self.unwritten.drain(..)
     }
 
-    /// Forgets a stream; gives its correlation id.
-    pub(super) fn end(&mut self, number: u64) -> Option<u32> {
+    /// Removes a stream and returns its correlation id.
+    pub(super) fn remove(&mut self, number: u64) -> Option<u32> {
         self.open.remove(&number)
     }
 
-    /// The same for all.
-    pub(super) fn end_all(&mut self) -> impl Iterator<Item = u32> + use<> {
+    /// Removes all streams and returns their correlation ids.
+    pub(super) fn remove_all(&mut self) -> impl Iterator<Item = u32> + use<> {
         std::mem::take(&mut self.open).into_values()
     }
 }

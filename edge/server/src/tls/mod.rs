@@ -1,7 +1,7 @@
-//! TLS on the client port: which files, which versions, whose certificates.
+//! TLS on the client port.
 //!
-//! Owns the acceptor and its reload: files are read at the start and again when asked, connections under way keep
-//! what they began with. What the files must be like is checked before anything starts (`checks`).
+//! Certificates are loaded at startup and reloaded on SIGHUP. Established connections keep their
+//! configuration. The `checks` module validates the files before startup.
 
 mod checks;
 pub(crate) mod files;
@@ -20,43 +20,42 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 pub(crate) use checks::{Severity, check};
-use files::Files;
+use files::CertifiedKey;
 
-/// From accept to the end of the handshake.
-const HANDSHAKE: Duration = Duration::from_millis(5000);
-/// How often certificates are looked at for their end.
-const LOOK_EVERY: Duration = Duration::from_secs(24 * 3600);
+/// Time allowed from accept to the end of the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(5000);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// What TLS is served with.
+/// TLS settings of the client port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    /// Whose client certificates are believed, and whether one is needed; `None` asks for none.
-    pub(crate) clients: Option<Clients>,
+    /// Client certificate verification; `None` requests no certificate.
+    pub(crate) client_auth: Option<ClientAuth>,
     pub(crate) versions: Vec<Version>,
 }
 
-/// Client certificates.
+/// The CA bundle for client certificates, and whether a certificate is required.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Clients {
-    pub(crate) authorities: PathBuf,
+pub(crate) struct ClientAuth {
+    pub(crate) ca: PathBuf,
     pub(crate) required: bool,
 }
 
-/// A version that may be spoken.
+/// A supported TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
     Tls12,
     Tls13,
 }
 
-/// Why TLS cannot be served; one line for a person, naming the file.
+/// A TLS file cannot be used. The message names the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Unusable(pub(crate) String);
+pub(crate) struct TlsError(pub(crate) String);
 
-/// Turns connections into TLS connections.
+/// A TLS acceptor with reloadable certificates.
 #[derive(Debug)]
 pub(crate) struct Tls {
     settings: Settings,
@@ -64,31 +63,31 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificate, key and CA bundle.
     ///
     /// # Errors
-    /// Fails when a file cannot be read or does not hold what it should, or the key is another certificate's.
-    pub(crate) fn open(settings: Settings) -> Result<Self, Unusable> {
+    /// Fails if a file is unreadable or malformed, or if the key does not match the certificate.
+    pub(crate) fn open(settings: Settings) -> Result<Self, TlsError> {
         let config = server_config(&settings)?;
         Ok(Self { settings, current: RwLock::new(Arc::new(config)) })
     }
 
-    /// Reads the files again, for connections that come from now on. A failure changes nothing.
-    pub(crate) fn reload(&self) -> Result<(), Unusable> {
+    /// Reloads the files for new connections. On failure, the current configuration stays.
+    pub(crate) fn reload(&self) -> Result<(), TlsError> {
         let config = Arc::new(server_config(&self.settings)?);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = config;
         Ok(())
     }
 
-    /// Shakes hands, in bounded time.
+    /// Runs the server handshake with a timeout.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
-        timeout(HANDSHAKE, TlsAcceptor::from(config).accept(stream)).await?
+        timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?
     }
 
-    /// Reloads whenever the process gets a hangup, and tells daily when the certificate is about to expire.
+    /// Reloads on SIGHUP, and checks daily for an expiring certificate.
     pub(crate) async fn watch(&self, mut hangup: tokio::signal::unix::Signal) {
-        let mut look = tokio::time::interval(LOOK_EVERY);
+        let mut expiry_timer = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 received = hangup.recv() => {
@@ -97,28 +96,28 @@ impl Tls {
                     }
                     match self.reload() {
                         Ok(()) => tracing::info!("certificates reloaded"),
-                        Err(error) => tracing::error!(reason = %error, "certificates not reloaded"),
+                        Err(error) => tracing::error!(reason = %error, "failed to reload certificates"),
                     }
-                    self.tell_expiry();
+                    self.log_expiry();
                 }
-                _ = look.tick() => self.tell_expiry(),
+                _ = expiry_timer.tick() => self.log_expiry(),
             }
         }
     }
 
-    fn tell_expiry(&self) {
+    fn log_expiry(&self) {
         match checks::expiry(&self.settings.certificate, SystemTime::now()) {
             None => {}
-            Some((Severity::Warn, detail)) => tracing::warn!(detail, "certificate expires"),
-            Some((Severity::Error | Severity::Stop, detail)) => {
-                tracing::error!(detail, "certificate expires")
+            Some((Severity::Warn, detail)) => tracing::warn!(detail, "certificate expires soon"),
+            Some((Severity::Error | Severity::Fatal, detail)) => {
+                tracing::error!(detail, "certificate is about to expire or is not valid")
             }
         }
     }
 }
 
-fn server_config(settings: &Settings) -> Result<ServerConfig, Unusable> {
-    let Files { chain, key } = Files::read(&settings.certificate, &settings.key)?;
+fn server_config(settings: &Settings) -> Result<ServerConfig, TlsError> {
+    let CertifiedKey { chain, key } = CertifiedKey::read(&settings.certificate, &settings.key)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = settings.versions.iter().map(|version| match version {
         Version::Tls12 => &TLS12,
@@ -127,26 +126,26 @@ fn server_config(settings: &Settings) -> Result<ServerConfig, Unusable> {
     let versions: Vec<_> = versions.collect();
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&versions)
-        .map_err(|error| Unusable(format!("TLS versions: {error}")))?;
-    let builder = match &settings.clients {
+        .map_err(|error| TlsError(format!("TLS versions: {error}")))?;
+    let builder = match &settings.client_auth {
         None => builder.with_no_client_auth(),
-        Some(clients) => {
-            let roots = Arc::new(files::roots(&clients.authorities)?);
+        Some(client_auth) => {
+            let roots = Arc::new(files::roots(&client_auth.ca)?);
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-            let verifier = if clients.required { verifier } else { verifier.allow_unauthenticated() };
-            let verifier = verifier.build().map_err(|error| unusable(&clients.authorities, &error))?;
+            let verifier = if client_auth.required { verifier } else { verifier.allow_unauthenticated() };
+            let verifier = verifier.build().map_err(|error| file_error(&client_auth.ca, &error))?;
             builder.with_client_cert_verifier(verifier)
         }
     };
     let mut config =
-        builder.with_single_cert(chain, key).map_err(|error| unusable(&settings.certificate, &error))?;
-    // The order of the server's suites wins.
+        builder.with_single_cert(chain, key).map_err(|error| file_error(&settings.certificate, &error))?;
+    // Prefer the server's cipher suite order.
     config.ignore_client_order = true;
     Ok(config)
 }
 
-fn unusable(path: &Path, why: &dyn std::fmt::Display) -> Unusable {
-    Unusable(format!("{}: {why}", path.display()))
+fn file_error(path: &Path, reason: &dyn std::fmt::Display) -> TlsError {
+    TlsError(format!("{}: {reason}", path.display()))
 }
 
 #[cfg(test)]

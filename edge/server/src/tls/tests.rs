@@ -10,23 +10,23 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 
-/// An authority, and what it signed.
+/// A test CA with a server and a client certificate.
 struct Pki {
     dir: tempfile::TempDir,
-    authority: CertificateDer<'static>,
+    ca: CertificateDer<'static>,
     client: (CertificateDer<'static>, PrivateKeyDer<'static>),
 }
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Certificates valid for so many days from yesterday on.
+/// Creates certificates that are valid for `days` days, starting yesterday.
 fn pki(days: u32) -> Pki {
     let dir = tempfile::tempdir().unwrap();
-    let authority_key = KeyPair::generate().unwrap();
+    let ca_key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let authority = params.self_signed(&authority_key).unwrap();
-    let issuer = Issuer::new(params, authority_key);
+    let ca = params.self_signed(&ca_key).unwrap();
+    let issuer = Issuer::new(params, ca_key);
     let signed = |name: &str| {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -38,22 +38,22 @@ fn pki(days: u32) -> Pki {
     let (client, client_key) = signed("client");
     std::fs::write(dir.path().join("cert.pem"), server.pem()).unwrap();
     std::fs::write(dir.path().join("key.pem"), server_key.serialize_pem()).unwrap();
-    std::fs::write(dir.path().join("ca.pem"), authority.pem()).unwrap();
+    std::fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
     let client_key = PrivateKeyDer::try_from(client_key.serialize_der()).unwrap();
-    Pki { dir, authority: authority.der().clone(), client: (client.der().clone(), client_key) }
+    Pki { dir, ca: ca.der().clone(), client: (client.der().clone(), client_key) }
 }
 
 fn settings(pki: &Pki, required: Option<bool>) -> Settings {
     let file = |name: &str| pki.dir.path().join(name);
-    let clients = required.map(|required| Clients { authorities: file("ca.pem"), required });
+    let client_auth = required.map(|required| ClientAuth { ca: file("ca.pem"), required });
     let versions = vec![Version::Tls13, Version::Tls12];
-    Settings { certificate: file("cert.pem"), key: file("key.pem"), clients, versions }
+    Settings { certificate: file("cert.pem"), key: file("key.pem"), client_auth, versions }
 }
 
-/// Connects and sends a word through; what the server read.
-async fn through(tls: &Tls, pki: &Pki, with_certificate: bool) -> io::Result<String> {
+/// Connects, sends "hello" and returns what the server read.
+async fn send_hello(tls: &Tls, pki: &Pki, with_certificate: bool) -> io::Result<String> {
     let mut roots = RootCertStore::empty();
-    roots.add(pki.authority.clone()).unwrap();
+    roots.add(pki.ca.clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
@@ -85,56 +85,56 @@ async fn through(tls: &Tls, pki: &Pki, with_certificate: bool) -> io::Result<Str
 }
 
 #[tokio::test]
-async fn a_client_that_trusts_the_authority_gets_through() {
+async fn client_that_trusts_the_ca_connects() {
     let pki = pki(365);
     let tls = Tls::open(settings(&pki, None)).unwrap();
-    assert_eq!(through(&tls, &pki, false).await.unwrap(), "hello");
+    assert_eq!(send_hello(&tls, &pki, false).await.unwrap(), "hello");
     for version in [Version::Tls12, Version::Tls13] {
         let tls = Tls::open(Settings { versions: vec![version], ..settings(&pki, None) }).unwrap();
-        assert_eq!(through(&tls, &pki, false).await.unwrap(), "hello", "{version:?}");
+        assert_eq!(send_hello(&tls, &pki, false).await.unwrap(), "hello", "{version:?}");
     }
 }
 
 #[tokio::test]
-async fn a_client_certificate_is_needed_when_it_is_said_so() {
+async fn client_certificate_is_required_only_when_configured() {
     let pki = pki(365);
     let required = Tls::open(settings(&pki, Some(true))).unwrap();
-    assert!(through(&required, &pki, false).await.is_err());
-    assert_eq!(through(&required, &pki, true).await.unwrap(), "hello");
+    assert!(send_hello(&required, &pki, false).await.is_err());
+    assert_eq!(send_hello(&required, &pki, true).await.unwrap(), "hello");
     let optional = Tls::open(settings(&pki, Some(false))).unwrap();
-    assert_eq!(through(&optional, &pki, false).await.unwrap(), "hello");
+    assert_eq!(send_hello(&optional, &pki, false).await.unwrap(), "hello");
 }
 
 #[tokio::test]
-async fn a_reload_takes_new_files_and_keeps_the_old_ones_when_it_fails() {
+async fn reload_applies_new_files_and_keeps_the_old_on_failure() {
     let (old, new) = (pki(365), pki(365));
     let tls = Tls::open(settings(&old, None)).unwrap();
     std::fs::write(old.dir.path().join("key.pem"), "garbage").unwrap();
     assert!(tls.reload().unwrap_err().to_string().contains("key.pem"));
-    assert!(through(&tls, &old, false).await.is_ok());
+    assert!(send_hello(&tls, &old, false).await.is_ok());
     for name in ["cert.pem", "key.pem"] {
         std::fs::copy(new.dir.path().join(name), old.dir.path().join(name)).unwrap();
     }
     tls.reload().unwrap();
-    assert!(through(&tls, &old, false).await.is_err(), "another authority signed it");
-    assert!(through(&tls, &new, false).await.is_ok());
+    assert!(send_hello(&tls, &old, false).await.is_err(), "a different CA signed the new certificate");
+    assert!(send_hello(&tls, &new, false).await.is_ok());
 }
 
 #[test]
-fn what_cannot_be_served_names_the_file() {
+fn unusable_file_is_named_in_the_error() {
     let (one, other) = (pki(365), pki(365));
     let good = settings(&one, Some(true));
-    let elsewhere = |name: &str| other.dir.path().join(name);
-    std::fs::write(elsewhere("empty.pem"), "").unwrap();
+    let other_file = |name: &str| other.dir.path().join(name);
+    std::fs::write(other_file("empty.pem"), "").unwrap();
     for (bad, part) in [
-        (Settings { certificate: elsewhere("none.pem"), ..good.clone() }, "none.pem"),
-        (Settings { certificate: elsewhere("empty.pem"), ..good.clone() }, "empty"),
-        (Settings { certificate: elsewhere("key.pem"), ..good.clone() }, "no certificate"),
-        (Settings { key: elsewhere("cert.pem"), ..good.clone() }, "no private key"),
-        (Settings { key: elsewhere("key.pem"), ..good.clone() }, "cert.pem"),
+        (Settings { certificate: other_file("none.pem"), ..good.clone() }, "none.pem"),
+        (Settings { certificate: other_file("empty.pem"), ..good.clone() }, "empty"),
+        (Settings { certificate: other_file("key.pem"), ..good.clone() }, "no certificate"),
+        (Settings { key: other_file("cert.pem"), ..good.clone() }, "no private key"),
+        (Settings { key: other_file("key.pem"), ..good.clone() }, "cert.pem"),
         (
             Settings {
-                clients: Some(Clients { authorities: elsewhere("key.pem"), required: true }),
+                client_auth: Some(ClientAuth { ca: other_file("key.pem"), required: true }),
                 ..good.clone()
             },
             "no certificate",
@@ -146,7 +146,7 @@ fn what_cannot_be_served_names_the_file() {
 }
 
 #[test]
-fn the_certificate_must_be_of_today_and_the_key_of_nobody_else() {
+fn validity_period_and_key_permissions_are_checked() {
     let (pki, now) = (pki(100), SystemTime::now());
     let settings = settings(&pki, None);
     let key = pki.dir.path().join("key.pem");
@@ -157,11 +157,11 @@ fn the_certificate_must_be_of_today_and_the_key_of_nobody_else() {
     set_mode(0o600);
     let worst = |now| check(&settings, now).unwrap().first().map(|(severity, _)| *severity);
     assert_eq!(worst(now), None);
-    assert_eq!(worst(now - 2 * DAY), Some(Severity::Stop), "not valid yet");
+    assert_eq!(worst(now - 2 * DAY), Some(Severity::Fatal), "not valid yet");
     assert_eq!(worst(now + 80 * DAY), Some(Severity::Warn));
     assert_eq!(worst(now + 95 * DAY), Some(Severity::Error));
-    assert_eq!(worst(now + 101 * DAY), Some(Severity::Stop), "expired");
+    assert_eq!(worst(now + 101 * DAY), Some(Severity::Fatal), "expired");
     set_mode(0o644);
-    let found = check(&settings, now).unwrap();
-    assert!(found[0].0 == Severity::Warn && found[0].1.contains("mode 644"), "{found:?}");
+    let findings = check(&settings, now).unwrap();
+    assert!(findings[0].0 == Severity::Warn && findings[0].1.contains("mode 644"), "{findings:?}");
 }

@@ -1,4 +1,5 @@
-//! When the faults are over: everything that was acknowledged is there, everything works, nobody is left waiting.
+//! The heal phase: once faults stop, all acknowledged data must be readable, every operation must work and
+//! every request must get a reply.
 
 mod orphans;
 mod ranges;
@@ -14,94 +15,97 @@ use super::model::CallId;
 use super::network::ConnId;
 use super::process::Process;
 use super::workload::{TOPICS, produce};
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure, inv_05, inv_51};
 
-/// How long a node may take, without faults, for whatever it owes.
-const PATIENCE: u64 = 60_000_000;
-/// How often, and after what pauses, a range whose segment failed is asked for a produce: long enough for the
-/// longest pause between two tries of its own, too rarely to fill the segment by asking.
+/// Time a fault-free node has to finish pending work, in microseconds.
+const TIMEOUT: u64 = 60_000_000;
+/// Produce retries for a range whose segment failed. Together they outlast the node's longest backoff, yet
+/// are too few to fill the segment and force a roll.
 const ATTEMPTS_MAX: u32 = 5;
 const ATTEMPT_PAUSE: u64 = 2_500_000;
-/// After it a silent member has been taken out of its group.
-const SILENCE: u64 = 45_000_000;
+/// Time after which a silent member must have been evicted from its group, in microseconds.
+const SESSION_EXPIRY: u64 = 45_000_000;
 
 impl World {
-    /// The part without faults.
+    /// Stops all faults and runs the final checks.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.say(|| "== HEAL".to_owned());
+        self.log(|| "== HEAL".to_owned());
         self.healing = true;
-        self.clear_weather();
-        // A node that merely met failing disks must come round by itself; one without users serves nobody.
-        let hopeless = self
+        self.clear_faults();
+        // The node must recover from transient disk errors by itself. It gets a restart only after a fatal
+        // error or if it has no users.
+        let needs_restart = self
             .process
             .as_ref()
-            .is_some_and(|process| process.is_hopeless() || (process.ready && !self.audit.has_session()));
-        if hopeless {
-            self.end_process();
+            .is_some_and(|process| process.needs_restart() || (process.ready && !self.audit.has_session()));
+        if needs_restart {
+            self.crash();
         }
-        self.until("the node serves", |world| world.process.as_ref().is_some_and(|process| process.ready))?;
-        // Long polls of one connection follow one another.
-        let most = self.conns.values().map(|conn| conn.undelivered).max().unwrap_or(0) as u64;
-        let patience = PATIENCE + most * 1000 * u64::from(limits::FETCH_WAIT_MS_MAX);
-        self.until_within(patience, "everybody is answered", |world| {
-            world.waiting.is_empty() && world.conns.values().all(|conn| conn.owed() == 0)
+        self.wait_until("the node to be ready", |world| {
+            world.process.as_ref().is_some_and(|process| process.ready)
         })?;
-        self.leave_nothing()?;
+        // Long polls on one connection run sequentially.
+        let pending_max = self.conns.values().map(|conn| conn.undelivered).max().unwrap_or(0) as u64;
+        let timeout = TIMEOUT + pending_max * 1000 * u64::from(limits::FETCH_WAIT_MS_MAX);
+        self.wait_until_within(timeout, "all replies", |world| {
+            world.in_flight.is_empty() && world.conns.values().all(|conn| conn.pending_responses() == 0)
+        })?;
+        self.check_no_leaks()?;
         let client = self.clients.len();
-        let mut last = Client::new(client, &mut self.rng);
-        last.permissions.admin = true;
-        last.role = Role::Anybody;
-        self.clients.push(last);
+        let mut verifier = Client::new(client, &mut self.rng);
+        verifier.permissions.admin = true;
+        verifier.role = Role::Random;
+        self.clients.push(verifier);
         for (name, topic) in TOPICS.iter().enumerate() {
             let healed = self.heal_topic(client, name);
-            let hopeless = self.process.as_ref().is_some_and(Process::is_hopeless);
+            let needs_restart = self.process.as_ref().is_some_and(Process::needs_restart);
             let failed = matches!(&healed, Err(violation) if violation.invariant == "LIVENESS");
-            if matches!(&healed, Ok(false)) || (failed && hopeless) {
-                // What this lifetime has met it cannot get over, and says so; the next one can.
-                self.end_process();
-                self.until("the node serves", |world| {
+            if matches!(&healed, Ok(false)) || (failed && needs_restart) {
+                // The node reported an error that requires a restart, so the next boot must succeed.
+                self.crash();
+                self.wait_until("the node to be ready", |world| {
                     world.process.as_ref().is_some_and(|process| process.ready)
                 })?;
                 let healed = self.heal_topic(client, name)?;
-                ensure(healed, "LIVENESS", || format!("{topic} takes no records after a start"))?;
+                ensure(healed, "LIVENESS", || format!("{topic} rejects writes after a restart"))?;
             } else {
                 healed?;
             }
         }
-        let left = self.waiting.values().next();
-        inv_05::all_answered(left.map(|call| &self.calls[*call]))?;
-        self.leave_nothing()?;
-        self.leave_no_orphans()
+        let unanswered = self.in_flight.values().next();
+        inv_05::all_answered(unanswered.map(|call| &self.calls[*call]))?;
+        self.check_no_leaks()?;
+        self.check_no_orphans()
     }
 
-    /// Everybody goes, and after a while nothing of them may be left.
-    fn leave_nothing(&mut self) -> Result<(), Violation> {
+    /// Disconnects all clients and checks that the node releases their resources.
+    fn check_no_leaks(&mut self) -> Result<(), Violation> {
         for id in self.conns.keys().copied().collect::<Vec<_>>() {
-            self.hang_up(id)?;
+            self.close_client(id)?;
         }
-        self.pass(SILENCE)?;
+        self.advance(SESSION_EXPIRY)?;
         let Some(process) = &self.process else { return Ok(()) };
         let gauges = process.node.gauges();
-        inv_51::nothing_left("produce requests", gauges.produces != (0, 0))?;
-        inv_51::nothing_left("long polls", gauges.parked != 0)?;
-        inv_51::nothing_left("streams", gauges.streams != 0)?;
-        inv_51::nothing_left("members", gauges.groups != (0, 0))?;
-        inv_51::nothing_left("ranges that wait", gauges.blocked_ranges != 0)?;
+        inv_51::no_leak("produce requests", gauges.produces_in_flight != (0, 0))?;
+        inv_51::no_leak("long polls", gauges.pending_fetches != 0)?;
+        inv_51::no_leak("streams", gauges.streams != 0)?;
+        inv_51::no_leak("members", gauges.groups != (0, 0))?;
+        inv_51::no_leak("blocked ranges", gauges.blocked_ranges != 0)?;
         let topics = self.model.names.iter().filter(|name| name.current.is_some()).count();
-        inv_51::nothing_left("topics that are gone", gauges.topics != topics)
+        inv_51::no_leak("deleted topics", gauges.topics != topics)
     }
 
-    /// The connection of a client that is there to look.
-    fn connected(&mut self, client: usize) -> Result<ConnId, Violation> {
+    /// Returns the client's connection, connecting first if necessary.
+    fn ensure_connected(&mut self, client: usize) -> Result<ConnId, Violation> {
         if self.clients[client].conn.is_none() {
             self.connect(client)?;
         }
-        self.clients[client].conn.ok_or_else(|| Violation::new("LIVENESS", "nobody can connect"))
+        self.clients[client].conn.ok_or_else(|| Violation::new("LIVENESS", "cannot connect to the node"))
     }
 
-    /// Reads a topic, appends to every range of it and reads it again, in every way there is; false when only
-    /// another start helps.
+    /// Reads a topic, appends to each range, and reads it again through every read path. Returns false if the
+    /// node needs a restart.
     fn heal_topic(&mut self, client: usize, name: usize) -> Result<bool, Violation> {
         let Some(topic) = self.model.current(name) else { return Ok(true) };
         let (sealed, leaves) = (topic.sealed, topic.ranges.leaves().count());
@@ -110,9 +114,10 @@ impl World {
             for nth in 0..leaves {
                 let Some(topic) = self.model.current(name) else { return Ok(true) };
                 let span = topic.ranges.leaves().nth(nth).map(|(_, range)| range.span);
-                let key =
-                    (0..64).map(produce::key).find(|key| span.is_some_and(|span| topic.places(key, span)));
-                // Without a key: the ranges take turns.
+                let key = (0..64)
+                    .map(produce::key)
+                    .find(|key| span.is_some_and(|span| topic.key_in_span(key, span)));
+                // Keyless records go to the ranges round-robin.
                 for key in [key, None] {
                     if !self.append(client, name, key)? {
                         return Ok(false);
@@ -120,92 +125,101 @@ impl World {
                 }
             }
             self.read_all(client, name, None)?;
-        } else if self.process.as_ref().is_some_and(Process::is_hopeless) {
-            // What cannot be sealed in this lifetime has no end yet.
+        } else if self.process.as_ref().is_some_and(Process::needs_restart) {
+            // A segment that cannot be sealed during this boot has no known end yet.
             return Ok(false);
         }
-        self.read_held(client, name)?;
+        self.read_from_old_cursors(client, name)?;
         self.read_groups(client, name)?;
         self.check_ranges(client, name)?;
         Ok(true)
     }
 
-    /// Appends a record; false when only another start helps.
+    /// Appends one record. Returns false if the node needs a restart.
     fn append(&mut self, client: usize, name: usize, key: Option<Bytes>) -> Result<bool, Violation> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let conn = self.connected(client)?;
-            let call = produce::send_of(self, client, conn, Some(name), std::slice::from_ref(&key));
-            match self.outcome(conn, call)? {
+            let conn = self.ensure_connected(client)?;
+            let call = produce::send_with(self, client, conn, Some(name), std::slice::from_ref(&key));
+            match self.await_response(conn, call)? {
                 Response::Ok(_) => return Ok(true),
-                Response::Error(_) if self.process.as_ref().is_some_and(Process::is_hopeless) => {
+                Response::Error(_) if self.process.as_ref().is_some_and(Process::needs_restart) => {
                     return Ok(false);
                 }
-                // What failed is tried again by itself, a little later.
+                // The node retries the failed operation after a backoff.
                 Response::Error(Reason::Storage | Reason::Overloaded) if attempts < ATTEMPTS_MAX => {
-                    self.pass(ATTEMPT_PAUSE)?;
+                    self.advance(ATTEMPT_PAUSE)?;
                 }
                 other => {
                     return Err(Violation::new(
                         "LIVENESS",
-                        format!("{} takes no records: {other:?}", TOPICS[name]),
+                        format!("{} rejects writes: {other:?}", TOPICS[name]),
                     ));
                 }
             }
         }
     }
 
-    /// Waits for the answer to a call.
-    fn outcome(&mut self, conn: ConnId, call: CallId) -> Result<Response, Violation> {
-        self.send_up(conn);
-        let mut said = None;
-        self.until("a call is answered", |world| {
-            if said.is_none() {
-                said.clone_from(&world.calls[call].answer);
+    /// Sends a call and waits for its response.
+    fn await_response(&mut self, conn: ConnId, call: CallId) -> Result<Response, Violation> {
+        self.send_to_server(conn);
+        let mut response = None;
+        self.wait_until("a response", |world| {
+            if response.is_none() {
+                response.clone_from(&world.calls[call].response);
             }
             world.calls[call].delivered
         })?;
-        said.ok_or_else(|| Violation::new("INV-5", format!("{} was lost", self.calls[call])))
+        response.ok_or_else(|| Violation::new("INV-5", format!("{} was lost", self.calls[call])))
     }
 
-    /// A page: how many records, and the cursor.
-    fn page(&mut self, conn: ConnId, call: CallId) -> Result<(usize, Bytes), Violation> {
-        match self.outcome(conn, call)? {
+    /// Waits for a page and returns its record count and cursor.
+    fn await_page(&mut self, conn: ConnId, call: CallId) -> Result<(usize, Bytes), Violation> {
+        match self.await_response(conn, call)? {
             Response::Ok(Payload::Page(page)) => Ok((page.count as usize, page.next_cursor)),
             Response::Ok(Payload::Batches(page)) => {
                 Ok((usize::try_from(page.count()).unwrap_or(usize::MAX), page.next_cursor))
             }
-            other => Err(Violation::new("LIVENESS", format!("{} is answered {other:?}", self.calls[call]))),
+            other => Err(Violation::new(
+                "LIVENESS",
+                format!("unexpected response to {}: {other:?}", self.calls[call]),
+            )),
         }
     }
 
-    fn pass(&mut self, micros: u64) -> Result<(), Violation> {
-        let until = self.now + micros;
-        self.after(micros, Happening::Nothing);
-        self.until_within(2 * micros + PATIENCE, "time passes", |world| world.now >= until)
+    fn advance(&mut self, micros: u64) -> Result<(), Violation> {
+        let deadline = self.now + micros;
+        self.schedule_in(micros, SimEvent::Noop);
+        self.wait_until_within(2 * micros + TIMEOUT, "the clock to advance", |world| world.now >= deadline)
     }
 
-    /// Lets things happen until something holds.
-    fn until(&mut self, what: &str, holds: impl FnMut(&Self) -> bool) -> Result<(), Violation> {
-        self.until_within(PATIENCE, what, holds)
-    }
-
-    fn until_within(
+    /// Runs events until `condition` holds, for at most `TIMEOUT`.
+    fn wait_until(
         &mut self,
-        patience: u64,
-        what: &str,
-        mut holds: impl FnMut(&Self) -> bool,
+        description: &str,
+        condition: impl FnMut(&Self) -> bool,
     ) -> Result<(), Violation> {
-        let deadline = self.now + patience;
-        while !holds(self) {
-            let more = self.happen()?;
-            ensure(more && self.now < deadline, "LIVENESS", || format!("waited in vain: {what}"))?;
+        self.wait_until_within(TIMEOUT, description, condition)
+    }
+
+    fn wait_until_within(
+        &mut self,
+        timeout: u64,
+        description: &str,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> Result<(), Violation> {
+        let deadline = self.now + timeout;
+        while !condition(self) {
+            let more = self.run_next_event()?;
+            ensure(more && self.now < deadline, "LIVENESS", || {
+                format!("timed out waiting for {description}")
+            })?;
         }
         Ok(())
     }
 
-    fn some_max(&mut self) -> u32 {
+    fn random_page_size(&mut self) -> u32 {
         [1, 7, 0, 1000][self.rng.random_range(0..4)]
     }
 }

@@ -1,39 +1,46 @@
-//! What is left on the disk when the faults are over: the copies that topics list, and nothing else.
+//! Checks that after healing the disk holds only replicas that the metadata lists.
 
 use storage::segment::layout;
 
 use super::super::process::Process;
 use super::super::world::World;
-use crate::disk::Found;
-use crate::disk::Side;
+use crate::disk::EntryKind;
+use crate::disk::Layer;
 use crate::invariants::{Violation, p_37};
 
-/// The longest pause between two tries of a removal, and some.
-const RETRY: u64 = 70_000_000;
-/// How long a start may take to remove what it found.
-const SWEEP: u64 = 5_000_000;
+/// The longest backoff between removal attempts plus a margin, in microseconds.
+const RETRY_TIMEOUT: u64 = 70_000_000;
+/// Time allowed for removing the orphans found at startup, in microseconds.
+const SWEEP_TIMEOUT: u64 = 5_000_000;
 
 impl World {
-    /// A process that works removes what it was asked to, and a start removes what crashes have left.
-    pub(super) fn leave_no_orphans(&mut self) -> Result<(), Violation> {
-        // One that met what it cannot get over leaves its removals to the next.
-        if !self.process.as_ref().is_some_and(Process::is_hopeless) {
-            if self.unlisted() > 0 {
-                self.pass(RETRY)?;
+    /// Checks that a healthy process finishes its removals, and that a restart removes orphans left by
+    /// crashes.
+    pub(super) fn check_no_orphans(&mut self) -> Result<(), Violation> {
+        // A process that needs a restart leaves its removals to the next boot.
+        if !self.process.as_ref().is_some_and(Process::needs_restart) {
+            if self.orphan_count() > 0 {
+                self.advance(RETRY_TIMEOUT)?;
             }
-            p_37::gone(self.unlisted())?;
+            p_37::no_orphans(self.orphan_count())?;
         }
-        self.end_process();
-        self.until("the node serves", |world| world.process.as_ref().is_some_and(|process| process.ready))?;
-        self.pass(SWEEP)?;
-        p_37::gone(self.unlisted())?;
-        let copies = self.process.as_ref().map_or(0, |process| process.node.gauges().store.copies);
-        let is_copy = |name: &str, found: Found| found == Found::Dir && layout::parse_dir(name).is_some();
-        let names = self.disks[0].list(Side::View);
-        p_37::explained(names.iter().filter(|(name, found)| is_copy(name, **found)).count(), copies)
+        self.crash();
+        self.wait_until("the node to be ready", |world| {
+            world.process.as_ref().is_some_and(|process| process.ready)
+        })?;
+        self.advance(SWEEP_TIMEOUT)?;
+        p_37::no_orphans(self.orphan_count())?;
+        let replicas = self.process.as_ref().map_or(0, |process| process.node.gauges().store.replicas);
+        let is_replica =
+            |name: &str, entry: EntryKind| entry == EntryKind::Dir && layout::parse_dir(name).is_some();
+        let names = self.disks[0].list(Layer::Cached);
+        p_37::no_stray_directories(
+            names.iter().filter(|(name, entry)| is_replica(name, **entry)).count(),
+            replicas,
+        )
     }
 
-    fn unlisted(&self) -> usize {
-        self.process.as_ref().map_or(0, |process| process.node.unlisted_copies())
+    fn orphan_count(&self) -> usize {
+        self.process.as_ref().map_or(0, |process| process.node.count_orphan_replicas())
     }
 }

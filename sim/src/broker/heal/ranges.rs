@@ -1,64 +1,69 @@
-//! Each range by itself: read through cursors made up for it, so that it is known which record lies where.
+//! Reads each range separately to find out which range stores each record.
 //!
-//! Clients cannot ask for a range, but they can stand anywhere in a topic they may read. A made-up cursor stands
-//! at the beginning of one range, and at the end of everything else.
+//! Clients cannot fetch a single range, but they may present any cursor. A synthetic cursor points at the
+//! start of one range and at the end of all others.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::cursor::{Cursor, Tile};
+use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RangeSeq};
 use wire::{Payload, Request, Response};
 
-use super::super::model::{Span, State, Which};
+use super::super::model::{RecordId, Span, State};
 use super::super::workload::{Op, TOPICS, describe, produce};
 use super::super::world::World;
 use crate::invariants::{Violation, ensure, inv_03, inv_07, inv_10, inv_18};
 
 impl World {
-    /// Reads every range of a topic and judges what lies where.
+    /// Reads every range of a topic and checks record placement.
     pub(super) fn check_ranges(&mut self, client: usize, name: usize) -> Result<(), Violation> {
         let ends = self.range_ends(client, name)?;
         let mut logs = Vec::with_capacity(ends.len());
         for range in 0..ends.len() as u64 {
             logs.push(self.read_range(client, name, range, &ends)?);
         }
-        self.judge_ranges(name, &logs)
+        self.check_placement(name, &logs)
     }
 
-    /// How many records each range has.
+    /// Returns the number of records in each range.
     fn range_ends(&mut self, client: usize, name: usize) -> Result<Vec<u64>, Violation> {
         let mut ends = Vec::new();
         loop {
-            let conn = self.connected(client)?;
-            let call = describe::send_of(self, client, conn, Some(name), ends.len() as u64, 100);
-            match self.outcome(conn, call)? {
+            let conn = self.ensure_connected(client)?;
+            let call = describe::send_with(self, client, conn, Some(name), ends.len() as u64, 100);
+            match self.await_response(conn, call)? {
                 Response::Ok(Payload::Topic(topic)) => {
                     ends.extend(topic.ranges.iter().map(|range| range.records));
                     if !topic.more {
                         return Ok(ends);
                     }
                 }
-                other => return Err(Violation::new("LIVENESS", format!("a description is {other:?}"))),
+                other => {
+                    return Err(Violation::new(
+                        "LIVENESS",
+                        format!("unexpected reply to DescribeTopic: {other:?}"),
+                    ));
+                }
             }
         }
     }
 
-    /// A cursor at the beginning of one range, and at the end of everything that is not its.
-    fn made_up(&self, name: usize, range: u64, ends: &[u64]) -> Option<Bytes> {
+    /// Builds a cursor at the start of `range` and at the end of the rest of the keyspace.
+    fn cursor_for_range(&self, name: usize, range: u64, ends: &[u64]) -> Option<Bytes> {
         let topic = self.model.current(name)?;
         let span = topic.ranges.get(range)?.span;
-        let mut tiles = vec![tile(range, span, 0)?];
+        let mut positions = vec![span_position(range, span, 0)?];
         for (number, leaf) in topic.ranges.iter().filter(|(_, range)| range.state != State::Replaced) {
             let end = *ends.get(usize::try_from(number).ok()?)?;
             let mut outside = Vec::new();
-            without(leaf.span, span, &mut outside);
+            subtract(leaf.span, span, &mut outside);
             for span in outside {
-                tiles.push(tile(number, span, end)?);
+                positions.push(span_position(number, span, end)?);
             }
         }
-        tiles.sort_unstable_by_key(|tile| tile.span.start());
-        Some(Cursor { topic: topic.id, member: None, tiles }.encode())
+        positions.sort_unstable_by_key(|position| position.span.start());
+        Some(Cursor { topic: topic.id, member: None, positions }.encode())
     }
 
     fn read_range(
@@ -67,68 +72,79 @@ impl World {
         name: usize,
         range: u64,
         ends: &[u64],
-    ) -> Result<Vec<Which>, Violation> {
+    ) -> Result<Vec<RecordId>, Violation> {
         let end = usize::try_from(ends[range as usize]).unwrap_or(usize::MAX);
         let mut records = Vec::new();
-        let mut cursor = self.made_up(name, range, ends);
+        let mut cursor = self.cursor_for_range(name, range, ends);
         while records.len() < end {
             let before = records.len();
-            let conn = self.connected(client)?;
-            let max = self.some_max();
+            let conn = self.ensure_connected(client)?;
+            let max = self.random_page_size();
             let topic = Some(Bytes::from_static(TOPICS[name].as_bytes()));
             let fetch = wire::request::Fetch { topic, cursor, max, ..Default::default() };
             let call = self.send(client, conn, Some(name), Request::Fetch(fetch), Op::Raw);
-            match self.outcome(conn, call)? {
+            match self.await_response(conn, call)? {
                 Response::Ok(Payload::Page(page)) => {
-                    page.records.iter().for_each(|records_of| produce::split_to(records_of, &mut records));
+                    page.records.iter().for_each(|slice| produce::split_to(slice, &mut records));
                     cursor = Some(page.next_cursor);
                 }
-                other => return Err(Violation::new("LIVENESS", format!("a range is read as {other:?}"))),
+                other => {
+                    return Err(Violation::new(
+                        "LIVENESS",
+                        format!("unexpected response to a range read: {other:?}"),
+                    ));
+                }
             }
             if records.len() == before {
-                let which = format!("range {range} of {}", TOPICS[name]);
-                inv_07::no_hole(which, before as u64, end as u64)?;
+                let label = format!("range {range} of {}", TOPICS[name]);
+                inv_07::no_hole(label, before as u64, end as u64)?;
             }
         }
-        // What lies in the ranges that took its place comes next.
+        // Any further records come from the range's children.
         records.truncate(end);
         let topic = self.model.current(name);
         let found = records.iter().map(|record| topic.and_then(|topic| topic.log.find(record)));
         found.collect::<Option<Vec<_>>>().ok_or_else(|| {
             Violation::new(
                 "INV-3",
-                format!("range {range} of {}: a record nobody produced there", TOPICS[name]),
+                format!(
+                    "range {range} of {} holds a record that was never produced to the topic",
+                    TOPICS[name]
+                ),
             )
         })
     }
 
-    fn judge_ranges(&mut self, name: usize, logs: &[Vec<Which>]) -> Result<(), Violation> {
+    fn check_placement(&mut self, name: usize, logs: &[Vec<RecordId>]) -> Result<(), Violation> {
         let Some(topic) = self.model.current(name) else { return Ok(()) };
         let log = &topic.log;
-        let mut times: BTreeMap<Which, usize> = BTreeMap::new();
+        let mut occurrences: BTreeMap<RecordId, usize> = BTreeMap::new();
         let mut next: BTreeMap<usize, usize> = BTreeMap::new();
-        // Numbers grow from parents to children, so every key's history comes in order.
+        // Children have higher numbers than their parents, so this visits each key's records in order.
         for (number, range) in topic.ranges.iter() {
             let id = topic.range_id(number);
             let records = &logs[number as usize];
-            for which in records {
-                *times.entry(*which).or_default() += 1;
-                let label = log.label(*which);
-                let home = log.position_of(*which).is_none_or(|at| range.span.0 <= at && at < range.span.1);
-                inv_03::at_home(label, home)?;
-                if let Which::Keyed { key, at } = which {
+            for record_id in records {
+                *occurrences.entry(*record_id).or_default() += 1;
+                let label = log.label(*record_id);
+                let in_range =
+                    log.key_hash_of(*record_id).is_none_or(|at| range.span.0 <= at && at < range.span.1);
+                inv_03::in_owning_range(label, in_range)?;
+                if let RecordId::Keyed { key, at } = record_id {
                     let next = next.entry(*key).or_default();
                     inv_10::in_order(label, *at < *next)?;
                     *next = at + 1;
                 }
             }
-            // Records of one request with keys of one range are one part, unless two ranges became one.
-            if topic.ranges.is_of_splits(number) {
+            // A request's keyed records for one range form a single sub-batch, unless the range descends from
+            // a merge.
+            if topic.ranges.has_no_merges(number) {
                 for (segment, end) in self.model.segments.seals(id) {
                     let end_at = usize::try_from(end.0).unwrap_or(usize::MAX);
                     let batch = |at: Option<usize>| {
-                        let which = records.get(at?).filter(|which| log.position_of(**which).is_some());
-                        which.map(|which| log.entry(*which).batch)
+                        let record_id =
+                            records.get(at?).filter(|record_id| log.key_hash_of(**record_id).is_some());
+                        record_id.map(|record_id| log.entry(*record_id).batch)
                     };
                     let (before, after) = (batch(end_at.checked_sub(1)), batch(Some(end_at)));
                     let fits = end_at <= records.len() && (before.is_none() || before != after);
@@ -136,31 +152,31 @@ impl World {
                 }
             }
         }
-        for which in log.all().filter(|which| log.entry(*which).outcome.is_due()) {
-            inv_03::once(log.label(which), times.get(&which).copied().unwrap_or(0))?;
+        for record_id in log.all().filter(|record_id| log.entry(*record_id).outcome.is_required()) {
+            inv_03::stored_once(log.label(record_id), occurrences.get(&record_id).copied().unwrap_or(0))?;
         }
-        let extra = times.keys().find(|which| !log.entry(**which).outcome.is_due());
+        let extra = occurrences.keys().find(|record_id| !log.entry(**record_id).outcome.is_required());
         ensure(extra.is_none(), "INV-41", || {
             format!(
-                "{:?} lies in a range, and nobody was given it",
-                extra.map(|which| log.label(*which).to_string())
+                "{:?} is stored in a range but was never delivered",
+                extra.map(|record_id| log.label(*record_id).to_string())
             )
         })
     }
 }
 
-fn tile(range: u64, (start, end): Span, next: u64) -> Option<Tile> {
-    Some(Tile { range: RangeSeq(range), span: KeySpan::new(start, end)?, next: Offset(next) })
+fn span_position(range: u64, (start, end): Span, next: u64) -> Option<SpanPosition> {
+    Some(SpanPosition { range: RangeSeq(range), span: KeySpan::new(start, end)?, next: Offset(next) })
 }
 
-/// The aligned blocks of `span` that `hole` leaves.
-fn without(span: Span, hole: Span, out: &mut Vec<Span>) {
-    let apart = span.1 <= hole.0 || hole.1 <= span.0;
-    if apart {
+/// Appends the aligned blocks of `span` that lie outside `hole` to `out`.
+fn subtract(span: Span, hole: Span, out: &mut Vec<Span>) {
+    let disjoint = span.1 <= hole.0 || hole.1 <= span.0;
+    if disjoint {
         out.push(span);
     } else if !(hole.0 <= span.0 && span.1 <= hole.1) {
         let middle = span.0 + (span.1 - span.0) / 2;
-        without((span.0, middle), hole, out);
-        without((middle, span.1), hole, out);
+        subtract((span.0, middle), hole, out);
+        subtract((middle, span.1), hole, out);
     }
 }

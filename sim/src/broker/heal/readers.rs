@@ -1,4 +1,4 @@
-//! Everybody reads to the end: from the beginning, from wherever somebody stood, for every group, alone and shared.
+//! Final reads to the end of each topic: from the start, from old cursors, and as consumer groups.
 
 use bytes::Bytes;
 use rand::Rng;
@@ -8,13 +8,13 @@ use super::super::workload::{TOPICS, commit, fetch, groups};
 use super::super::world::World;
 use crate::invariants::{Violation, ensure};
 
-/// Cursors that are read on from.
-const HELD_MAX: usize = 4;
-/// Pages of one reader: more than any seed has records.
+/// Number of old cursors to resume from.
+const RESUMED_CURSORS_MAX: usize = 4;
+/// Page limit for one reader, above the record count of any seed.
 const PAGES_MAX: usize = 20_000;
 
 impl World {
-    /// Reads a topic from a cursor until there is no more: the model compares.
+    /// Reads from `cursor` to the end of the topic. The model checks each page.
     pub(super) fn read_all(
         &mut self,
         client: usize,
@@ -22,53 +22,55 @@ impl World {
         mut cursor: Option<Bytes>,
     ) -> Result<(), Violation> {
         for _ in 0..PAGES_MAX {
-            let conn = self.connected(client)?;
-            let max = self.some_max();
+            let conn = self.ensure_connected(client)?;
+            let max = self.random_page_size();
             let call = fetch::send_from(self, client, conn, name, cursor, max);
-            let (count, next) = self.page(conn, call)?;
+            let (count, next) = self.await_page(conn, call)?;
             if count == 0 {
                 return Ok(());
             }
             cursor = Some(next);
         }
-        Err(Violation::new("LIVENESS", format!("{} has no end", TOPICS[name])))
+        Err(Violation::new("LIVENESS", format!("reading {} never reaches the end", TOPICS[name])))
     }
 
-    /// Goes on from cursors that clients hold, or once held.
-    pub(super) fn read_held(&mut self, client: usize, name: usize) -> Result<(), Violation> {
-        let here = self.model.names[name].current;
-        let held = self.clients.iter().filter_map(|client| client.cursors[name].clone());
-        let mut tokens: Vec<Bytes> = held.collect();
-        for _ in 0..HELD_MAX {
-            let at = self.rng.random_range(0..self.model.given.len().max(1));
-            tokens.extend(self.model.given.get(at).cloned());
+    /// Resumes from a sample of the cursors issued during the run.
+    pub(super) fn read_from_old_cursors(&mut self, client: usize, name: usize) -> Result<(), Violation> {
+        let current = self.model.names[name].current;
+        let client_cursors = self.clients.iter().filter_map(|client| client.cursors[name].clone());
+        let mut tokens: Vec<Bytes> = client_cursors.collect();
+        for _ in 0..RESUMED_CURSORS_MAX {
+            let index = self.rng.random_range(0..self.model.issued.len().max(1));
+            tokens.extend(self.model.issued.get(index).cloned());
         }
-        tokens.retain(|token| self.model.tokens.get(token).is_some_and(|token| Some(token.topic) == here));
-        for _ in 0..HELD_MAX.min(tokens.len()) {
-            let at = self.rng.random_range(0..tokens.len());
-            self.read_all(client, name, Some(tokens.swap_remove(at)))?;
+        tokens
+            .retain(|token| self.model.cursors.get(token).is_some_and(|token| Some(token.topic) == current));
+        for _ in 0..RESUMED_CURSORS_MAX.min(tokens.len()) {
+            let index = self.rng.random_range(0..tokens.len());
+            self.read_all(client, name, Some(tokens.swap_remove(index)))?;
         }
         Ok(())
     }
 
-    /// Every group can reach the end: one by itself, one through members that share it.
+    /// Checks that consumer groups reach the end, both with and without members.
     pub(super) fn read_groups(&mut self, client: usize, name: usize) -> Result<(), Violation> {
         let Some(topic) = self.model.current(name) else { return Ok(()) };
         let mut groups: Vec<Bytes> = topic.groups.keys().filter(|group| group.len() < 200).cloned().collect();
-        let crew = Bytes::from_static(b"crew");
-        groups.retain(|group| *group != crew);
+        let member_group = Bytes::from_static(b"crew");
+        groups.retain(|group| *group != member_group);
         if !groups.is_empty() {
-            let at = self.rng.random_range(0..groups.len());
-            self.read_for(client, name, &groups[at], &[None])?;
+            let index = self.rng.random_range(0..groups.len());
+            self.drain_group(client, name, &groups[index], &[None])?;
         }
         let members = [Some(Bytes::from_static(b"one")), Some(Bytes::from_static(b"two"))];
-        self.read_for(client, name, &crew, &members)?;
-        // What the members have committed between them is everything.
-        self.read_for(client, name, &crew, &[None])
+        self.drain_group(client, name, &member_group, &members)?;
+        // Together, the members' commits must cover the whole topic.
+        self.drain_group(client, name, &member_group, &[None])
     }
 
-    /// Whoever of a group reads and commits, in turns, until nobody is given anything.
-    fn read_for(
+    /// Lets the members fetch and commit in turn until none receives records, then checks that the lag is
+    /// zero.
+    fn drain_group(
         &mut self,
         client: usize,
         name: usize,
@@ -76,22 +78,25 @@ impl World {
         members: &[Option<Bytes>],
     ) -> Result<(), Violation> {
         let mut idle = 0;
-        // Each once for nothing: then all of them are there.
+        // Stop only after each member has fetched an empty page, so that all have joined.
         for turn in 0..PAGES_MAX {
             let member = members[turn % members.len()].clone();
-            let conn = self.connected(client)?;
-            let call = fetch::send_for(self, client, conn, name, (group.clone(), member));
-            let (count, cursor) = self.page(conn, call)?;
+            let conn = self.ensure_connected(client)?;
+            let call = fetch::send_for_group(self, client, conn, name, (group.clone(), member));
+            let (count, cursor) = self.await_page(conn, call)?;
             idle = if count == 0 { idle + 1 } else { 0 };
             if idle > members.len() {
-                let call = groups::send_describe_of(self, client, conn, Some(name), Some(group.clone()));
-                let described = self.outcome(conn, call)?;
+                let call = groups::send_describe_with(self, client, conn, Some(name), Some(group.clone()));
+                let described = self.await_response(conn, call)?;
                 let Response::Ok(Payload::Group(info)) = described else {
-                    return Err(Violation::new("LIVENESS", format!("a group is described as {described:?}")));
+                    return Err(Violation::new(
+                        "LIVENESS",
+                        format!("unexpected response to DescribeGroup: {described:?}"),
+                    ));
                 };
                 return ensure(info.lag == 0, "LAG", || {
                     format!(
-                        "group {} of {} has read everything, and is {} behind",
+                        "group {} of {} has read everything but reports a lag of {}",
                         group.escape_ascii(),
                         TOPICS[name],
                         info.lag
@@ -99,14 +104,17 @@ impl World {
                 });
             }
             let call = self.calls.len();
-            commit::send_of(self, client, conn, Some(name), Some(group.clone()), Some(cursor));
-            match self.outcome(conn, call)? {
+            commit::send_with(self, client, conn, Some(name), Some(group.clone()), Some(cursor));
+            match self.await_response(conn, call)? {
                 Response::Ok(_) => {}
                 other => {
-                    return Err(Violation::new("LIVENESS", format!("a commit is answered {other:?}")));
+                    return Err(Violation::new(
+                        "LIVENESS",
+                        format!("unexpected response to a commit: {other:?}"),
+                    ));
                 }
             }
         }
-        Err(Violation::new("LIVENESS", format!("{} has no end for a group", TOPICS[name])))
+        Err(Violation::new("LIVENESS", format!("a consumer group never reaches the end of {}", TOPICS[name])))
     }
 }

@@ -1,11 +1,11 @@
-//! Where a group stands on a topic, and who of it reads what.
+//! The model of a consumer group: its committed position and its members' assignments.
 //!
-//! Positions are taken in the order they reach the node, so an acknowledged one replaces all before it in the
-//! slices it speaks of. One whose answer never came may turn up, but only at the next start: within a lifetime
-//! the log that failed takes nothing more.
+//! Commits apply in arrival order, so an acknowledged commit replaces all earlier ones for the key spans it
+//! covers. A commit with an unknown outcome can take effect only at the next boot, because a failed log
+//! accepts no further writes.
 //!
-//! Which slices are whose is learnt from the cursors members are given. Whoever was given a slice under a later
-//! assignment than a cursor's has taken it over, and the cursor moves nothing there any more.
+//! The model learns assignments from the cursors that members receive. Once a later generation assigns a span
+//! to another member, an older cursor no longer commits that span.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,185 +13,187 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::keyspace::{Span, contains};
-use super::place::{Move, Place};
-use super::{CallId, Life};
+use super::position::{CommitEffect, Position};
+use super::{BootId, CallId};
 use crate::invariants::{Violation, ensure};
 
-/// A member that is silent for so long may be taken for gone, microseconds.
-const SILENT: u64 = 29_000_000;
+/// Silence after which a member may have been evicted, in microseconds.
+const SESSION_TIMEOUT: u64 = 29_000_000;
 
-/// Whose cursor it is: a member's, under an assignment of its group.
+/// The member and generation that a cursor was issued to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct Holder {
+pub(in super::super) struct CursorOwner {
     pub(in super::super) group: Bytes,
     pub(in super::super) member: Bytes,
     pub(in super::super) generation: u64,
-    /// The lifetime it was given in.
-    pub(in super::super) life: Life,
+    /// The boot in which the cursor was issued.
+    pub(in super::super) boot_id: BootId,
 }
 
-/// Positions on their way.
+/// A commit that has not been acknowledged.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Change {
-    pub(in super::super) place: Rc<Place>,
-    /// What moves, by slice; everything without.
-    pub(in super::super) moves: Option<Vec<(Span, Move)>>,
+pub(in super::super) struct PendingCommit {
+    pub(in super::super) position: Rc<Position>,
+    /// The effect on each key span. `None` applies the commit everywhere.
+    pub(in super::super) effects: Option<Vec<(Span, CommitEffect)>>,
 }
 
-impl Change {
-    fn moves(&self, position: u64) -> Move {
-        let Some(moves) = &self.moves else { return Move::Surely };
-        let slice = moves.iter().find(|(span, _)| contains(*span, position));
-        slice.map_or(Move::Not, |(_, moves)| *moves)
+impl PendingCommit {
+    fn effect_at(&self, key_hash: u64) -> CommitEffect {
+        let Some(effects) = &self.effects else { return CommitEffect::Applied };
+        let slice = effects.iter().find(|(span, _)| contains(*span, key_hash));
+        slice.map_or(CommitEffect::Ignored, |(_, effect)| *effect)
     }
 }
 
-/// A group.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Group {
-    /// What was acknowledged last, or seen last.
-    pub(in super::super) at: Place,
-    /// On their way, in order.
-    pending: Vec<(CallId, Change)>,
-    /// May have been taken, in order.
-    unknown: Vec<(Life, Change)>,
-    /// Counts changes, so that a page asked for before one is not held against what came after.
+    /// The last acknowledged or observed position.
+    pub(in super::super) position: Position,
+    /// In-flight commits, in arrival order.
+    pending: Vec<(CallId, PendingCommit)>,
+    /// Commits with an unknown outcome, in arrival order.
+    unknown: Vec<(BootId, PendingCommit)>,
+    /// Incremented on each change, so a page requested before a commit cannot overwrite the newer position.
     pub(in super::super) version: u64,
-    /// It has positions: for sure, or perhaps.
+    /// Whether the group certainly has, or may have, a committed position.
     pub(in super::super) committed: bool,
     pub(in super::super) maybe_committed: bool,
     pub(in super::super) members: Members,
 }
 
 impl Group {
-    pub(in super::super) fn asked(&mut self, call: CallId, change: Change) {
-        self.pending.push((call, change));
+    pub(in super::super) fn on_commit_requested(&mut self, call: CallId, commit: PendingCommit) {
+        self.pending.push((call, commit));
     }
 
-    fn take(&mut self, call: CallId) -> Option<Change> {
-        let at = self.pending.iter().position(|(id, _)| *id == call)?;
-        Some(self.pending.remove(at).1)
+    fn take(&mut self, call: CallId) -> Option<PendingCommit> {
+        let index = self.pending.iter().position(|(id, _)| *id == call)?;
+        Some(self.pending.remove(index).1)
     }
 
-    /// Where it may stand, in the middle of whatever the node is just telling.
-    pub(in super::super) fn possible(&self, positions: &[u64]) -> Place {
-        let mut at = self.at.clone();
-        for (_, change) in &self.pending {
-            at.overlay(&change.place, positions, |position| perhaps(change.moves(position)));
+    /// Returns the positions possible if any of the in-flight commits has already been applied.
+    pub(in super::super) fn possible_position(&self, key_hashes: &[u64]) -> Position {
+        let mut candidates = self.position.clone();
+        for (_, commit) in &self.pending {
+            candidates.overlay(&commit.position, key_hashes, |key_hash| weaken(commit.effect_at(key_hash)));
         }
-        at
+        candidates
     }
 
-    /// Whether nothing is uncertain but what its place says.
-    pub(in super::super) fn is_settled(&self) -> bool {
+    /// Whether no commit is in flight or has an unknown outcome.
+    pub(in super::super) fn is_certain(&self) -> bool {
         self.pending.is_empty() && self.unknown.is_empty()
     }
 
-    /// The positions of a call are stored.
-    pub(in super::super) fn acknowledged(&mut self, call: CallId, positions: &[u64]) {
-        if let Some(change) = self.take(call) {
-            self.at.overlay(&change.place, positions, |position| change.moves(position));
+    /// Applies an acknowledged commit.
+    pub(in super::super) fn on_commit_acked(&mut self, call: CallId, key_hashes: &[u64]) {
+        if let Some(commit) = self.take(call) {
+            self.position.overlay(&commit.position, key_hashes, |key_hash| commit.effect_at(key_hash));
             self.version += 1;
             self.maybe_committed = true;
-            self.committed |= change.moves.is_none_or(|moves| moves.iter().all(|(_, m)| *m == Move::Surely));
+            self.committed |= commit
+                .effects
+                .is_none_or(|effects| effects.iter().all(|(_, effect)| *effect == CommitEffect::Applied));
         }
     }
 
-    pub(in super::super) fn failed(&mut self, call: CallId, life: Life, unknown: bool) {
-        if let Some(change) = self.take(call)
+    pub(in super::super) fn on_commit_failed(&mut self, call: CallId, boot_id: BootId, unknown: bool) {
+        if let Some(commit) = self.take(call)
             && unknown
         {
-            self.unknown.push((life, change));
+            self.unknown.push((boot_id, commit));
         }
     }
 
-    pub(in super::super) fn life_ended(&mut self, life: Life) {
-        self.unknown.extend(self.pending.drain(..).map(|(_, change)| (life, change)));
+    pub(in super::super) fn on_crash(&mut self, boot_id: BootId) {
+        self.unknown.extend(self.pending.drain(..).map(|(_, commit)| (boot_id, commit)));
         self.members = Members::default();
     }
 
-    /// A process serves: what earlier ones left was taken or not.
-    pub(in super::super) fn life_began(&mut self, life: Life, positions: &[u64]) {
-        let (before, now) = self.unknown.drain(..).partition(|(then, _)| *then < life);
-        self.unknown = now;
-        let before: Vec<(Life, Change)> = before;
-        for (_, change) in before {
-            self.at.overlay(&change.place, positions, |position| perhaps(change.moves(position)));
+    /// Widens the position to allow for unknown commits from earlier boots, which recovery may have applied.
+    pub(in super::super) fn on_ready(&mut self, boot_id: BootId, key_hashes: &[u64]) {
+        let (before, current) = self.unknown.drain(..).partition(|(commit_boot, _)| *commit_boot < boot_id);
+        self.unknown = current;
+        let before: Vec<(BootId, PendingCommit)> = before;
+        for (_, commit) in before {
+            self.position
+                .overlay(&commit.position, key_hashes, |key_hash| weaken(commit.effect_at(key_hash)));
             self.version += 1;
             self.maybe_committed = true;
         }
     }
 
-    /// A page that was asked for at `version` began at `start`.
-    pub(in super::super) fn seen(&mut self, start: Place, version: u64) {
+    /// Narrows the position to the observed `start` of a page, unless it changed since `version`.
+    pub(in super::super) fn observe_start(&mut self, start: Position, version: u64) {
         if self.version == version {
-            self.at = start;
+            self.position = start;
         }
     }
 }
 
-fn perhaps(moves: Move) -> Move {
-    match moves {
-        Move::Surely | Move::Perhaps => Move::Perhaps,
-        Move::Not => Move::Not,
+fn weaken(effect: CommitEffect) -> CommitEffect {
+    match effect {
+        CommitEffect::Applied | CommitEffect::MaybeApplied => CommitEffect::MaybeApplied,
+        CommitEffect::Ignored => CommitEffect::Ignored,
     }
 }
 
-/// Members of a group, in one process lifetime.
+/// The members of a group during one boot.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Members {
-    /// Of the last assignment that was told, and how many members it had.
-    pub(in super::super) assigned: Option<(u64, usize)>,
-    /// Which slices were given to whom, by assignment.
-    given: BTreeMap<u64, BTreeMap<Bytes, Vec<Span>>>,
-    /// When each was last heard of, microseconds.
-    heard: BTreeMap<Bytes, u64>,
-    /// Those that asked to leave, and have not asked for anything since.
+    /// Generation and member count of the last logged assignment.
+    pub(in super::super) assignment: Option<(u64, usize)>,
+    /// Each member's key spans, by generation.
+    assignments: BTreeMap<u64, BTreeMap<Bytes, Vec<Span>>>,
+    /// Time of each member's last activity, in microseconds.
+    last_seen: BTreeMap<Bytes, u64>,
+    /// Members whose last request was to leave.
     left: BTreeSet<Bytes>,
 }
 
 impl Members {
-    /// A member's request was taken.
-    pub(in super::super) fn hear(&mut self, member: &Bytes, now: u64) {
-        self.heard.insert(member.clone(), now);
+    /// Refreshes a member's session when its request arrives.
+    pub(in super::super) fn on_request(&mut self, member: &Bytes, now: u64) {
+        self.last_seen.insert(member.clone(), now);
         self.left.remove(member);
     }
 
-    /// A member's request was answered.
-    pub(in super::super) fn answered(&mut self, member: &Bytes, now: u64) {
-        self.heard.insert(member.clone(), now);
+    /// Refreshes a member's session when it gets a reply.
+    pub(in super::super) fn on_reply(&mut self, member: &Bytes, now: u64) {
+        self.last_seen.insert(member.clone(), now);
     }
 
-    /// It asks to leave, and no stream reads as it.
-    pub(in super::super) fn ask_to_leave(&mut self, member: &Bytes) {
+    /// Records a leave request from a member that has no open stream.
+    pub(in super::super) fn mark_left(&mut self, member: &Bytes) {
         self.left.insert(member.clone());
     }
 
-    /// Whether it asked to leave, and for nothing since.
+    /// Whether the member's last request was to leave.
     pub(in super::super) fn has_left(&self, member: &Bytes) -> bool {
         self.left.contains(member)
     }
 
-    /// It leaves.
     pub(in super::super) fn leave(&mut self, member: &Bytes) {
-        self.heard.remove(member);
+        self.last_seen.remove(member);
     }
 
-    /// A member was given a cursor for these slices.
-    pub(in super::super) fn given(
+    /// Records a member's spans. Within a generation they must be stable and disjoint from those of other
+    /// members.
+    pub(in super::super) fn record_assignment(
         &mut self,
         member: &Bytes,
         generation: u64,
         spans: &[Span],
     ) -> Result<(), Violation> {
-        let owners = self.given.entry(generation).or_default();
-        for (other, theirs) in owners.iter() {
+        let owners = self.assignments.entry(generation).or_default();
+        for (other, other_spans) in owners.iter() {
             let same = other == member;
-            let common = theirs.iter().find(|a| spans.iter().any(|b| a.0 < b.1 && b.0 < a.1));
-            let right = if same { theirs == spans } else { common.is_none() };
-            ensure(right, "MEMBERS", || {
+            let overlap = other_spans.iter().find(|a| spans.iter().any(|b| a.0 < b.1 && b.0 < a.1));
+            let is_valid = if same { other_spans == spans } else { overlap.is_none() };
+            ensure(is_valid, "MEMBERS", || {
                 format!(
-                    "under assignment {generation} {} reads {spans:?}, and {} {theirs:?}",
+                    "in generation {generation}, {} reads {spans:?} and {} reads {other_spans:?}",
                     member.escape_ascii(),
                     other.escape_ascii()
                 )
@@ -201,45 +203,47 @@ impl Members {
         Ok(())
     }
 
-    /// What a cursor that speaks of these slices moves now in the group of that name.
-    pub(in super::super) fn moves(
+    /// Predicts the effect, per span, of committing a member's cursor to `group` now.
+    pub(in super::super) fn commit_effects(
         &self,
         group: &Bytes,
-        holder: &Holder,
+        owner: &CursorOwner,
         spans: &[Span],
-        life: Life,
+        boot_id: BootId,
         now: u64,
-    ) -> Vec<(Span, Move)> {
-        if holder.group != *group {
+    ) -> Vec<(Span, CommitEffect)> {
+        if owner.group != *group {
             // One group's assignments say nothing about another's.
-            return spans.iter().map(|span| (*span, Move::Perhaps)).collect();
+            return spans.iter().map(|span| (*span, CommitEffect::MaybeApplied)).collect();
         }
-        // Whoever left, or may be taken for gone, is given another share when it comes back.
-        let same = self.assigned.is_some_and(|(generation, _)| generation == holder.generation);
-        if holder.life == life && same && self.is_alive(&holder.member, now) {
-            return spans.iter().map(|span| (*span, Move::Surely)).collect();
+        // A member that left or may have timed out gets a new assignment when it returns.
+        let same = self.assignment.is_some_and(|(generation, _)| generation == owner.generation);
+        if owner.boot_id == boot_id && same && self.is_alive(&owner.member, now) {
+            return spans.iter().map(|span| (*span, CommitEffect::Applied)).collect();
         }
-        let taken: Vec<Span> = if holder.life == life { self.taken_over(holder, now) } else { Vec::new() };
-        let mut moves: Vec<(Span, Move)> = taken.into_iter().map(|span| (span, Move::Not)).collect();
-        moves.extend(spans.iter().map(|span| (*span, Move::Perhaps)));
-        moves
+        let taken: Vec<Span> =
+            if owner.boot_id == boot_id { self.taken_over(owner, now) } else { Vec::new() };
+        let mut effects: Vec<(Span, CommitEffect)> =
+            taken.into_iter().map(|span| (span, CommitEffect::Ignored)).collect();
+        effects.extend(spans.iter().map(|span| (*span, CommitEffect::MaybeApplied)));
+        effects
     }
 
-    /// Slices that somebody else was given later. Who may be gone by now counts for nothing: without members
-    /// a group has given nothing to anybody.
-    fn taken_over(&self, holder: &Holder, now: u64) -> Vec<Span> {
-        let later = self.given.range(holder.generation + 1..).flat_map(|(_, owners)| owners);
-        let others = later.filter(|(member, _)| **member != holder.member && self.is_alive(member, now));
+    /// Returns the spans that later generations assigned to other members. Members that may have timed out
+    /// are ignored, because an empty group has no assignments.
+    fn taken_over(&self, owner: &CursorOwner, now: u64) -> Vec<Span> {
+        let later = self.assignments.range(owner.generation + 1..).flat_map(|(_, owners)| owners);
+        let others = later.filter(|(member, _)| **member != owner.member && self.is_alive(member, now));
         others.flat_map(|(_, spans)| spans.iter().copied()).collect()
     }
 
-    /// Whether a member is alone, as far as was told.
-    pub(in super::super) fn is_alone(&self, member: &Bytes, now: u64) -> bool {
-        self.assigned.is_some_and(|(_, count)| count == 1) && self.is_alive(member, now)
+    /// Whether the member is alive and the last logged assignment had no other members.
+    pub(in super::super) fn is_sole_member(&self, member: &Bytes, now: u64) -> bool {
+        self.assignment.is_some_and(|(_, count)| count == 1) && self.is_alive(member, now)
     }
 
-    /// Whether a member has neither left nor been silent for long.
+    /// Whether the member has neither left nor exceeded the session timeout.
     fn is_alive(&self, member: &Bytes, now: u64) -> bool {
-        self.heard.get(member).is_some_and(|heard| now - heard < SILENT)
+        self.last_seen.get(member).is_some_and(|last_seen| now - last_seen < SESSION_TIMEOUT)
     }
 }

@@ -1,10 +1,9 @@
-//! Where keys lie, worked out without the product's code.
+//! Key hashing, implemented independently of the broker.
 //!
-//! The hash is xxHash32 with seed 0, written down a second time from its definition: a build that places keys
-//! otherwise than the one before it would lose records from view, and only something that does not share its code
-//! can say so.
+//! This is xxHash32 with seed 0, rewritten from its specification. A release that hashed keys differently
+//! would make existing records unreachable, and only a separate implementation can detect that.
 
-/// Half-open.
+/// A half-open interval of the keyspace.
 pub(in super::super) type Span = (u64, u64);
 
 const PRIMES: [u32; 5] = [2_654_435_761, 2_246_822_519, 3_266_489_917, 668_265_263, 374_761_393];
@@ -28,8 +27,8 @@ pub(super) fn hash(bytes: &[u8]) -> u32 {
         }
     }
     let mut hash = if bytes.len() >= 16 {
-        let turned = [1, 7, 12, 18].iter().zip(lanes);
-        turned.fold(0_u32, |sum, (turn, lane)| sum.wrapping_add(lane.rotate_left(*turn)))
+        let rotations = [1, 7, 12, 18].iter().zip(lanes);
+        rotations.fold(0_u32, |sum, (bits, lane)| sum.wrapping_add(lane.rotate_left(*bits)))
     } else {
         PRIMES[4]
     };
@@ -50,7 +49,7 @@ pub(super) fn hash(bytes: &[u8]) -> u32 {
     hash ^ (hash >> 16)
 }
 
-/// Positions of a topic that was asked for with so many bits.
+/// Returns the keyspace size of a topic created with `bits` keyspace bits.
 pub(in super::super) fn size(bits: u8) -> u64 {
     match bits {
         1..=32 => 1 << bits,
@@ -58,17 +57,17 @@ pub(in super::super) fn size(bits: u8) -> u64 {
     }
 }
 
-/// Where a key lies among `size` positions.
-pub(in super::super) fn position(key: &[u8], size: u64) -> u64 {
+/// Hashes a key into a keyspace of `size` slots.
+pub(in super::super) fn key_hash(key: &[u8], size: u64) -> u64 {
     u64::from(hash(key)) % size
 }
 
-pub(in super::super) fn contains(span: Span, position: u64) -> bool {
-    (span.0..span.1).contains(&position)
+pub(in super::super) fn contains(span: Span, key_hash: u64) -> bool {
+    (span.0..span.1).contains(&key_hash)
 }
 
-/// Spans as the fewest that cover the same positions, in order.
-pub(in super::super) fn joined(mut spans: Vec<Span>) -> Vec<Span> {
+/// Sorts spans and merges those that touch or overlap.
+pub(in super::super) fn coalesce(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_unstable();
     let mut out: Vec<Span> = Vec::with_capacity(spans.len());
     for span in spans {
@@ -85,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_the_published_one() {
+    fn hash_matches_reference_vectors() {
         for (bytes, expected) in [
             (&b""[..], 0x02cc_5d05),
             (b"a", 0x550d_7456),
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_become_one() {
-        assert_eq!(joined(vec![(4, 8), (0, 2), (2, 4), (10, 11)]), [(0, 8), (10, 11)]);
+    fn adjacent_spans_are_coalesced() {
+        assert_eq!(coalesce(vec![(4, 8), (0, 2), (2, 4), (10, 11)]), [(0, 8), (10, 11)]);
     }
 }

@@ -1,8 +1,8 @@
-//! Every record that was asked for, and what is known to have become of it.
+//! Every produced record and its known outcome.
 //!
-//! Records with one key lie in the order in which their requests reached the node; between keys there is no
-//! order. What a request puts under one key is stored whole or not at all, and so is what it has without keys,
-//! because either goes to one range; what goes to several ranges may fail in parts.
+//! Records with the same key are ordered by request arrival; different keys are unordered. A request's
+//! records for one key are stored atomically, as are its keyless records, because each set goes to one range.
+//! A request that spans several ranges may fail partially.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,27 +10,27 @@ use std::fmt;
 use bytes::Bytes;
 use wire::{Effect, Reason};
 
-use super::{CallId, Life, keyspace};
+use super::{BootId, CallId, keyspace};
 use crate::invariants::{Violation, inv_04, inv_10};
 
-/// What became of a record.
+/// What the model knows about whether a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Outcome {
-    /// Its request waits.
+    /// The request is in flight.
     Pending,
-    /// It was acknowledged in this lifetime.
-    Acked(Life),
-    /// Nobody knows, since this lifetime.
-    Unknown(Life),
-    /// It was never acknowledged, and somebody has read it, or what it is stored together with.
+    /// Acknowledged in the given boot.
+    Acked(BootId),
+    /// The outcome has been unknown since the given boot.
+    Unknown(BootId),
+    /// Never acknowledged, but a reader received it or a record stored atomically with it.
     Present,
-    /// It is not there and must never be.
+    /// Not stored, and must never appear.
     Absent(Option<Reason>),
 }
 
 impl Outcome {
-    /// Whether it must be there.
-    pub(in super::super) fn is_due(self) -> bool {
+    /// Whether the record must be readable.
+    pub(in super::super) fn is_required(self) -> bool {
         matches!(self, Self::Acked(_) | Self::Present)
     }
 }
@@ -39,40 +39,40 @@ impl Outcome {
 #[derive(Clone, Debug)]
 pub(in super::super) struct Entry {
     pub(in super::super) batch: usize,
-    /// Place in its request.
+    /// Index within its request.
     pub(in super::super) index: usize,
     pub(in super::super) outcome: Outcome,
-    /// A record behind it was read, and it was not.
-    pub(super) passed: bool,
-    /// Somebody has read it.
+    /// A reader received a later record of the same key without this one.
+    pub(super) skipped: bool,
+    /// A reader has received the record.
     pub(super) read: bool,
-    /// When it was appended: not before, not after; milliseconds.
-    pub(super) times: (u64, u64),
+    /// Inclusive bounds on the append time, in milliseconds.
+    pub(super) time_bounds: (u64, u64),
 }
 
-/// One key.
+/// The records of one key, in arrival order.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Key {
     pub(in super::super) entries: Vec<Entry>,
 }
 
-/// Which record: a key's or one without.
+/// Identifies a record in a `Log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) enum Which {
+pub(in super::super) enum RecordId {
     Keyed { key: usize, at: usize },
-    Loose(usize),
+    Keyless(usize),
 }
 
-/// One request.
+/// The records of one produce request.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Batch {
     pub(in super::super) call: CallId,
-    pub(in super::super) records: Vec<Which>,
-    /// Whatever ranges there are, it is stored whole or not at all.
-    pub(super) uniform: bool,
+    pub(in super::super) records: Vec<RecordId>,
+    /// All records go to one range under any range layout, so they are stored atomically.
+    pub(super) atomic: bool,
 }
 
-/// A record, for people.
+/// Names a record in failure messages.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Label {
     topic: &'static str,
@@ -86,19 +86,19 @@ impl fmt::Display for Label {
     }
 }
 
-/// All records of one life of a topic.
+/// All records of one topic incarnation.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Log {
     pub(super) topic: &'static str,
     pub(super) size: u64,
     pub(in super::super) keys: Vec<Key>,
-    pub(super) numbers: BTreeMap<Bytes, usize>,
-    /// Where each key lies.
-    pub(in super::super) positions: Vec<u64>,
-    pub(in super::super) loose: Vec<Entry>,
+    pub(super) key_indexes: BTreeMap<Bytes, usize>,
+    /// The hash of each key, indexed like `keys`.
+    pub(in super::super) key_hashes: Vec<u64>,
+    pub(in super::super) keyless: Vec<Entry>,
     pub(in super::super) batches: Vec<Batch>,
-    /// Each record as it is encoded.
-    pub(super) found: BTreeMap<Bytes, Which>,
+    /// Record ids by encoded bytes.
+    pub(super) by_bytes: BTreeMap<Bytes, RecordId>,
 }
 
 impl Log {
@@ -107,153 +107,155 @@ impl Log {
             topic,
             size,
             keys: Vec::new(),
-            numbers: BTreeMap::new(),
-            positions: Vec::new(),
-            loose: Vec::new(),
+            key_indexes: BTreeMap::new(),
+            key_hashes: Vec::new(),
+            keyless: Vec::new(),
             batches: Vec::new(),
-            found: BTreeMap::new(),
+            by_bytes: BTreeMap::new(),
         }
     }
 
-    pub(in super::super) fn entry(&self, which: Which) -> &Entry {
-        match which {
-            Which::Keyed { key, at } => &self.keys[key].entries[at],
-            Which::Loose(at) => &self.loose[at],
+    pub(in super::super) fn entry(&self, id: RecordId) -> &Entry {
+        match id {
+            RecordId::Keyed { key, at } => &self.keys[key].entries[at],
+            RecordId::Keyless(at) => &self.keyless[at],
         }
     }
 
-    pub(super) fn entry_mut(&mut self, which: Which) -> &mut Entry {
-        match which {
-            Which::Keyed { key, at } => &mut self.keys[key].entries[at],
-            Which::Loose(at) => &mut self.loose[at],
+    pub(super) fn entry_mut(&mut self, id: RecordId) -> &mut Entry {
+        match id {
+            RecordId::Keyed { key, at } => &mut self.keys[key].entries[at],
+            RecordId::Keyless(at) => &mut self.keyless[at],
         }
     }
 
-    pub(in super::super) fn label(&self, which: Which) -> Label {
-        let entry = self.entry(which);
+    pub(in super::super) fn label(&self, id: RecordId) -> Label {
+        let entry = self.entry(id);
         Label { topic: self.topic, call: self.batches[entry.batch].call, index: entry.index }
     }
 
-    /// Which record these bytes are.
-    pub(in super::super) fn find(&self, record: &Bytes) -> Option<Which> {
-        self.found.get(record).copied()
+    /// Looks up a record by its encoded bytes.
+    pub(in super::super) fn find(&self, record: &Bytes) -> Option<RecordId> {
+        self.by_bytes.get(record).copied()
     }
 
-    /// Where a record's key lies; nobody outside knows it of one without.
-    pub(in super::super) fn position_of(&self, which: Which) -> Option<u64> {
-        match which {
-            Which::Keyed { key, .. } => Some(self.positions[key]),
-            Which::Loose(_) => None,
+    /// Returns the hash of a record's key, or `None` for a keyless record.
+    pub(in super::super) fn key_hash_of(&self, id: RecordId) -> Option<u64> {
+        match id {
+            RecordId::Keyed { key, .. } => Some(self.key_hashes[key]),
+            RecordId::Keyless(_) => None,
         }
     }
 
     fn key(&mut self, bytes: &Bytes) -> usize {
-        if let Some(number) = self.numbers.get(bytes) {
+        if let Some(number) = self.key_indexes.get(bytes) {
             return *number;
         }
-        self.numbers.insert(bytes.clone(), self.keys.len());
-        self.positions.push(keyspace::position(bytes, self.size));
+        self.key_indexes.insert(bytes.clone(), self.keys.len());
+        self.key_hashes.push(keyspace::key_hash(bytes, self.size));
         self.keys.push(Key { entries: Vec::new() });
         self.keys.len() - 1
     }
 
-    /// A request to append has reached the node at this time.
-    pub(in super::super) fn asked(
+    /// Records a produce request that arrived at wall-clock time `wall`. Returns its batch index.
+    pub(in super::super) fn on_produce(
         &mut self,
         call: CallId,
         records: Vec<(Option<Bytes>, Bytes)>,
         wall: u64,
     ) -> usize {
         let batch = self.batches.len();
-        let mut which = Vec::with_capacity(records.len());
+        let mut ids = Vec::with_capacity(records.len());
         for (index, (key, bytes)) in records.into_iter().enumerate() {
-            let times = (wall, u64::MAX);
-            let entry = Entry { batch, index, outcome: Outcome::Pending, passed: false, read: false, times };
-            let one = match key {
+            let time_bounds = (wall, u64::MAX);
+            let entry =
+                Entry { batch, index, outcome: Outcome::Pending, skipped: false, read: false, time_bounds };
+            let id = match key {
                 Some(key) => {
                     let key = self.key(&key);
                     self.keys[key].entries.push(entry);
-                    Which::Keyed { key, at: self.keys[key].entries.len() - 1 }
+                    RecordId::Keyed { key, at: self.keys[key].entries.len() - 1 }
                 }
                 None => {
-                    self.loose.push(entry);
-                    Which::Loose(self.loose.len() - 1)
+                    self.keyless.push(entry);
+                    RecordId::Keyless(self.keyless.len() - 1)
                 }
             };
-            self.found.insert(bytes, one);
-            which.push(one);
+            self.by_bytes.insert(bytes, id);
+            ids.push(id);
         }
-        let home = |which: &Which| match which {
-            Which::Keyed { key, .. } => Some(*key),
-            Which::Loose(_) => None,
+        let key_of = |id: &RecordId| match id {
+            RecordId::Keyed { key, .. } => Some(*key),
+            RecordId::Keyless(_) => None,
         };
-        let uniform = which.iter().all(|one| home(one) == home(&which[0]));
-        self.batches.push(Batch { call, records: which, uniform });
+        let atomic = ids.iter().all(|id| key_of(id) == key_of(&ids[0]));
+        self.batches.push(Batch { call, records: ids, atomic });
         batch
     }
 
-    /// The request was acknowledged; the latest time any clock has shown is `wall`.
-    pub(in super::super) fn acknowledged(
+    /// Marks a batch as acknowledged. `wall` is the highest wall-clock time seen so far.
+    pub(in super::super) fn on_acked(
         &mut self,
         batch: usize,
-        life: Life,
+        boot_id: BootId,
         wall: u64,
     ) -> Result<(), Violation> {
-        for which in self.batches[batch].records.clone() {
-            let label = self.label(which);
-            let entry = self.entry_mut(which);
-            inv_10::check(label, entry.passed)?;
-            entry.outcome = Outcome::Acked(life);
-            entry.times.1 = entry.times.1.min(wall);
+        for id in self.batches[batch].records.clone() {
+            let label = self.label(id);
+            let entry = self.entry_mut(id);
+            inv_10::check(label, entry.skipped)?;
+            entry.outcome = Outcome::Acked(boot_id);
+            entry.time_bounds.1 = entry.time_bounds.1.min(wall);
         }
         Ok(())
     }
 
-    /// The request was refused.
-    pub(in super::super) fn refused(
+    /// Marks a batch as absent or unknown, depending on the error.
+    pub(in super::super) fn on_refused(
         &mut self,
         batch: usize,
         reason: Reason,
-        life: Life,
+        boot_id: BootId,
         wall: u64,
     ) -> Result<(), Violation> {
-        for which in self.batches[batch].records.clone() {
-            let label = self.label(which);
-            let entry = self.entry_mut(which);
-            entry.times.1 = entry.times.1.min(wall);
+        for id in self.batches[batch].records.clone() {
+            let label = self.label(id);
+            let entry = self.entry_mut(id);
+            entry.time_bounds.1 = entry.time_bounds.1.min(wall);
             if entry.outcome == Outcome::Present {
-                // A part of it was stored, and read.
+                // Part of the request was stored and has been read.
                 inv_04::check(label, Some(reason))?;
                 continue;
             }
             entry.outcome = match reason.effect() {
-                Effect::Unknown if !entry.passed => Outcome::Unknown(life),
+                Effect::Unknown if !entry.skipped => Outcome::Unknown(boot_id),
                 Effect::Unknown | Effect::None => Outcome::Absent(Some(reason)),
             };
         }
         Ok(())
     }
 
-    /// The process has ended: nobody will be told what became of what waits.
-    pub(in super::super) fn life_ended(&mut self, life: Life, wall: u64) {
-        let loose = self.loose.iter_mut();
-        for entry in self.keys.iter_mut().flat_map(|key| key.entries.iter_mut()).chain(loose) {
+    /// Marks in-flight records as unknown, or as absent if a reader already skipped them.
+    pub(in super::super) fn on_crash(&mut self, boot_id: BootId, wall: u64) {
+        let keyless = self.keyless.iter_mut();
+        for entry in self.keys.iter_mut().flat_map(|key| key.entries.iter_mut()).chain(keyless) {
             if entry.outcome == Outcome::Pending {
-                entry.outcome = if entry.passed { Outcome::Absent(None) } else { Outcome::Unknown(life) };
-                entry.times.1 = entry.times.1.min(wall);
+                entry.outcome = if entry.skipped { Outcome::Absent(None) } else { Outcome::Unknown(boot_id) };
+                entry.time_bounds.1 = entry.time_bounds.1.min(wall);
             }
         }
     }
 
-    /// Every record, in no promised order.
-    pub(in super::super) fn all(&self) -> impl Iterator<Item = Which> + '_ {
+    /// Iterates over all records in unspecified order.
+    pub(in super::super) fn all(&self) -> impl Iterator<Item = RecordId> + '_ {
         let keyed = self.keys.iter().enumerate();
-        let keyed = keyed.flat_map(|(key, of)| (0..of.entries.len()).map(move |at| Which::Keyed { key, at }));
-        keyed.chain((0..self.loose.len()).map(Which::Loose))
+        let keyed = keyed
+            .flat_map(|(key, history)| (0..history.entries.len()).map(move |at| RecordId::Keyed { key, at }));
+        keyed.chain((0..self.keyless.len()).map(RecordId::Keyless))
     }
 
-    /// Records that must be there.
-    pub(in super::super) fn due(&self) -> usize {
-        self.all().filter(|which| self.entry(*which).outcome.is_due()).count()
+    /// Counts the records that must be readable.
+    pub(in super::super) fn required_count(&self) -> usize {
+        self.all().filter(|id| self.entry(*id).outcome.is_required()).count()
     }
 }

@@ -1,18 +1,19 @@
-//! What clients asked and what the node answered: all the truth there is.
+//! The reference model, built from client requests and the node's replies.
 //!
-//! The model knows topics and their ranges, the records of each key in the order their requests reached the node,
-//! and positions. It knows no segments' bytes, no log and no recovery. An outcome nobody was told stays unknown
-//! until somebody reads; what was read once, or passed over once, stays so for ever.
+//! It tracks topics, ranges, positions, and each key's records in arrival order. It knows nothing of storage
+//! formats or recovery. A write with an unknown outcome stays unknown until a reader receives or skips it,
+//! which fixes the outcome permanently.
 //!
-//! - [`keyspace`] places keys by code of its own, [`ranges`] foretells every split and merge.
-//! - [`log`] has the records and [`place`] says how many of each key lie behind a reader, so that no split or
-//!   merge touches a position; [`read`] judges what a reader is given.
-//! - A topic that was deleted and made again is another one here, too: nothing is shared.
+//! - [`keyspace`] hashes keys with an independent implementation, and [`ranges`] predicts every split and
+//!   merge.
+//! - [`log`] holds the records. [`position`] counts how many of each key a reader has passed, so splits and
+//!   merges do not affect it. [`read`] checks what readers receive.
+//! - A topic that is deleted and recreated is a new incarnation that shares nothing with the old one.
 
 mod group;
 pub(super) mod keyspace;
 mod log;
-mod place;
+mod position;
 mod ranges;
 mod read;
 mod segments;
@@ -27,99 +28,98 @@ use broker::RequestId;
 use bytes::Bytes;
 use types::TopicId;
 
-pub(super) use group::Holder;
+pub(super) use group::CursorOwner;
 pub(super) use keyspace::Span;
-pub(super) use log::{Outcome, Which};
-pub(super) use place::Place;
+pub(super) use log::{Outcome, RecordId};
+pub(super) use position::Position;
 pub(super) use ranges::{Change, Range, State};
-pub(super) use read::{Page, Reader, Seen};
+pub(super) use read::{Page, PageBounds, ReaderKind};
 pub(super) use segments::Segments;
 pub(super) use stream::Stream;
-pub(super) use times::Sought;
+pub(super) use times::SeekBounds;
 pub(super) use topic::Topic;
 
 use crate::invariants::{Violation, ensure, inv_12};
 
-/// Number of a call.
+/// Index into the world's list of calls.
 pub(super) type CallId = usize;
 
-/// Number of a process lifetime; a power loss is known by the lifetimes it lies between.
-pub(super) type Life = u32;
+/// Numbers the boots of the node from 0. A power loss is identified by the boot it ended.
+pub(super) type BootId = u32;
 
-/// What a cursor stands for that the node gave out.
+/// The model's view of a cursor that the node issued.
 #[derive(Clone, Debug)]
-pub(super) struct Token {
-    /// Index of the topic's life.
+pub(super) struct IssuedCursor {
+    /// Index of the topic incarnation in `Model::topics`.
     pub(super) topic: usize,
-    pub(super) place: Rc<Place>,
-    /// Whose it is, when a member was given it.
-    pub(super) holder: Option<Holder>,
+    pub(super) position: Rc<Position>,
+    /// The group member that received the cursor, if any.
+    pub(super) owner: Option<CursorOwner>,
 }
 
-/// A name and the topic that has it.
+/// A topic name and its current incarnation.
 #[derive(Clone, Debug)]
-pub(super) struct Name {
+pub(super) struct TopicSlot {
     pub(super) name: &'static str,
-    /// Index of the topic's life.
+    /// Index of the topic incarnation in `Model::topics`.
     pub(super) current: Option<usize>,
-    /// Creations on their way: width of the keyspace.
+    /// Keyspace bits of each in-flight create request.
     pub(super) creating: BTreeMap<CallId, u8>,
-    /// Creations whose answer never came.
-    pub(super) maybe: Vec<u8>,
-    /// The node has just said that it made one.
-    pub(super) born: Option<TopicId>,
-    /// Assignments told before that: groups, numbers of the assignments, members.
-    pub(super) early: Vec<(Bytes, u64, usize)>,
+    /// Keyspace bits of create requests with an unknown outcome.
+    pub(super) unknown_creates: Vec<u8>,
+    /// The id of a topic whose creation was logged but not yet acknowledged.
+    pub(super) created_id: Option<TopicId>,
+    /// Assignments logged before the creation, as (group, generation, member count).
+    pub(super) early_assignments: Vec<(Bytes, u64, usize)>,
 }
 
-/// Everything known.
 #[derive(Debug)]
 pub(super) struct Model {
-    pub(super) names: Vec<Name>,
-    /// Every life of every topic.
+    pub(super) names: Vec<TopicSlot>,
+    /// Every incarnation of every topic.
     pub(super) topics: Vec<Topic>,
     pub(super) segments: Segments,
-    pub(super) tokens: BTreeMap<Bytes, Token>,
-    /// The same tokens in the order they were given out.
-    pub(super) given: Vec<Bytes>,
-    /// By the request that opened it.
+    pub(super) cursors: BTreeMap<Bytes, IssuedCursor>,
+    /// The keys of `cursors`, in issue order.
+    pub(super) issued: Vec<Bytes>,
+    /// Open streams, by the request that opened them.
     pub(super) streams: BTreeMap<RequestId, Stream>,
-    pub(super) life: Life,
-    /// The last lifetime that ended in a power loss.
-    pub(super) power_lost: Option<Life>,
-    /// The latest time that the node's clock has shown, milliseconds.
+    pub(super) boot_id: BootId,
+    /// The last boot that ended in a power loss.
+    pub(super) power_lost: Option<BootId>,
+    /// The highest wall-clock time the node has seen, in milliseconds.
     pub(super) wall_max: u64,
 }
 
 impl Model {
     pub(super) fn new(names: &[&'static str]) -> Self {
-        let name = |name: &&'static str| Name {
+        let name = |name: &&'static str| TopicSlot {
             name,
             current: None,
             creating: BTreeMap::new(),
-            maybe: Vec::new(),
-            born: None,
-            early: Vec::new(),
+            unknown_creates: Vec::new(),
+            created_id: None,
+            early_assignments: Vec::new(),
         };
         Self {
             names: names.iter().map(name).collect(),
             topics: Vec::new(),
             segments: Segments::default(),
-            tokens: BTreeMap::new(),
-            given: Vec::new(),
+            cursors: BTreeMap::new(),
+            issued: Vec::new(),
             streams: BTreeMap::new(),
-            life: 0,
+            boot_id: 0,
             power_lost: None,
             wall_max: 0,
         }
     }
 
-    /// The topic that has a name.
+    /// Returns the current incarnation of a topic name.
     pub(super) fn current(&self, name: usize) -> Option<&Topic> {
         self.names[name].current.map(|topic| &self.topics[topic])
     }
 
-    /// The life of a topic with that id.
+    /// Returns the index of the topic incarnation with this id.
     pub(super) fn by_id(&self, id: TopicId) -> Option<usize> {
         self.topics.iter().rposition(|topic| topic.id == id)
     }
@@ -128,77 +128,75 @@ impl Model {
         self.names.iter().position(|known| known.name.as_bytes() == name)
     }
 
-    /// A topic begins its life.
-    pub(super) fn born(&mut self, name: usize, id: TopicId, bits: u8) -> Result<usize, Violation> {
+    /// Adds a topic incarnation and returns its index.
+    pub(super) fn create_topic(&mut self, name: usize, id: TopicId, bits: u8) -> Result<usize, Violation> {
         inv_12::new_topic(self.names[name].name, id, self.by_id(id).is_some())?;
         let taken = self.names[name].current.is_some();
         ensure(!taken, "INV-12", || {
-            format!("topic {} exists, and was created again", self.names[name].name)
+            format!("topic {} was created although it already exists", self.names[name].name)
         })?;
         let topic = self.topics.len();
         self.topics.push(Topic::new(name, self.names[name].name, id, bits));
         self.names[name].current = Some(topic);
-        for (group, generation, members) in std::mem::take(&mut self.names[name].early) {
-            self.assigned(topic, &group, generation, members);
+        for (group, generation, members) in std::mem::take(&mut self.names[name].early_assignments) {
+            self.on_assignment(topic, &group, generation, members);
         }
         Ok(topic)
     }
 
-    /// A topic ends its life.
-    pub(super) fn died(&mut self, topic: usize) {
-        let dead = &mut self.topics[topic];
-        dead.deleted = true;
-        let (id, name) = (dead.id, dead.name);
+    /// Marks a topic incarnation as deleted.
+    pub(super) fn delete_topic(&mut self, topic: usize) {
+        let deleted = &mut self.topics[topic];
+        deleted.deleted = true;
+        let (id, name) = (deleted.id, deleted.name);
         self.names[name].current = None;
-        self.segments.forget(|range| range.topic == id);
+        self.segments.remove_ranges(|range| range.topic == id);
     }
 
-    /// The node gave out a cursor.
-    pub(super) fn give(&mut self, token: &Bytes, mut meaning: Token) -> Rc<Place> {
-        if let Some(known) = self.tokens.get(token) {
-            let place = (*meaning.place).clone().sharpened(&known.place);
-            meaning.place = Rc::new(place);
+    /// Records a cursor that the node issued, refining its position if it was issued before.
+    pub(super) fn issue_cursor(&mut self, token: &Bytes, mut cursor: IssuedCursor) -> Rc<Position> {
+        if let Some(known) = self.cursors.get(token) {
+            let position = (*cursor.position).clone().refined(&known.position);
+            cursor.position = Rc::new(position);
         } else {
-            self.given.push(token.clone());
+            self.issued.push(token.clone());
         }
-        let place = Rc::clone(&meaning.place);
-        self.tokens.insert(token.clone(), meaning);
-        place
+        let position = Rc::clone(&cursor.position);
+        self.cursors.insert(token.clone(), cursor);
+        position
     }
 
-    /// The process has ended: nobody will ever be told what became of what was asked.
-    pub(super) fn life_ended(&mut self, power: bool) {
+    /// Marks the outcome of every in-flight request as unknown.
+    pub(super) fn on_crash(&mut self, power_loss: bool) {
         for topic in &mut self.topics {
-            topic.life_ended(self.life, self.wall_max);
+            topic.on_crash(self.boot_id, self.wall_max);
         }
         for name in &mut self.names {
             let lost = std::mem::take(&mut name.creating);
-            name.maybe.extend(lost.into_values());
-            name.born = None;
-            name.early.clear();
+            name.unknown_creates.extend(lost.into_values());
+            name.created_id = None;
+            name.early_assignments.clear();
         }
-        self.segments.life_ended();
+        self.segments.on_crash();
         self.streams.clear();
-        if power {
-            self.power_lost = Some(self.life);
+        if power_loss {
+            self.power_lost = Some(self.boot_id);
         }
-        self.life += 1;
+        self.boot_id += 1;
     }
 
-    /// A process serves.
-    pub(super) fn life_began(&mut self) {
-        let life = self.life;
-        self.topics.iter_mut().for_each(|topic| topic.life_began(life));
+    pub(super) fn on_ready(&mut self) {
+        let boot_id = self.boot_id;
+        self.topics.iter_mut().for_each(|topic| topic.on_ready(boot_id));
     }
 
-    /// Who is a member of a group is assigned slices anew: whoever waits as one may begin again at what the
-    /// group has committed.
-    pub(super) fn assigned(&mut self, topic: usize, group: &Bytes, generation: u64, members: usize) {
-        let committed = self.topics[topic].possible(group);
-        self.topics[topic].group(group).members.assigned = Some((generation, members));
-        let positions = &self.topics[topic].log.positions;
+    /// Records a rebalance. Member streams may restart from the group's committed position.
+    pub(super) fn on_assignment(&mut self, topic: usize, group: &Bytes, generation: u64, members: usize) {
+        let committed = self.topics[topic].possible_position(group);
+        self.topics[topic].group(group).members.assignment = Some((generation, members));
+        let key_hashes = &self.topics[topic].log.key_hashes;
         for stream in self.streams.values_mut().filter(|stream| stream.is_member(topic, group)) {
-            stream.place.reassigned(&committed, positions);
+            stream.position.reassign(&committed, key_hashes);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The ranges of a topic: who was split or merged into whom, as told by the answers alone.
+//! The split and merge history of a topic, derived from replies.
 //!
-//! Every decision about ranges is answered in the order it was made, so the next one can be foretold: its numbers,
-//! its slices, or why it is refused. Only what a crash left unanswered is learnt from what the node describes, and
-//! then there must have been a request that explains it.
+//! The node answers range changes in commit order, so the model can predict each result: the new range
+//! numbers and spans, or the error. Only changes left unanswered by a crash are learned from a topic
+//! description, and each must match an earlier request.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,6 @@ use wire::Reason;
 
 use super::keyspace::{Span, contains};
 
-/// What may be done with a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum State {
     Active,
@@ -18,16 +17,14 @@ pub(in super::super) enum State {
     Replaced,
 }
 
-/// One range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super) struct Range {
     pub(in super::super) span: Span,
     pub(in super::super) state: State,
-    /// Lower slice first.
+    /// Ordered by key span.
     pub(in super::super) parents: Vec<u64>,
 }
 
-/// A change of ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Change {
     Split(u64),
@@ -38,7 +35,7 @@ pub(in super::super) enum Change {
 #[derive(Clone, Debug)]
 pub(in super::super) struct Ranges {
     ranges: Vec<Range>,
-    /// Changes whose answer never came.
+    /// Changes with an unknown outcome.
     unknown: Vec<Change>,
 }
 
@@ -56,31 +53,31 @@ impl Ranges {
         self.ranges.len() as u64
     }
 
-    /// Number and range, in order of numbers.
+    /// Iterates over (number, range) in ascending order.
     pub(in super::super) fn iter(&self) -> impl Iterator<Item = (u64, &Range)> {
         (0..).zip(&self.ranges)
     }
 
-    /// Those nobody took the place of.
+    /// Iterates over the ranges that have not been split or merged.
     pub(in super::super) fn leaves(&self) -> impl Iterator<Item = (u64, &Range)> {
         self.iter().filter(|(_, range)| range.state != State::Replaced)
     }
 
-    /// The leaf that holds a position.
-    pub(in super::super) fn leaf_at(&self, position: u64) -> u64 {
-        let holds = |(_, range): &(u64, &Range)| contains(range.span, position);
-        self.leaves().find(holds).expect("the leaves tile the keyspace").0
+    /// Returns the leaf that contains a key hash.
+    pub(in super::super) fn leaf_at(&self, key_hash: u64) -> u64 {
+        let covers = |(_, range): &(u64, &Range)| contains(range.span, key_hash);
+        self.leaves().find(covers).expect("the leaves cover the keyspace").0
     }
 
-    /// The ranges that held a range's keys before it, or some of them.
-    pub(in super::super) fn ancestors(&self, young: u64) -> BTreeSet<u64> {
+    /// Returns the ranges that previously held any of this range's keys.
+    pub(in super::super) fn ancestors(&self, child: u64) -> BTreeSet<u64> {
         let mut ancestors = BTreeSet::new();
         let parents = |number: u64, ancestors: &mut BTreeSet<u64>| {
             ancestors.extend(self.get(number).into_iter().flat_map(|range| &range.parents));
         };
-        parents(young, &mut ancestors);
+        parents(child, &mut ancestors);
         // Parents have lower numbers than their children.
-        for number in (0..young).rev() {
+        for number in (0..child).rev() {
             if ancestors.contains(&number) {
                 parents(number, &mut ancestors);
             }
@@ -88,21 +85,21 @@ impl Ranges {
         ancestors
     }
 
-    /// The ranges that took a range's place, and theirs.
-    pub(in super::super) fn descendants(&self, old: u64) -> BTreeSet<u64> {
+    /// Returns a range's children, transitively.
+    pub(in super::super) fn descendants(&self, ancestor: u64) -> BTreeSet<u64> {
         let mut descendants = BTreeSet::new();
         for (number, range) in self.iter() {
-            if range.parents.iter().any(|parent| *parent == old || descendants.contains(parent)) {
+            if range.parents.iter().any(|parent| *parent == ancestor || descendants.contains(parent)) {
                 descendants.insert(number);
             }
         }
         descendants
     }
 
-    /// Whether nothing in a range's history was merged.
-    pub(in super::super) fn is_of_splits(&self, number: u64) -> bool {
-        let of_one = |number: &u64| self.get(*number).is_some_and(|range| range.parents.len() < 2);
-        of_one(&number) && self.ancestors(number).iter().all(of_one)
+    /// Whether neither the range nor any ancestor resulted from a merge.
+    pub(in super::super) fn has_no_merges(&self, number: u64) -> bool {
+        let not_merged = |number: &u64| self.get(*number).is_some_and(|range| range.parents.len() < 2);
+        not_merged(&number) && self.ancestors(number).iter().all(not_merged)
     }
 
     fn active(&self, number: u64) -> Result<Span, Reason> {
@@ -110,8 +107,8 @@ impl Ranges {
         if range.state == State::Active { Ok(range.span) } else { Err(Reason::Sealed) }
     }
 
-    /// The slices that would take the place of others.
-    fn slices(&self, change: Change) -> Result<Vec<Span>, Reason> {
+    /// Returns the spans of the ranges that a change would create.
+    fn child_spans(&self, change: Change) -> Result<Vec<Span>, Reason> {
         match change {
             Change::Split(number) => {
                 let (start, end) = self.active(number)?;
@@ -126,34 +123,34 @@ impl Ranges {
                 let (a, b) = (self.active(a)?, self.active(b)?);
                 let (start, end) = (a.0.min(b.0), a.1.max(b.1));
                 let size = a.1 - a.0;
-                let halves =
+                let are_buddies =
                     a != b && b.1 - b.0 == size && end - start == 2 * size && start % (2 * size) == 0;
-                if halves { Ok(vec![(start, end)]) } else { Err(Reason::NotBuddies) }
+                if are_buddies { Ok(vec![(start, end)]) } else { Err(Reason::NotBuddies) }
             }
         }
     }
 
-    /// Why a change must be refused, if it must.
+    /// Returns the error that a change must fail with, if any.
     pub(in super::super) fn refusal(&self, change: Change) -> Option<Reason> {
-        self.slices(change).err()
+        self.child_spans(change).err()
     }
 
-    /// Makes a change; gives the numbers of the new ranges, or why it must be refused.
-    pub(in super::super) fn change(&mut self, change: Change) -> Result<Vec<u64>, Reason> {
-        let slices = self.slices(change)?;
+    /// Applies a change. Returns the new range numbers, or the error the node must report.
+    pub(in super::super) fn apply(&mut self, change: Change) -> Result<Vec<u64>, Reason> {
+        let child_spans = self.child_spans(change)?;
         let mut parents = match change {
             Change::Split(number) => vec![number],
             Change::Merge(a, b) => vec![a, b],
         };
         parents.sort_unstable_by_key(|parent| self.get(*parent).map(|range| range.span));
         for parent in &parents {
-            if let Some(range) = usize::try_from(*parent).ok().and_then(|at| self.ranges.get_mut(at)) {
+            if let Some(range) = usize::try_from(*parent).ok().and_then(|index| self.ranges.get_mut(index)) {
                 range.state = State::Replaced;
             }
         }
         let first = self.len();
         let child = |span| Range { span, state: State::Active, parents: parents.clone() };
-        self.ranges.extend(slices.into_iter().map(child));
+        self.ranges.extend(child_spans.into_iter().map(child));
         Ok((first..self.len()).collect())
     }
 
@@ -163,23 +160,24 @@ impl Ranges {
         }
     }
 
-    /// A change was refused or dropped in a way that says nothing.
-    pub(in super::super) fn left_unknown(&mut self, change: Change) {
+    /// Records a change whose outcome is unknown.
+    pub(in super::super) fn mark_unknown(&mut self, change: Change) {
         self.unknown.push(change);
     }
 
-    /// Makes of what was left unknown whatever leads to `described`. Both are compared by the caller.
-    pub(in super::super) fn explain(&mut self, described: &[Range]) {
+    /// Applies those unknown changes that lead to `described` and discards the rest. The caller compares the
+    /// result.
+    pub(in super::super) fn reconcile(&mut self, described: &[Range]) {
         while self.ranges.len() < described.len() {
             let next = &described[self.ranges.len()];
-            let leads = |change: &Change| match (change, &next.parents[..]) {
+            let produces_next = |change: &Change| match (change, &next.parents[..]) {
                 (Change::Split(number), [parent]) => number == parent,
                 (Change::Merge(a, b), [low, high]) => (a, b) == (low, high) || (a, b) == (high, low),
                 _ => false,
             };
-            let Some(at) = self.unknown.iter().position(leads) else { break };
-            let change = self.unknown.remove(at);
-            if self.change(change).is_err() {
+            let Some(index) = self.unknown.iter().position(produces_next) else { break };
+            let change = self.unknown.remove(index);
+            if self.apply(change).is_err() {
                 break;
             }
         }

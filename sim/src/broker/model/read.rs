@@ -1,291 +1,304 @@
-//! What a reader may be given, and what is learnt from what it was given.
+//! Checks the pages that readers receive and updates the model from them.
 //!
-//! A page is judged record by record against the place it was asked from: each key's next record, none left out
-//! that must be there, none twice. An outcome nobody was told is decided by the first reader that comes by, and
-//! stays so for ever.
+//! Each record must be the next one for its key from the reader's position, with no duplicates and no
+//! required record skipped. The first reader to reach a record with an unknown outcome fixes that outcome
+//! permanently.
 
 use std::fmt::Display;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::Life;
+use super::BootId;
 use super::keyspace::{Span, contains};
-use super::log::{Log, Outcome, Which};
-use super::place::{Loose, Place};
+use super::log::{Log, Outcome, RecordId};
+use super::position::{KeylessState, Position};
 use crate::invariants::{
     Violation, ensure, inv_01, inv_03, inv_04, inv_10, inv_25, inv_41, inv_42, inv_43, inv_44, p_38,
 };
 
-/// How a reader came to its place.
+/// Where a reader's start position comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Reader {
-    /// By a cursor, or from the beginning.
+pub(in super::super) enum ReaderKind {
+    /// A cursor, or the beginning of the topic.
     Cursor,
-    /// By what a group has committed.
+    /// A consumer group's committed position.
     Group,
-    /// By what was pushed before.
+    /// The previous push on a stream.
     Stream,
 }
 
-/// What was given, and to whom.
+/// A delivered page and its context.
 pub(in super::super) struct Page<'a> {
-    pub(in super::super) who: &'a dyn Display,
-    pub(in super::super) reader: Reader,
-    pub(in super::super) start: &'a Place,
-    /// Each as it is encoded.
+    pub(in super::super) caller: &'a dyn Display,
+    pub(in super::super) reader: ReaderKind,
+    pub(in super::super) start: &'a Position,
+    /// The encoded records.
     pub(in super::super) records: &'a [Bytes],
-    /// When each was appended, if that was told.
+    /// The append time of each record, if reported.
     pub(in super::super) times: Option<Vec<u64>>,
-    /// The slices the reader is responsible for; everything without.
+    /// The key spans assigned to the reader. `None` means the whole keyspace.
     pub(in super::super) covers: Option<Rc<[Span]>>,
     /// The topic never had more than one range.
-    pub(in super::super) single: bool,
-    pub(in super::super) life: Life,
-    pub(in super::super) power_lost: Option<Life>,
+    pub(in super::super) single_range: bool,
+    pub(in super::super) boot_id: BootId,
+    pub(in super::super) power_lost: Option<BootId>,
 }
 
-/// What a page says.
-pub(in super::super) struct Seen {
-    /// Where it began.
-    pub(in super::super) start: Place,
-    /// Where it leads.
-    pub(in super::super) after: Place,
+/// The positions before and after a page, narrowed by its contents.
+pub(in super::super) struct PageBounds {
+    pub(in super::super) start: Position,
+    pub(in super::super) end: Position,
 }
 
 impl Log {
-    /// Judges a page and learns from it.
-    pub(in super::super) fn read(&mut self, page: &Page<'_>) -> Result<Seen, Violation> {
-        let mut seen =
-            Seen { start: page.start.clone(), after: page.start.clone().within(page.covers.clone()) };
+    /// Checks a page and resolves the unknown outcomes it reveals.
+    pub(in super::super) fn read(&mut self, page: &Page<'_>) -> Result<PageBounds, Violation> {
+        let mut bounds = PageBounds {
+            start: page.start.clone(),
+            end: page.start.clone().restricted_to(page.covers.clone()),
+        };
         let mut last = None;
         for (nth, record) in page.records.iter().enumerate() {
-            let which = self.find(record);
-            let which = which.ok_or_else(|| {
-                Violation::new("INV-3", format!("{}: record {nth} is one nobody produced there", page.who))
+            let id = self.find(record);
+            let id = id.ok_or_else(|| {
+                Violation::new(
+                    "INV-3",
+                    format!("{}: record {nth} was never produced to this topic", page.caller),
+                )
             })?;
-            let entry = self.entry(which);
-            let place = (entry.batch, entry.index);
-            inv_10::in_order(self.label(which), page.single && last.is_some_and(|last| last > place))?;
-            last = Some(place);
-            self.is_of_reader(page, which)?;
-            match which {
-                Which::Keyed { key, at } => self.read_keyed(page, &mut seen, key, at)?,
-                Which::Loose(at) => self.read_loose(page, &mut seen, at)?,
+            let entry = self.entry(id);
+            let order = (entry.batch, entry.index);
+            inv_10::in_order(self.label(id), page.single_range && last.is_some_and(|last| last > order))?;
+            last = Some(order);
+            self.check_assigned(page, id)?;
+            match id {
+                RecordId::Keyed { key, at } => self.read_keyed(page, &mut bounds, key, at)?,
+                RecordId::Keyless(at) => self.read_keyless(page, &mut bounds, at)?,
             }
             if let Some(times) = &page.times {
-                self.appended_at(which, times[nth])?;
+                self.check_append_time(id, times[nth])?;
             }
         }
         if page.records.is_empty() {
-            self.read_nothing(page, &mut seen)?;
+            self.check_empty_page(page, &mut bounds)?;
         }
-        Ok(seen)
+        Ok(bounds)
     }
 
-    fn is_of_reader(&self, page: &Page<'_>, which: Which) -> Result<(), Violation> {
-        let (Some(covers), Some(position)) = (&page.covers, self.position_of(which)) else { return Ok(()) };
-        ensure(covers.iter().any(|span| contains(*span, position)), "INV-42", || {
-            format!("{} gets {}, whose key is somebody else's", page.who, self.label(which))
+    fn check_assigned(&self, page: &Page<'_>, id: RecordId) -> Result<(), Violation> {
+        let (Some(covers), Some(key_hash)) = (&page.covers, self.key_hash_of(id)) else { return Ok(()) };
+        ensure(covers.iter().any(|span| contains(*span, key_hash)), "INV-42", || {
+            format!("{} received {}, whose key is outside its assignment", page.caller, self.label(id))
         })
     }
 
     fn read_keyed(
         &mut self,
         page: &Page<'_>,
-        seen: &mut Seen,
+        bounds: &mut PageBounds,
         key: usize,
         at: usize,
     ) -> Result<(), Violation> {
-        let which = Which::Keyed { key, at };
-        let spots = seen.after.spots(key).to_vec();
-        let legal: Vec<usize> =
-            spots.iter().copied().filter(|spot| *spot <= at && self.may_pass(key, *spot, at)).collect();
-        let Some(&furthest) = legal.last() else {
-            return Err(self.misplaced(page, key, &spots, at));
+        let id = RecordId::Keyed { key, at };
+        let candidates = bounds.end.candidates(key).to_vec();
+        let legal: Vec<usize> = candidates
+            .iter()
+            .copied()
+            .filter(|candidate| *candidate <= at && self.may_skip(key, *candidate, at))
+            .collect();
+        let Some(&latest) = legal.last() else {
+            return Err(self.order_violation(page, key, &candidates, at));
         };
-        for entry in &mut self.keys[key].entries[furthest..at] {
+        for entry in &mut self.keys[key].entries[latest..at] {
             match entry.outcome {
-                Outcome::Pending => entry.passed = true,
+                Outcome::Pending => entry.skipped = true,
                 Outcome::Unknown(_) => entry.outcome = Outcome::Absent(None),
                 Outcome::Acked(_) | Outcome::Present | Outcome::Absent(_) => {}
             }
         }
-        self.judge(page, which)?;
-        if seen.start.spots(key) == spots {
-            seen.start.set_spots(key, legal);
+        self.mark_read(page, id)?;
+        if bounds.start.candidates(key) == candidates {
+            bounds.start.set_candidates(key, legal);
         }
-        seen.after.set_spots(key, vec![at + 1]);
+        bounds.end.set_candidates(key, vec![at + 1]);
         Ok(())
     }
 
-    /// Whether a reader may get from one record of a key to another without those between.
-    fn may_pass(&self, key: usize, from: usize, to: usize) -> bool {
+    /// Whether a reader may skip records `from..to` of a key.
+    fn may_skip(&self, key: usize, from: usize, to: usize) -> bool {
         let entries = &self.keys[key].entries;
         let batch = entries[to].batch;
-        entries[from..to].iter().all(|entry| !entry.outcome.is_due() && entry.batch != batch)
+        entries[from..to].iter().all(|entry| !entry.outcome.is_required() && entry.batch != batch)
     }
 
-    /// Why a record is not the next one.
-    fn misplaced(&self, page: &Page<'_>, key: usize, spots: &[usize], at: usize) -> Violation {
-        let label = self.label(Which::Keyed { key, at });
-        let from = spots.iter().rev().find(|spot| **spot <= at);
-        let Some(&from) = from else { return repeated(page, label) };
+    /// Builds the violation for a record that is not the next one for its key.
+    fn order_violation(&self, page: &Page<'_>, key: usize, candidates: &[usize], at: usize) -> Violation {
+        let label = self.label(RecordId::Keyed { key, at });
+        let from = candidates.iter().rev().find(|candidate| **candidate <= at);
+        let Some(&from) = from else { return duplicate_violation(page, label) };
         let batch = self.keys[key].entries[at].batch;
         let skipped = (from..at).find(|at| {
             let entry = &self.keys[key].entries[*at];
-            entry.outcome.is_due() || entry.batch == batch
+            entry.outcome.is_required() || entry.batch == batch
         });
-        self.missing(page, Which::Keyed { key, at: skipped.unwrap_or(from) })
+        self.missing_violation(page, RecordId::Keyed { key, at: skipped.unwrap_or(from) })
     }
 
-    /// A record that is due was not given.
-    fn missing(&self, page: &Page<'_>, which: Which) -> Violation {
-        let label = self.label(which);
-        let acked = match self.entry(which).outcome {
-            Outcome::Acked(life) => Some(life),
+    /// Builds the most specific violation for a skipped required record.
+    fn missing_violation(&self, page: &Page<'_>, id: RecordId) -> Violation {
+        let label = self.label(id);
+        let acked = match self.entry(id).outcome {
+            Outcome::Acked(boot_id) => Some(boot_id),
             _ => None,
         };
-        let lost = acked.is_some_and(|life| page.power_lost.is_some_and(|lost| lost >= life));
+        let lost = acked.is_some_and(|boot_id| page.power_lost.is_some_and(|lost| lost >= boot_id));
         let checks = [
-            inv_01::check(label, acked.is_some(), lost && page.reader == Reader::Cursor),
-            inv_42::skipped(page.who, label, page.reader == Reader::Group),
-            inv_43::skipped(page.who, label, self.entry(which).read),
+            inv_01::check(label, acked.is_some(), lost && page.reader == ReaderKind::Cursor),
+            inv_42::skipped(page.caller, label, page.reader == ReaderKind::Group),
+            inv_43::skipped(page.caller, label, self.entry(id).read),
             inv_03::not_skipped(label, true),
         ];
-        checks.into_iter().find_map(Result::err).expect("the last one always fails")
+        checks.into_iter().find_map(Result::err).expect("the last check always fails")
     }
 
-    fn read_loose(&mut self, page: &Page<'_>, seen: &mut Seen, at: usize) -> Result<(), Violation> {
-        let which = Which::Loose(at);
-        if seen.after.loose(at) == Loose::Read {
-            return Err(repeated(page, self.label(which)));
+    fn read_keyless(&mut self, page: &Page<'_>, bounds: &mut PageBounds, at: usize) -> Result<(), Violation> {
+        let id = RecordId::Keyless(at);
+        if bounds.end.keyless(at) == KeylessState::Read {
+            return Err(duplicate_violation(page, self.label(id)));
         }
-        self.judge(page, which)?;
-        if seen.start.loose(at) == Loose::Either {
-            seen.start.set_loose(at, Loose::Unread);
+        self.mark_read(page, id)?;
+        if bounds.start.keyless(at) == KeylessState::Either {
+            bounds.start.set_keyless(at, KeylessState::Unread);
         }
-        seen.after.loose_came(at);
+        bounds.end.mark_keyless_delivered(at);
         Ok(())
     }
 
-    /// A record was read: it may be there, and stays from now on with what it was stored with.
-    fn judge(&mut self, page: &Page<'_>, which: Which) -> Result<(), Violation> {
-        let label = self.label(which);
-        let entry = self.entry_mut(which);
+    /// Checks that a record may be visible. It then becomes required, along with all records stored
+    /// atomically with it.
+    fn mark_read(&mut self, page: &Page<'_>, id: RecordId) -> Result<(), Violation> {
+        let label = self.label(id);
+        let entry = self.entry_mut(id);
         entry.read = true;
         let (batch, outcome) = (entry.batch, entry.outcome);
-        let whole = self.batches[batch].uniform || page.single;
+        let atomic = self.batches[batch].atomic || page.single_range;
         match outcome {
             Outcome::Acked(_) | Outcome::Present => return Ok(()),
-            Outcome::Pending => inv_41::committed(label, whole)?,
+            Outcome::Pending => inv_41::committed(label, atomic)?,
             Outcome::Unknown(_) => {}
             Outcome::Absent(reason) => {
                 inv_04::check(label, reason)?;
-                inv_41::not_back(label, true)?;
+                inv_41::not_resurrected(label, true)?;
             }
         }
-        for mate in self.batches[batch].records.clone() {
-            let together = whole || home(mate) == home(which);
+        for sibling in self.batches[batch].records.clone() {
+            let together = atomic || key_of(sibling) == key_of(id);
             if together {
-                let label = self.label(mate);
-                let entry = self.entry_mut(mate);
-                let absent = matches!(entry.outcome, Outcome::Absent(_)) || entry.passed;
-                inv_03::whole(label, absent)?;
+                let label = self.label(sibling);
+                let entry = self.entry_mut(sibling);
+                let absent = matches!(entry.outcome, Outcome::Absent(_)) || entry.skipped;
+                inv_03::atomic(label, absent)?;
                 entry.outcome = Outcome::Present;
             }
         }
         Ok(())
     }
 
-    /// Nothing was given: nothing may be left.
-    fn read_nothing(&mut self, page: &Page<'_>, seen: &mut Seen) -> Result<(), Violation> {
+    /// Checks that no required record remains after an empty page.
+    fn check_empty_page(&mut self, page: &Page<'_>, bounds: &mut PageBounds) -> Result<(), Violation> {
         for key in 0..self.keys.len() {
-            if !seen.after.speaks_of(self.positions[key]) {
+            if !bounds.end.covers_hash(self.key_hashes[key]) {
                 continue;
             }
             let entries = &mut self.keys[key].entries;
-            let end = entries.iter().rposition(|entry| entry.outcome.is_due()).map_or(0, |last| last + 1);
+            let end =
+                entries.iter().rposition(|entry| entry.outcome.is_required()).map_or(0, |last| last + 1);
             let legal: Vec<usize> =
-                seen.after.spots(key).iter().copied().filter(|spot| *spot >= end).collect();
-            let Some(&furthest) = legal.last() else {
-                let label = self.label(Which::Keyed { key, at: end - 1 });
-                return Err(inv_25::left(page.who, label));
+                bounds.end.candidates(key).iter().copied().filter(|candidate| *candidate >= end).collect();
+            let Some(&latest) = legal.last() else {
+                let label = self.label(RecordId::Keyed { key, at: end - 1 });
+                return Err(inv_25::premature_end(page.caller, label));
             };
-            for entry in entries.iter_mut().skip(furthest) {
-                decide_absent(&mut entry.outcome, page.life);
+            for entry in entries.iter_mut().skip(latest) {
+                resolve_as_absent(&mut entry.outcome, page.boot_id);
             }
-            seen.start.set_spots(key, legal.clone());
-            seen.after.set_spots(key, legal);
+            bounds.start.set_candidates(key, legal.clone());
+            bounds.end.set_candidates(key, legal);
         }
         if page.covers.is_some() {
-            // Which of the records without keys are the reader's is not known here.
+            // The model does not know which keyless records are assigned to this reader.
             return Ok(());
         }
-        for at in 0..self.loose.len() {
-            let due = self.loose[at].outcome.is_due();
-            match seen.after.loose(at) {
-                Loose::Unread if due => return Err(inv_25::left(page.who, self.label(Which::Loose(at)))),
-                Loose::Unread => decide_absent(&mut self.loose[at].outcome, page.life),
-                Loose::Either if due => {
-                    seen.start.set_loose(at, Loose::Read);
-                    seen.after.set_loose(at, Loose::Read);
+        for at in 0..self.keyless.len() {
+            let required = self.keyless[at].outcome.is_required();
+            match bounds.end.keyless(at) {
+                KeylessState::Unread if required => {
+                    return Err(inv_25::premature_end(page.caller, self.label(RecordId::Keyless(at))));
                 }
-                Loose::Either | Loose::Read => {}
+                KeylessState::Unread => resolve_as_absent(&mut self.keyless[at].outcome, page.boot_id),
+                KeylessState::Either if required => {
+                    bounds.start.set_keyless(at, KeylessState::Read);
+                    bounds.end.set_keyless(at, KeylessState::Read);
+                }
+                KeylessState::Either | KeylessState::Read => {}
             }
         }
         Ok(())
     }
 
-    /// Whether a reader that waits there has records to get.
-    pub(in super::super) fn has_more(&self, place: &Place) -> bool {
-        let keyed = (0..self.keys.len()).filter(|key| place.speaks_of(self.positions[*key])).any(|key| {
-            let furthest = place.spots(key).last().copied().unwrap_or(0);
-            self.keys[key].entries.iter().skip(furthest).any(|entry| entry.outcome.is_due())
-        });
+    /// Whether a reader at `position` certainly has records left to read.
+    pub(in super::super) fn has_more(&self, position: &Position) -> bool {
+        let keyed =
+            (0..self.keys.len()).filter(|key| position.covers_hash(self.key_hashes[*key])).any(|key| {
+                let latest = position.candidates(key).last().copied().unwrap_or(0);
+                self.keys[key].entries.iter().skip(latest).any(|entry| entry.outcome.is_required())
+            });
         let unread = |(at, entry): (usize, &super::log::Entry)| {
-            entry.outcome.is_due() && place.loose(at) == Loose::Unread
+            entry.outcome.is_required() && position.keyless(at) == KeylessState::Unread
         };
-        keyed || (place.covers().is_none() && self.loose.iter().enumerate().any(unread))
+        keyed || (position.covers().is_none() && self.keyless.iter().enumerate().any(unread))
     }
 
-    /// Records that must be there and lie at or after a place, if that is certain.
-    pub(in super::super) fn behind(&self, place: &Place) -> Option<usize> {
+    /// Counts the required records at or after `position`. Returns `None` if the position is uncertain.
+    pub(in super::super) fn lag(&self, position: &Position) -> Option<usize> {
         let mut count = 0;
-        for (key, of) in self.keys.iter().enumerate() {
-            let [spot] = place.spots(key) else { return None };
-            count += of.entries.iter().skip(*spot).filter(|entry| entry.outcome.is_due()).count();
+        for (key, history) in self.keys.iter().enumerate() {
+            let [candidate] = position.candidates(key) else { return None };
+            count +=
+                history.entries.iter().skip(*candidate).filter(|entry| entry.outcome.is_required()).count();
         }
-        for (at, entry) in self.loose.iter().enumerate() {
-            match place.loose(at) {
-                Loose::Unread if entry.outcome.is_due() => count += 1,
-                Loose::Unread | Loose::Read => {}
-                Loose::Either => return None,
+        for (at, entry) in self.keyless.iter().enumerate() {
+            match position.keyless(at) {
+                KeylessState::Unread if entry.outcome.is_required() => count += 1,
+                KeylessState::Unread | KeylessState::Read => {}
+                KeylessState::Either => return None,
             }
         }
         Some(count)
     }
 }
 
-/// Whatever an earlier lifetime left was found when this one began.
-fn decide_absent(outcome: &mut Outcome, life: Life) {
-    if let Outcome::Unknown(then) = outcome
-        && *then < life
+/// Recovery exposes everything that earlier boots stored, so an unknown record from one of them that is still
+/// unread is absent.
+fn resolve_as_absent(outcome: &mut Outcome, boot_id: BootId) {
+    if let Outcome::Unknown(unknown_since) = outcome
+        && *unknown_since < boot_id
     {
         *outcome = Outcome::Absent(None);
     }
 }
 
-fn home(which: Which) -> Option<usize> {
-    match which {
-        Which::Keyed { key, .. } => Some(key),
-        Which::Loose(_) => None,
+fn key_of(id: RecordId) -> Option<usize> {
+    match id {
+        RecordId::Keyed { key, .. } => Some(key),
+        RecordId::Keyless(_) => None,
     }
 }
 
-fn repeated(page: &Page<'_>, label: impl Display) -> Violation {
+fn duplicate_violation(page: &Page<'_>, label: impl Display) -> Violation {
     match page.reader {
-        Reader::Group => inv_44::repeated(page.who, label),
-        Reader::Cursor | Reader::Stream => p_38::repeated(page.who, label),
+        ReaderKind::Group => inv_44::redelivered(page.caller, label),
+        ReaderKind::Cursor | ReaderKind::Stream => p_38::redelivered(page.caller, label),
     }
 }

@@ -1,4 +1,4 @@
-//! Which segment of each range takes records, as the node tells its operator.
+//! Tracks the active and sealed segments of each range from the node's log events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,140 +6,141 @@ use types::{Offset, RangeId, SegmentId};
 
 use crate::invariants::{Violation, inv_07, inv_11, inv_12, inv_13, inv_16, inv_17, inv_18, inv_28};
 
-/// One range.
+/// The segments of one range.
 #[derive(Clone, Debug, Default)]
-struct Chain {
-    /// Opened in this lifetime and not sealed.
+struct SegmentChain {
+    /// The segment opened during this boot, until it is sealed.
     active: Option<SegmentId>,
-    /// One was opened in this lifetime.
-    opened_now: bool,
-    /// Opened in an earlier lifetime; it may have been sealed without anybody hearing of it.
+    opened_this_boot: bool,
+    /// A segment left open by an earlier boot, with its base offset. It may have been sealed without a log
+    /// event.
     leftover: Option<(SegmentId, Offset)>,
-    /// Where the last segment ended, when it was told in this lifetime.
+    /// End offset of the last segment, if its seal was logged during this boot.
     end: Option<Offset>,
     base: Offset,
     opened: BTreeSet<SegmentId>,
     sealed: BTreeMap<SegmentId, Offset>,
-    /// Offsets below it were acknowledged, or read.
-    kept: u64,
-    /// What a description gave for its end in this lifetime.
-    described: u64,
+    /// All offsets below this were acknowledged or read.
+    committed_end: u64,
+    /// The last end offset that a topic description reported during this boot.
+    reported_end: u64,
 }
 
-/// All ranges.
+/// The segments of all ranges.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Segments {
-    chains: BTreeMap<RangeId, Chain>,
-    /// Ranges whose descendants took records: they take none any more.
+    chains: BTreeMap<RangeId, SegmentChain>,
+    /// Ranges that must not accept writes because a descendant has opened a segment.
     closed: BTreeSet<RangeId>,
 }
 
 impl Segments {
-    /// A segment takes records now. `ancestors` are the ranges that held its keys before.
-    pub(in super::super) fn opened(
+    /// Checks and records a newly opened segment. `ancestors` are the ranges that previously held its keys.
+    pub(in super::super) fn on_opened(
         &mut self,
         segment: SegmentId,
         base: Offset,
         ancestors: &[RangeId],
     ) -> Result<(), Violation> {
-        inv_11::closed(segment, self.closed.contains(&segment.range))?;
+        inv_11::range_not_closed(segment, self.closed.contains(&segment.range))?;
         for ancestor in ancestors {
             let open = self.chains.get(ancestor).and_then(|chain| chain.active);
-            inv_11::parent_ended(segment, open)?;
+            inv_11::parent_sealed(segment, open)?;
         }
         self.closed.extend(ancestors);
         let chain = self.chains.entry(segment.range).or_default();
         inv_12::segment(segment, !chain.opened.insert(segment))?;
         inv_13::one_active(segment, chain.active)?;
         match (chain.leftover.take(), chain.end) {
-            // Sealed while nobody listened, at or behind its base.
-            (Some((leftover, start)), _) => inv_16::check(leftover, base, chain.kept.max(start.0))?,
+            // The leftover segment was sealed without a log event, at or after its base offset.
+            (Some((leftover, start)), _) => inv_16::check(leftover, base, chain.committed_end.max(start.0))?,
             (None, Some(end)) => inv_07::follows(segment, base, end)?,
-            (None, None) => inv_16::check(segment, base, chain.kept)?,
+            (None, None) => inv_16::check(segment, base, chain.committed_end)?,
         }
         chain.active = Some(segment);
-        chain.opened_now = true;
+        chain.opened_this_boot = true;
         chain.base = base;
         chain.end = None;
         Ok(())
     }
 
-    /// A segment ended for good.
-    pub(in super::super) fn sealed(&mut self, segment: SegmentId, end: Offset) -> Result<(), Violation> {
+    /// Checks and records a seal.
+    pub(in super::super) fn on_sealed(&mut self, segment: SegmentId, end: Offset) -> Result<(), Violation> {
         let chain = self.chains.entry(segment.range).or_default();
-        inv_16::check(segment, end, chain.kept)?;
-        inv_18::once(segment, chain.sealed.insert(segment, end))?;
+        inv_16::check(segment, end, chain.committed_end)?;
+        inv_18::sealed_once(segment, chain.sealed.insert(segment, end))?;
         chain.active = None;
         chain.leftover = None;
         chain.end = Some(end);
         Ok(())
     }
 
-    pub(in super::super) fn life_ended(&mut self) {
+    pub(in super::super) fn on_crash(&mut self) {
         for chain in self.chains.values_mut() {
             chain.leftover = chain.active.take().map(|segment| (segment, chain.base)).or(chain.leftover);
-            // A registration may have been decided, and its segment sealed, without a word.
+            // A segment may have been registered and sealed without a log event.
             chain.end = None;
-            chain.opened_now = false;
-            chain.described = 0;
+            chain.opened_this_boot = false;
+            chain.reported_end = 0;
         }
     }
 
-    /// So many more records of a range were acknowledged: at least, because only whose key is known counts.
-    pub(in super::super) fn acknowledged(&mut self, range: RangeId, count: u64) {
+    /// Records a lower bound on a range's acknowledged records. Only records whose range is known are
+    /// counted.
+    pub(in super::super) fn on_acked(&mut self, range: RangeId, count: u64) {
         let chain = self.chains.entry(range).or_default();
-        // Each lies at an offset of its own.
-        chain.kept = chain.kept.max(count);
+        // Each record has its own offset.
+        chain.committed_end = chain.committed_end.max(count);
     }
 
-    /// Somebody was given a cursor that stands in a range.
+    /// Checks and records a cursor issued at offset `next` of a range.
     pub(in super::super) fn read_up_to(&mut self, range: RangeId, next: Offset) -> Result<(), Violation> {
         let chain = self.chains.entry(range).or_default();
         if chain.active.is_none() && chain.leftover.is_none() {
             inv_17::check(range, next, chain.end)?;
         }
-        chain.kept = chain.kept.max(next.0);
+        chain.committed_end = chain.committed_end.max(next.0);
         Ok(())
     }
 
-    /// The node describes where a range ends.
-    pub(in super::super) fn described(&mut self, range: RangeId, end: u64) -> Result<(), Violation> {
+    /// Checks that the reported end offset of a range does not decrease.
+    pub(in super::super) fn on_described(&mut self, range: RangeId, end: u64) -> Result<(), Violation> {
         let chain = self.chains.entry(range).or_default();
-        if chain.opened_now {
-            inv_28::check(range, chain.described.max(chain.kept), end)?;
-            chain.described = end;
+        if chain.opened_this_boot {
+            inv_28::check(range, chain.reported_end.max(chain.committed_end), end)?;
+            chain.reported_end = end;
         }
         Ok(())
     }
 
-    /// The segment that takes a range's records.
     pub(in super::super) fn active(&self, range: RangeId) -> Option<SegmentId> {
         self.chains.get(&range)?.active
     }
 
-    /// Whether a segment was opened for the range in this lifetime.
+    /// Whether the range opened a segment during this boot.
     pub(in super::super) fn was_opened(&self, range: RangeId) -> bool {
-        self.chains.get(&range).is_some_and(|chain| chain.opened_now)
+        self.chains.get(&range).is_some_and(|chain| chain.opened_this_boot)
     }
 
-    /// Whether a segment was ever opened for the range, as far as was told.
+    /// Whether the node ever logged opening a segment for the range.
     pub(in super::super) fn was_ever_opened(&self, range: RangeId) -> bool {
         self.chains.get(&range).is_some_and(|chain| !chain.opened.is_empty())
     }
 
-    /// Whether the node may not know where the range ends.
+    /// Whether an earlier boot left a segment open, in which case the node may not know the range's end
+    /// offset.
     pub(in super::super) fn has_leftover(&self, range: RangeId) -> bool {
         self.chains.get(&range).is_some_and(|chain| chain.leftover.is_some())
     }
 
-    /// Every seal of a range that was told of.
+    /// Iterates over the logged seals of a range.
     pub(in super::super) fn seals(&self, range: RangeId) -> impl Iterator<Item = (SegmentId, Offset)> + '_ {
         let sealed = self.chains.get(&range).into_iter().flat_map(|chain| &chain.sealed);
         sealed.map(|(segment, end)| (*segment, *end))
     }
 
-    pub(in super::super) fn forget(&mut self, wanted: impl Fn(RangeId) -> bool) {
-        self.chains.retain(|range, _| !wanted(*range));
-        self.closed.retain(|range| !wanted(*range));
+    pub(in super::super) fn remove_ranges(&mut self, should_remove: impl Fn(RangeId) -> bool) {
+        self.chains.retain(|range, _| !should_remove(*range));
+        self.closed.retain(|range| !should_remove(*range));
     }
 }

@@ -1,34 +1,35 @@
-//! When records were appended, and where a cursor at a time may stand.
+//! Checks append times and predicts the result of a seek by time.
 //!
-//! The time of a record is known when a reader was told it, and otherwise lies between the arrival of its
-//! request and the latest time that any clock of the node had shown when it was answered: a range's time never
-//! goes back, so a clock that does leaves it where it is.
+//! A record's append time is exact once a reader has seen it. Until then it lies between the arrival of its
+//! request and the highest wall-clock time seen at the reply. The highest time is used because a range's
+//! timestamps never decrease, even if the clock steps back.
 
-use super::log::{Log, Which};
-use super::place::{Loose, Place};
+use super::log::{Log, RecordId};
+use super::position::{KeylessState, Position};
 use crate::invariants::{Violation, ensure};
 
-/// What a search for a time must not answer, as far as it was known when it was asked.
+/// Lower bounds on the result of a seek, as known when the request arrived.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Sought {
-    at: u64,
-    /// By number of the key: the first spot.
-    least: Vec<usize>,
-    /// Records without a key that lie before it.
+pub(in super::super) struct SeekBounds {
+    at_ms: u64,
+    /// The lowest legal position, by key index.
+    lower: Vec<usize>,
+    /// Keyless records that certainly precede the target time.
     before: Vec<usize>,
 }
 
 impl Log {
-    /// A reader was told when a record was appended.
-    pub(super) fn appended_at(&mut self, which: Which, time: u64) -> Result<(), Violation> {
-        let (label, (early, late)) = (self.label(which), self.entry(which).times);
-        ensure(early <= time && time <= late, "TIME", || {
-            format!("{label} was appended at {time}, and it must have been from {early} to {late}")
+    /// Checks a reported append time against its bounds and the key's other records, then stores it.
+    pub(super) fn check_append_time(&mut self, id: RecordId, time: u64) -> Result<(), Violation> {
+        let (label, (earliest, latest)) = (self.label(id), self.entry(id).time_bounds);
+        ensure(earliest <= time && time <= latest, "TIME", || {
+            format!("{label} has append time {time}, expected {earliest} to {latest}")
         })?;
-        self.entry_mut(which).times = (time, time);
-        let Which::Keyed { key, at } = which else { return Ok(()) };
+        self.entry_mut(id).time_bounds = (time, time);
+        let RecordId::Keyed { key, at } = id else { return Ok(()) };
         let exact = |entry: &super::log::Entry| {
-            (entry.outcome.is_due() && entry.times.0 == entry.times.1).then_some(entry.times.0)
+            (entry.outcome.is_required() && entry.time_bounds.0 == entry.time_bounds.1)
+                .then_some(entry.time_bounds.0)
         };
         let entries = &self.keys[key].entries;
         let before = entries[..at].iter().rev().find_map(exact);
@@ -36,42 +37,46 @@ impl Log {
         let between = before.is_none_or(|before| before <= time) && after.is_none_or(|after| time <= after);
         ensure(between, "TIME", || {
             format!(
-                "{label} was appended at {time}, its key's others before at {before:?}, after at {after:?}"
+                "{label} has append time {time}, but its key's previous record has {before:?} and its \
+                 next has {after:?}"
             )
         })
     }
 
-    /// Somebody looks for a time. `known` tells whether the node knows where every range ends.
-    pub(in super::super) fn seek(&self, at: u64, known: bool) -> Sought {
-        let earlier = |entry: &super::log::Entry| entry.outcome.is_due() && entry.times.1 < at;
-        if !known && at == u64::MAX {
-            return Sought { at, ..Sought::default() };
+    /// Computes the bounds for a seek to `at_ms`. `ends_known` is whether the node knows every range's end
+    /// offset.
+    pub(in super::super) fn seek(&self, at_ms: u64, ends_known: bool) -> SeekBounds {
+        let earlier = |entry: &super::log::Entry| entry.outcome.is_required() && entry.time_bounds.1 < at_ms;
+        if !ends_known && at_ms == u64::MAX {
+            return SeekBounds { at_ms, ..SeekBounds::default() };
         }
-        let least = |key: &super::log::Key| key.entries.iter().rposition(earlier).map_or(0, |last| last + 1);
-        let before = (0..self.loose.len()).filter(|at| earlier(&self.loose[*at]));
-        Sought { at, least: self.keys.iter().map(least).collect(), before: before.collect() }
+        let lower = |key: &super::log::Key| key.entries.iter().rposition(earlier).map_or(0, |last| last + 1);
+        let before = (0..self.keyless.len()).filter(|at| earlier(&self.keyless[*at]));
+        SeekBounds { at_ms, lower: self.keys.iter().map(lower).collect(), before: before.collect() }
     }
 
-    /// Where the cursor stands that the search was answered with.
-    pub(in super::super) fn sought(&self, sought: &Sought) -> Place {
-        let mut place = Place::beginning();
-        if sought.at == 0 {
-            return place;
+    /// Returns the possible positions of the cursor that a seek returned.
+    pub(in super::super) fn seek_result(&self, seek_result: &SeekBounds) -> Position {
+        let mut position = Position::beginning();
+        if seek_result.at_ms == 0 {
+            return position;
         }
-        let later = |entry: &super::log::Entry| entry.outcome.is_due() && entry.times.0 >= sought.at;
-        for (key, of) in self.keys.iter().enumerate() {
-            let least = sought.least.get(key).copied().unwrap_or(0);
-            let most = of.entries.iter().position(later).unwrap_or(of.entries.len());
-            place.set_spots(key, (least..=most.max(least)).collect());
+        let later = |entry: &super::log::Entry| {
+            entry.outcome.is_required() && entry.time_bounds.0 >= seek_result.at_ms
+        };
+        for (key, history) in self.keys.iter().enumerate() {
+            let lower = seek_result.lower.get(key).copied().unwrap_or(0);
+            let upper = history.entries.iter().position(later).unwrap_or(history.entries.len());
+            position.set_candidates(key, (lower..=upper.max(lower)).collect());
         }
-        for (at, entry) in self.loose.iter().enumerate() {
-            let loose = match (sought.before.contains(&at), later(entry)) {
-                (true, _) => Loose::Read,
-                (false, true) => Loose::Unread,
-                (false, false) => Loose::Either,
+        for (at, entry) in self.keyless.iter().enumerate() {
+            let state = match (seek_result.before.contains(&at), later(entry)) {
+                (true, _) => KeylessState::Read,
+                (false, true) => KeylessState::Unread,
+                (false, false) => KeylessState::Either,
             };
-            place.set_loose(at, loose);
+            position.set_keyless(at, state);
         }
-        place
+        position
     }
 }

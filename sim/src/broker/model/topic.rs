@@ -1,4 +1,4 @@
-//! One life of a topic: its ranges, its records, its groups.
+//! One incarnation of a topic, with its ranges, records and consumer groups.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -6,30 +6,29 @@ use std::rc::Rc;
 use bytes::Bytes;
 use types::{RangeId, RangeSeq, TopicId};
 
-use super::group::{Change, Group, Holder};
+use super::group::{CursorOwner, Group, PendingCommit};
 use super::keyspace::{self, Span};
-use super::log::{Log, Which};
-use super::place::Place;
+use super::log::{Log, RecordId};
+use super::position::Position;
 use super::ranges::Ranges;
-use super::{CallId, Life};
+use super::{BootId, CallId};
 
-/// One life of a topic.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Topic {
-    /// Index of its name.
+    /// Index of the topic's name.
     pub(in super::super) name: usize,
     pub(in super::super) id: TopicId,
-    /// Width of its keyspace.
+    /// Keyspace width in bits.
     pub(in super::super) bits: u8,
     pub(in super::super) log: Log,
     pub(in super::super) ranges: Ranges,
     pub(in super::super) sealed: bool,
-    /// Somebody asked for it, and never heard.
+    /// A seal request has an unknown outcome.
     pub(in super::super) maybe_sealed: bool,
     pub(in super::super) deleted: bool,
     pub(in super::super) maybe_deleted: bool,
     pub(in super::super) groups: BTreeMap<Bytes, Group>,
-    /// Records acknowledged of each range, as far as their keys tell.
+    /// Acknowledged records per range, counting only those whose range is known.
     acknowledged: BTreeMap<u64, u64>,
 }
 
@@ -55,40 +54,39 @@ impl Topic {
         self.log.topic
     }
 
-    /// Whether a key lies in a slice.
-    pub(in super::super) fn places(&self, key: &[u8], span: Span) -> bool {
-        keyspace::contains(span, keyspace::position(key, self.log.size))
+    pub(in super::super) fn key_in_span(&self, key: &[u8], span: Span) -> bool {
+        keyspace::contains(span, keyspace::key_hash(key, self.log.size))
     }
 
     pub(in super::super) fn range_id(&self, number: u64) -> RangeId {
         RangeId { topic: self.id, seq: RangeSeq(number) }
     }
 
-    /// Whether all its records have one order.
-    pub(in super::super) fn is_single(&self) -> bool {
+    /// Whether the topic has only ever had one range, so that its records are totally ordered.
+    pub(in super::super) fn is_single_range(&self) -> bool {
         self.ranges.len() == 1
     }
 
-    /// The ranges that take the records of a request now, as far as their keys tell.
+    /// Counts a batch's records per current leaf range, omitting keyless records whose range is unknown.
     pub(in super::super) fn routes(&self, batch: usize) -> BTreeMap<u64, u64> {
         let mut routes = BTreeMap::new();
-        for which in &self.log.batches[batch].records {
-            let range = match which {
-                Which::Keyed { key, .. } => self.ranges.leaf_at(self.log.positions[*key]),
-                Which::Loose(_) if self.is_single() => 0,
-                Which::Loose(_) => continue,
+        for id in &self.log.batches[batch].records {
+            let range = match id {
+                RecordId::Keyed { key, .. } => self.ranges.leaf_at(self.log.key_hashes[*key]),
+                RecordId::Keyless(_) if self.is_single_range() => 0,
+                RecordId::Keyless(_) => continue,
             };
             *routes.entry(range).or_default() += 1;
         }
         routes
     }
 
-    /// A request was acknowledged that was routed so when it arrived. Gives how many records each range that is
-    /// still there has acknowledged in all.
-    pub(in super::super) fn count(&mut self, routes: &BTreeMap<u64, u64>) -> Vec<(RangeId, u64)> {
+    /// Adds an acknowledged request, using its `routes` from arrival time. Returns the new totals of the
+    /// ranges that are still leaves.
+    pub(in super::super) fn count_acked(&mut self, routes: &BTreeMap<u64, u64>) -> Vec<(RangeId, u64)> {
         let mut counts = Vec::new();
         for (range, records) in routes {
-            // One that was replaced meanwhile may have handed them on.
+            // A range that was since split or merged may have passed the records to its children.
             if self.ranges.leaves().any(|(leaf, _)| leaf == *range) {
                 let id = self.range_id(*range);
                 let count = self.acknowledged.entry(*range).or_default();
@@ -103,49 +101,55 @@ impl Topic {
         self.groups.entry(name.clone()).or_default()
     }
 
-    /// A request to store positions has reached the node.
-    pub(in super::super) fn commit_asked(
+    /// Records a commit request that reached the node.
+    pub(in super::super) fn on_commit_requested(
         &mut self,
         name: &Bytes,
         call: CallId,
-        place: &Rc<Place>,
-        holder: Option<&Holder>,
-        (life, now): (Life, u64),
+        position: &Rc<Position>,
+        owner: Option<&CursorOwner>,
+        (boot_id, now): (BootId, u64),
     ) {
         let group = self.group(name);
-        let moves = holder.map(|holder| {
-            let spans: Vec<Span> = place.covers().map(<[Span]>::to_vec).unwrap_or_default();
-            group.members.moves(name, holder, &spans, life, now)
+        let effects = owner.map(|owner| {
+            let spans: Vec<Span> = position.covers().map(<[Span]>::to_vec).unwrap_or_default();
+            group.members.commit_effects(name, owner, &spans, boot_id, now)
         });
-        group.asked(call, Change { place: Rc::clone(place), moves });
+        group.on_commit_requested(call, PendingCommit { position: Rc::clone(position), effects });
     }
 
-    pub(in super::super) fn commit_done(&mut self, name: &Bytes, call: CallId) {
+    pub(in super::super) fn on_commit_acked(&mut self, name: &Bytes, call: CallId) {
         let Self { groups, log, .. } = self;
         if let Some(group) = groups.get_mut(name) {
-            group.acknowledged(call, &log.positions);
+            group.on_commit_acked(call, &log.key_hashes);
         }
     }
 
-    pub(in super::super) fn commit_failed(&mut self, name: &Bytes, call: CallId, life: Life, unknown: bool) {
+    pub(in super::super) fn on_commit_failed(
+        &mut self,
+        name: &Bytes,
+        call: CallId,
+        boot_id: BootId,
+        unknown: bool,
+    ) {
         if let Some(group) = self.groups.get_mut(name) {
-            group.failed(call, life, unknown);
+            group.on_commit_failed(call, boot_id, unknown);
         }
     }
 
-    /// Where a group may stand, in the middle of whatever the node is just telling.
-    pub(in super::super) fn possible(&self, name: &Bytes) -> Place {
+    /// Returns a group's possible positions, allowing for in-flight commits.
+    pub(in super::super) fn possible_position(&self, name: &Bytes) -> Position {
         let group = self.groups.get(name);
-        group.map_or_else(Place::beginning, |group| group.possible(&self.log.positions))
+        group.map_or_else(Position::beginning, |group| group.possible_position(&self.log.key_hashes))
     }
 
-    pub(super) fn life_ended(&mut self, life: Life, wall: u64) {
-        self.log.life_ended(life, wall);
-        self.groups.values_mut().for_each(|group| group.life_ended(life));
+    pub(super) fn on_crash(&mut self, boot_id: BootId, wall: u64) {
+        self.log.on_crash(boot_id, wall);
+        self.groups.values_mut().for_each(|group| group.on_crash(boot_id));
     }
 
-    pub(super) fn life_began(&mut self, life: Life) {
+    pub(super) fn on_ready(&mut self, boot_id: BootId) {
         let Self { groups, log, .. } = self;
-        groups.values_mut().for_each(|group| group.life_began(life, &log.positions));
+        groups.values_mut().for_each(|group| group.on_ready(boot_id, &log.key_hashes));
     }
 }

@@ -1,4 +1,5 @@
-//! `stream_ack`: positions and credit of a stream, late, together, and wrong.
+//! `stream_ack`: commits a stream's position and returns credit. Acknowledgements may be late, coalesced or
+//! invalid.
 
 use std::fmt;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use rand::Rng;
 use wire::{Effect, Reason, Request};
 
-use super::fetch::garbage;
+use super::fetch::corrupt_cursor;
 use super::{Op, commit};
 use crate::broker::model::CallId;
 use crate::broker::network::ConnId;
@@ -20,9 +21,9 @@ pub(in super::super) struct Ack {
     group: Bytes,
     cursor: Option<Bytes>,
     count: u32,
-    /// It names another group.
-    foreign: bool,
-    /// The stream it reached.
+    /// The acknowledgement names a different group from the stream's.
+    wrong_group: bool,
+    /// The stream that was open when the request arrived.
     stream: Option<RequestId>,
 }
 
@@ -40,20 +41,20 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId) {
         return;
     };
     let name = subscribed.and_then(|call| world.calls[call].name);
-    // Whoever is refused hears of it before it says anything.
+    // Do not acknowledge before the subscription has been accepted.
     if !world.model.streams.values().any(|stream| Some(stream.call) == subscribed) {
         return;
     }
-    let waiting = world.clients[client].pushed.len();
+    let unacked = world.clients[client].pushed.len();
     let (mut cursor, mut count) = (None, 0);
     match world.rng.random_range(0..20) {
-        // A sign of life.
+        // An empty acknowledgement acts as a heartbeat.
         0 => {}
-        // Some let it come to a stop.
+        // Sometimes let the stream run out of credit.
         1..=5 => return,
-        _ if waiting == 0 => return,
+        _ if unacked == 0 => return,
         _ => {
-            for _ in 0..world.rng.random_range(1..=waiting) {
+            for _ in 0..world.rng.random_range(1..=unacked) {
                 let Some((last, records)) = world.clients[client].pushed.pop_front() else { break };
                 cursor = Some(last);
                 count += records;
@@ -61,48 +62,48 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId) {
         }
     }
     match world.rng.random_range(0..60) {
-        0 => cursor = Some(garbage(world)),
+        0 => cursor = Some(corrupt_cursor(world)),
         1 => cursor = None,
         2 => count += 1000,
         _ => {}
     }
-    let foreign = world.rng.random_bool(0.02);
-    let group = if foreign { Some(Bytes::from_static(b"foreign")) } else { subscribe.group };
+    let wrong_group = world.rng.random_bool(0.02);
+    let group = if wrong_group { Some(Bytes::from_static(b"foreign")) } else { subscribe.group };
     let op = Ack {
         group: group.clone().unwrap_or_default(),
         cursor: cursor.clone(),
         count,
-        foreign,
+        wrong_group,
         stream: None,
     };
     let ack =
         wire::request::StreamAck { topic: subscribe.topic, group, member: subscribe.member, cursor, count };
-    let call = world.call(client, conn, name, Some(Request::StreamAck(ack.clone())), Op::Ack(op));
-    if let Some(open) = world.conns.get_mut(&conn) {
-        let number = open.link.ack(&ack);
-        open.acks.insert(number, call);
-        open.sent.push_back(call);
+    let call = world.new_call(client, conn, name, Some(Request::StreamAck(ack.clone())), Op::Ack(op));
+    if let Some(connection) = world.conns.get_mut(&conn) {
+        let number = connection.link.ack(&ack);
+        connection.acks.insert(number, call);
+        connection.sent.push_back(call);
     }
 }
 
-pub(in super::super) fn arrived(world: &mut World, id: CallId, request: RequestId) {
+pub(in super::super) fn on_request(world: &mut World, id: CallId, request: RequestId) {
     let call = &world.calls[id];
     let Op::Ack(op) = call.op.clone() else { return };
     let streams = world.model.streams.iter();
     let found = streams.map(|(id, stream)| (*id, stream)).find(|(id, _)| id.connection == request.connection);
     let Some((stream_id, stream)) = found else { return };
-    // What counts is the life of the topic that the stream reads.
+    // Use the topic incarnation that the stream reads, which may not be the current one.
     let (topic, member) = (stream.topic, stream.member.clone());
     if let Some(index) = topic
-        && !op.foreign
+        && !op.wrong_group
     {
-        let at = (world.model.life, world.now);
-        if let Some(token) = commit::to_store(world, index, op.cursor.as_ref()) {
+        let at = (world.model.boot_id, world.now);
+        if let Some(issued) = commit::committable_cursor(world, index, op.cursor.as_ref()) {
             let topic = &mut world.model.topics[index];
-            topic.commit_asked(&op.group, id, &token.place, token.holder.as_ref(), at);
+            topic.on_commit_requested(&op.group, id, &issued.position, issued.owner.as_ref(), at);
         }
         if let Some(member) = &member {
-            world.model.topics[index].group(&op.group).members.hear(member, at.1);
+            world.model.topics[index].group(&op.group).members.on_request(member, at.1);
         }
     }
     let call = &mut world.calls[id];
@@ -112,39 +113,39 @@ pub(in super::super) fn arrived(world: &mut World, id: CallId, request: RequestI
     }
 }
 
-pub(in super::super) fn answered(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
+pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Ack(op) = call.op.clone() else { return Ok(()) };
-    let (topic, life) = (call.topic, world.model.life);
+    let (topic, boot_id) = (call.topic, world.model.boot_id);
     let done = matches!(reply, Reply::Acked | Reply::Committed);
     if let Some(topic) = topic {
         let topic = &mut world.model.topics[topic];
         match reply {
             Reply::Failed(reason) => {
-                topic.commit_failed(&op.group, id, life, reason.effect() == Effect::Unknown);
+                topic.on_commit_failed(&op.group, id, boot_id, reason.effect() == Effect::Unknown);
             }
-            _ if done => topic.commit_done(&op.group, id),
+            _ if done => topic.on_commit_acked(&op.group, id),
             _ => {}
         }
     }
-    let wrong = topic.is_some() && commit::is_wrong(world, topic, op.cursor.as_ref());
+    let invalid_cursor = topic.is_some() && commit::is_invalid_cursor(world, topic, op.cursor.as_ref());
     let open = op.stream.filter(|stream| world.model.streams.contains_key(stream));
     match reply {
         Reply::Acked | Reply::Committed => {
             world.summary.commits += 1;
-            // The credit of a stream that is over counts for nothing.
-            let right = if *reply == Reply::Acked { op.stream.is_some() } else { open.is_none() };
-            world.expect(id, reply, right && !op.foreign && !wrong)?;
+            // Credit for a closed stream is ignored.
+            let is_valid = if *reply == Reply::Acked { op.stream.is_some() } else { open.is_none() };
+            world.expect_reply(id, reply, is_valid && !op.wrong_group && !invalid_cursor)?;
             if let Some(stream) = open.and_then(|id| world.model.streams.get_mut(&id)) {
                 stream.in_flight = stream.in_flight.saturating_sub(op.count);
             }
             Ok(())
         }
-        Reply::Failed(Reason::UnexpectedFrame) => world.expect(id, reply, op.foreign),
-        Reply::Failed(Reason::InvalidCursor) => world.expect(id, reply, wrong),
-        Reply::Failed(Reason::UnknownApiKey) => world.expect(id, reply, op.stream.is_none()),
-        Reply::Failed(Reason::NoSuchTopic) => world.expect(id, reply, world.is_gone(id)),
-        Reply::Failed(reason) => world.expect(id, reply, world.excused(*reason)),
-        _ => world.expect(id, reply, false),
+        Reply::Failed(Reason::UnexpectedFrame) => world.expect_reply(id, reply, op.wrong_group),
+        Reply::Failed(Reason::InvalidCursor) => world.expect_reply(id, reply, invalid_cursor),
+        Reply::Failed(Reason::UnknownApiKey) => world.expect_reply(id, reply, op.stream.is_none()),
+        Reply::Failed(Reason::NoSuchTopic) => world.expect_reply(id, reply, world.is_topic_missing(id)),
+        Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
+        _ => world.expect_reply(id, reply, false),
     }
 }

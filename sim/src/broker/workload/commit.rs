@@ -1,4 +1,4 @@
-//! `commit`: a group's positions, forwards, backwards and wrong.
+//! `commit`: moves a group's position forwards or backwards, sometimes with invalid arguments.
 
 use std::fmt;
 
@@ -10,18 +10,17 @@ use types::limits;
 use wire::{Effect, Reason, Request};
 
 use super::Op;
-use super::fetch::{Meaning, garbage, meaning, some_token};
-use crate::broker::model::{CallId, Token};
+use super::fetch::{CursorKind, classify_cursor, corrupt_cursor, random_cursor};
+use crate::broker::model::{CallId, IssuedCursor};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
 use crate::invariants::Violation;
 
-/// A commit.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Commit {
     group: Option<Bytes>,
     cursor: Option<Bytes>,
-    /// Its positions are on their way.
+    /// The commit has been recorded as pending in the model.
     proposed: bool,
 }
 
@@ -41,20 +40,20 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
     let received = name.and_then(|name| world.clients[client].received[name].take());
     let (mut group, cursor) = match (world.rng.random_range(0..100), received) {
         (0..=74, Some((group, cursor))) => (Some(group), Some(cursor)),
-        (0..=89, _) => (Some(world.some_group()), some_token(world)),
-        (90..=93, _) => (Some(world.some_group()), None),
-        (94 | 95, _) => (Some(world.some_group()), Some(Cursor::unborn().encode())),
-        (_, _) => (Some(world.some_group()), Some(garbage(world))),
+        (0..=89, _) => (Some(world.random_group()), random_cursor(world)),
+        (90..=93, _) => (Some(world.random_group()), None),
+        (94 | 95, _) => (Some(world.random_group()), Some(Cursor::for_missing_topic().encode())),
+        (_, _) => (Some(world.random_group()), Some(corrupt_cursor(world))),
     };
     match world.rng.random_range(0..50) {
         0 => group = None,
         1 => group = Some(Bytes::from(vec![b'g'; limits::GROUP_NAME_BYTES_MAX + 1])),
         _ => {}
     }
-    send_of(world, client, conn, name, group, cursor);
+    send_with(world, client, conn, name, group, cursor);
 }
 
-pub(in super::super) fn send_of(
+pub(in super::super) fn send_with(
     world: &mut World,
     client: usize,
     conn: ConnId,
@@ -68,61 +67,70 @@ pub(in super::super) fn send_of(
     world.send(client, conn, name, request, Op::Commit(op));
 }
 
-/// The cursor of a topic's life that a commit stores, when there is something in it to store.
-pub(super) fn to_store(world: &World, topic: usize, cursor: Option<&Bytes>) -> Option<Token> {
-    let Meaning::Known(token) = meaning(world, cursor?) else { return None };
-    let empty = token.place.covers().is_some_and(<[_]>::is_empty);
-    (token.topic == topic && !empty).then_some(token)
+/// Resolves a cursor if it belongs to this topic incarnation and covers at least one key span.
+pub(super) fn committable_cursor(
+    world: &World,
+    topic: usize,
+    cursor: Option<&Bytes>,
+) -> Option<IssuedCursor> {
+    let CursorKind::Known(issued) = classify_cursor(world, cursor?) else { return None };
+    let empty = issued.position.covers().is_some_and(<[_]>::is_empty);
+    (issued.topic == topic && !empty).then_some(issued)
 }
 
-/// Whether a cursor is refused.
-pub(super) fn is_wrong(world: &World, topic: Option<usize>, cursor: Option<&Bytes>) -> bool {
-    match cursor.map(|cursor| meaning(world, cursor)) {
-        None | Some(Meaning::Unborn) => false,
-        Some(Meaning::Garbage) => true,
-        Some(Meaning::Known(token)) => Some(token.topic) != topic,
+/// Whether the node must reject the cursor.
+pub(super) fn is_invalid_cursor(world: &World, topic: Option<usize>, cursor: Option<&Bytes>) -> bool {
+    match cursor.map(|cursor| classify_cursor(world, cursor)) {
+        None | Some(CursorKind::NoTopic) => false,
+        Some(CursorKind::Garbage) => true,
+        Some(CursorKind::Known(issued)) => Some(issued.topic) != topic,
     }
 }
 
-pub(in super::super) fn arrived(world: &mut World, id: CallId) {
+pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let call = &world.calls[id];
     let Op::Commit(op) = call.op.clone() else { return };
-    let may = world.clients[call.client].may(Operation::Consume);
-    let Some(index) = call.topic.filter(|_| may && op.group_is_valid()) else { return };
-    let (Some(group), Some(token)) = (&op.group, to_store(world, index, op.cursor.as_ref())) else { return };
-    let at = (world.model.life, world.now);
-    world.model.topics[index].commit_asked(group, id, &token.place, token.holder.as_ref(), at);
+    let is_authorized = world.clients[call.client].has_permission(Operation::Consume);
+    let Some(index) = call.topic.filter(|_| is_authorized && op.group_is_valid()) else { return };
+    let (Some(group), Some(issued)) = (&op.group, committable_cursor(world, index, op.cursor.as_ref()))
+    else {
+        return;
+    };
+    let at = (world.model.boot_id, world.now);
+    world.model.topics[index].on_commit_requested(group, id, &issued.position, issued.owner.as_ref(), at);
     if let Op::Commit(op) = &mut world.calls[id].op {
         op.proposed = true;
     }
 }
 
-pub(in super::super) fn answered(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
+pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Commit(op) = call.op.clone() else { return Ok(()) };
-    let (topic, life) = (call.topic, world.model.life);
+    let (topic, boot_id) = (call.topic, world.model.boot_id);
     if let (Some(topic), Some(group)) = (topic, &op.group) {
         let topic = &mut world.model.topics[topic];
         match reply {
-            Reply::Committed => topic.commit_done(group, id),
+            Reply::Committed => topic.on_commit_acked(group, id),
             Reply::Failed(reason) => {
-                topic.commit_failed(group, id, life, reason.effect() == Effect::Unknown);
+                topic.on_commit_failed(group, id, boot_id, reason.effect() == Effect::Unknown);
             }
             _ => {}
         }
     }
-    let wrong = is_wrong(world, topic, op.cursor.as_ref());
+    let invalid_cursor = is_invalid_cursor(world, topic, op.cursor.as_ref());
     match reply {
         Reply::Committed => {
             world.summary.commits += 1;
-            world.expect(id, reply, topic.is_some() && op.group_is_valid() && !wrong)
+            world.expect_reply(id, reply, topic.is_some() && op.group_is_valid() && !invalid_cursor)
         }
-        Reply::Failed(Reason::InvalidGroup) => world.expect(id, reply, !op.group_is_valid()),
+        Reply::Failed(Reason::InvalidGroup) => world.expect_reply(id, reply, !op.group_is_valid()),
         Reply::Failed(Reason::NoSuchTopic) => {
-            world.expect(id, reply, world.is_gone(id) && op.group_is_valid())
+            world.expect_reply(id, reply, world.is_topic_missing(id) && op.group_is_valid())
         }
-        Reply::Failed(Reason::InvalidCursor) => world.expect(id, reply, wrong && op.group_is_valid()),
-        Reply::Failed(reason) => world.expect(id, reply, world.excused(*reason)),
-        _ => world.expect(id, reply, false),
+        Reply::Failed(Reason::InvalidCursor) => {
+            world.expect_reply(id, reply, invalid_cursor && op.group_is_valid())
+        }
+        Reply::Failed(reason) => world.expect_reply(id, reply, world.is_expected_failure(*reason)),
+        _ => world.expect_reply(id, reply, false),
     }
 }

@@ -1,4 +1,4 @@
-//! Frames that are no requests: refused by name, and nothing else suffers.
+//! Malformed frames, which must be rejected with a specific error and affect nothing else.
 
 use bytes::{BufMut, BytesMut};
 use rand::Rng;
@@ -11,8 +11,8 @@ use crate::broker::world::World;
 
 pub(in super::super) fn send(world: &mut World, client: usize, id: ConnId) {
     let frame = sample(world);
-    world.say(|| format!("client {client} sends {} bytes that are no request", frame.len()));
-    let call = world.call(client, id, None, None, Op::Garbage);
+    world.log(|| format!("client {client} sends a malformed frame of {} bytes", frame.len()));
+    let call = world.new_call(client, id, None, None, Op::Garbage);
     world.calls[call].delivered = true;
     if let Some(conn) = world.conns.get_mut(&id) {
         conn.link.outgoing().extend_from_slice(&frame);
@@ -22,14 +22,14 @@ pub(in super::super) fn send(world: &mut World, client: usize, id: ConnId) {
 
 fn sample(world: &mut World) -> BytesMut {
     let mut frame = BytesMut::new();
-    // Its number is one that no link has in flight.
-    let number = u32::MAX - 7;
+    // No link has this correlation id in flight.
+    let correlation_id = u32::MAX - 7;
     match world.rng.random_range(0..5) {
         0 => {
             let api_key = [0, 6, 12, 13, 17, 30, 51, 9999][world.rng.random_range(0..8)];
             frame.put_u32(10);
             frame.put_u16(api_key);
-            frame.put_u32(number);
+            frame.put_u32(correlation_id);
             frame.put_u32(world.rng.random());
         }
         1 => {
@@ -39,9 +39,9 @@ fn sample(world: &mut World) -> BytesMut {
         }
         2 => frame.put_u32(u32::try_from(world.config.frame_bytes_max).expect("a small limit") + 1),
         shape => {
-            request(world).encode(number, &mut frame);
+            request(world).encode(correlation_id, &mut frame);
             if shape == 3 {
-                // Every decoder takes all it needs: less is not enough, more is too much.
+                // Decoders must reject both truncated input and trailing bytes.
                 let len = world.rng.random_range(PREFIX_BYTES + 6..frame.len());
                 frame.truncate(len);
             } else {
@@ -63,7 +63,7 @@ fn request(world: &mut World) -> Request {
         3 => Request::SeekTime { topic, at_ms: 7 },
         _ => {
             let record = produce::sample(world, 0, 0, None);
-            Request::Produce(wire::request::Produce::of(b"a", &[record]))
+            Request::Produce(wire::request::Produce::new(b"a", &[record]))
         }
     }
 }

@@ -1,18 +1,18 @@
-//! What clients do, one file for each operation: sample, send, judge the answer, predict the effect.
+//! The client workload. Each submodule generates one operation, checks its reply and updates the model.
 
 pub(super) mod ack;
-pub(super) mod change;
 pub(super) mod commit;
 pub(super) mod create_topic;
 pub(super) mod describe;
-pub(super) mod end_topic;
 pub(super) mod fetch;
 pub(super) mod garbage;
 pub(super) mod groups;
 pub(super) mod list_topics;
 pub(super) mod page;
 pub(super) mod produce;
+pub(super) mod seal_delete;
 pub(super) mod seek;
+pub(super) mod split_merge;
 pub(super) mod subscribe;
 
 use std::fmt;
@@ -28,41 +28,41 @@ use super::network::ConnId;
 use super::world::World;
 use crate::invariants::Violation;
 
-/// Topics clients know of.
+/// Topic names that clients use.
 pub(super) const TOPICS: [&str; 3] = ["a", "orders.v1", "b_-"];
-/// Names no topic has: never created, or not allowed.
-const STRANGERS: [Option<&[u8]>; 6] =
+/// Topic names that never exist. The first is valid but never created; the others are invalid.
+const UNKNOWN_TOPICS: [Option<&[u8]>; 6] =
     [Some(b"nobody"), None, Some(b""), Some(b".."), Some(b"a/b"), Some(b"\xff\0")];
-/// Groups clients use.
+/// Consumer group names that clients use.
 const GROUPS: [&[u8]; 3] = [b"g", b"", b"workers\0"];
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) client: usize,
     pub(super) conn: ConnId,
-    /// `None` for bytes that are no request.
+    /// `None` for a malformed frame.
     pub(super) request: Option<Request>,
     pub(super) op: Op,
-    /// Index of its topic's name, when it names one of ours.
+    /// Index into `TOPICS`, if the request names one of them.
     pub(super) name: Option<usize>,
-    /// The life of the topic that there was when it reached the node.
+    /// The topic incarnation that existed when the request reached the node.
     pub(super) topic: Option<usize>,
-    /// A fetch may wait until then.
+    /// The long-poll deadline of a fetch.
     pub(super) deadline: u64,
-    /// What the node said; taken when the client has heard it.
-    pub(super) answer: Option<Response>,
-    /// The client has its answer, or knows that there will be none.
+    /// The response that the server sent, until the client receives it.
+    pub(super) response: Option<Response>,
+    /// The client has received the response or knows that none will come.
     pub(super) delivered: bool,
 }
 
-/// What a call is for.
+/// The operation of a call, with the state needed to check its reply.
 #[derive(Clone, Debug)]
 pub(super) enum Op {
     Create {
         bits: u8,
     },
-    End(end_topic::End),
+    SealOrDelete(seal_delete::TopicOp),
     Change(Change),
     Produce(produce::Produce),
     Fetch(Box<fetch::Fetch>),
@@ -75,7 +75,7 @@ pub(super) enum Op {
     Describe(describe::Describe),
     Groups(groups::List),
     Group(Option<Bytes>),
-    /// A read by a made-up cursor, judged by whoever sent it.
+    /// A fetch with a synthetic cursor, which the caller checks itself.
     Raw,
     Garbage,
 }
@@ -85,31 +85,31 @@ impl Call {
         matches!(self.op, Op::Fetch(_) | Op::Raw)
     }
 
-    /// Whether it may be unanswered although nothing is on its way.
+    /// Whether the call may stay unanswered while the node is idle.
     pub(super) fn may_wait(&self, now: u64) -> bool {
-        // A node asks for no timer that is less than a millisecond away.
+        // The node never sets a timer less than 1 ms ahead.
         self.is_fetch() && now <= self.deadline + 1000
     }
 
-    /// Whether it reads as a member that has left, and so must not wait.
-    pub(super) fn outlives_its_member(&self, model: &Model) -> bool {
+    /// Whether this is a fetch by a member that has left, which must not stay pending.
+    pub(super) fn member_has_left(&self, model: &Model) -> bool {
         let (Op::Fetch(fetch), Some(topic)) = (&self.op, self.topic) else { return false };
         let topic = &model.topics[topic];
         let (Some(group), Some(member)) = (&fetch.group, &fetch.member) else { return false };
         !topic.deleted && topic.groups.get(group).is_some_and(|group| group.members.has_left(member))
     }
 
-    /// Whether it waits for records that are there.
-    pub(super) fn could_be_answered(&self, model: &Model, now: u64) -> bool {
+    /// Whether this is a fetch for which records are certainly available.
+    pub(super) fn has_records_available(&self, model: &Model, now: u64) -> bool {
         let (Op::Fetch(fetch), Some(topic)) = (&self.op, self.topic) else { return false };
         let topic = &model.topics[topic];
-        let all_are_its = match (&fetch.group, &fetch.member) {
+        let owns_all_ranges = match (&fetch.group, &fetch.member) {
             (Some(group), Some(member)) => {
-                topic.groups.get(group).is_some_and(|group| group.members.is_alone(member, now))
+                topic.groups.get(group).is_some_and(|group| group.members.is_sole_member(member, now))
             }
             (_, _) => true,
         };
-        !topic.deleted && all_are_its && topic.log.has_more(&fetch.start)
+        !topic.deleted && owns_all_ranges && topic.log.has_more(&fetch.start)
     }
 }
 
@@ -118,7 +118,7 @@ impl fmt::Display for Call {
         let topic = self.name.map_or("?", |name| TOPICS[name]);
         write!(f, "[client {} on {}] {topic}: ", self.client, self.conn.0)?;
         match &self.op {
-            Op::Create { bits } => write!(f, "create of {bits} bits"),
+            Op::Create { bits } => write!(f, "create with {bits} keyspace bits"),
             Op::Produce(op) => write!(f, "produce {} records", op.count),
             Op::Fetch(op) => op.fmt(f),
             Op::Commit(op) => op.fmt(f),
@@ -129,36 +129,37 @@ impl fmt::Display for Call {
 }
 
 impl World {
-    /// A connected client does something.
-    pub(super) fn act(&mut self, client: usize, conn: ConnId) {
+    /// Sends the next requests of a connected client.
+    pub(super) fn run_client(&mut self, client: usize, conn: ConnId) {
         if self.rng.random_bool(0.01) {
-            return self.leave_connection(conn);
+            return self.disconnect(conn);
         }
-        let Some(open) = self.conns.get(&conn) else { return };
-        if open.subscribed.is_some() {
+        let Some(connection) = self.conns.get(&conn) else { return };
+        if connection.subscribed.is_some() {
             ack::send(self, client, conn);
-            return self.send_up(conn);
+            return self.send_to_server(conn);
         }
-        let room = self.clients[client].ahead.saturating_sub(open.undelivered);
-        if room == 0 {
+        let capacity = self.clients[client].in_flight_max.saturating_sub(connection.undelivered);
+        if capacity == 0 {
             return;
         }
-        for _ in 0..self.rng.random_range(1..=room.min(6)) {
-            self.choose(client, conn);
+        for _ in 0..self.rng.random_range(1..=capacity.min(6)) {
+            self.send_next(client, conn);
         }
-        self.send_up(conn);
+        self.send_to_server(conn);
     }
 
-    fn choose(&mut self, client: usize, conn: ConnId) {
+    fn send_next(&mut self, client: usize, conn: ConnId) {
         if let Some((name, group, cursor)) = self.clients[client].commits.pop_front() {
-            return commit::send_of(self, client, conn, Some(name), Some(group), Some(cursor));
+            return commit::send_with(self, client, conn, Some(name), Some(group), Some(cursor));
         }
         if self.conns.get(&conn).is_some_and(|conn| conn.subscribed.is_some()) {
             return;
         }
-        let name = self.some_topic();
-        let unborn = name.is_some_and(|name| self.model.names[name].current.is_none());
-        if unborn && self.rng.random_bool(0.5) && self.clients[client].may(Operation::Produce) {
+        let name = self.random_topic();
+        let is_missing = name.is_some_and(|name| self.model.names[name].current.is_none());
+        if is_missing && self.rng.random_bool(0.5) && self.clients[client].has_permission(Operation::Produce)
+        {
             return create_topic::send(self, client, conn, name);
         }
         match self.clients[client].role {
@@ -177,16 +178,16 @@ impl World {
                     subscribe::send(self, client, conn, name);
                 }
             }
-            Role::Operator if self.rng.random_bool(0.6) => self.operate(client, conn, name),
-            _ => self.do_anything(client, conn, name),
+            Role::Operator if self.rng.random_bool(0.6) => self.send_admin(client, conn, name),
+            _ => self.send_random(client, conn, name),
         }
     }
 
-    /// What operators do.
-    fn operate(&mut self, client: usize, conn: ConnId, name: Option<usize>) {
+    /// Sends a random admin request.
+    fn send_admin(&mut self, client: usize, conn: ConnId, name: Option<usize>) {
         match self.rng.random_range(0..100) {
-            0..=64 => change::send(self, client, conn, name),
-            65..=70 => end_topic::send(self, client, conn, name),
+            0..=64 => split_merge::send(self, client, conn, name),
+            65..=70 => seal_delete::send(self, client, conn, name),
             71..=80 => describe::send(self, client, conn, name),
             81..=86 => list_topics::send(self, client, conn),
             87..=93 => groups::send_describe(self, client, conn, name),
@@ -194,14 +195,14 @@ impl World {
         }
     }
 
-    fn do_anything(&mut self, client: usize, conn: ConnId, name: Option<usize>) {
-        let [mut produce, mut fetch, mut commit] = self.clients[client].taste;
-        // Whoever may not mostly knows it.
+    fn send_random(&mut self, client: usize, conn: ConnId, name: Option<usize>) {
+        let [mut produce, mut fetch, mut commit] = self.clients[client].op_weights;
+        // Clients usually avoid operations they lack permission for.
         if self.rng.random_bool(0.95) {
-            let who = &self.clients[client];
-            if !who.may(Operation::Produce) {
+            let caller = &self.clients[client];
+            if !caller.has_permission(Operation::Produce) {
                 (produce, fetch, commit) = (0, fetch + produce, commit + 5);
-            } else if !who.may(Operation::Consume) {
+            } else if !caller.has_permission(Operation::Consume) {
                 (produce, fetch, commit) = (95, 0, 0);
             }
         }
@@ -213,13 +214,13 @@ impl World {
                 0..=19 => garbage::send(self, client, conn),
                 20..=29 => groups::send_leave(self, client, conn, name),
                 30..=49 => seek::send(self, client, conn, name),
-                50..=69 => self.operate(client, conn, name),
+                50..=69 => self.send_admin(client, conn, name),
                 _ => create_topic::send(self, client, conn, name),
             },
         }
     }
 
-    fn some_topic(&mut self) -> Option<usize> {
+    fn random_topic(&mut self) -> Option<usize> {
         match self.rng.random_range(0..100) {
             0..=59 => Some(0),
             60..=84 => Some(1),
@@ -228,8 +229,8 @@ impl World {
         }
     }
 
-    /// A new call.
-    fn call(
+    /// Registers a call without sending it.
+    fn new_call(
         &mut self,
         client: usize,
         conn: ConnId,
@@ -246,14 +247,14 @@ impl World {
             name,
             topic: None,
             deadline: 0,
-            answer: None,
+            response: None,
             delivered: false,
         });
-        self.say(|| format!("{id} {}", self.calls[id]));
+        self.log(|| format!("{id} {}", self.calls[id]));
         id
     }
 
-    /// Sends a request; gives its call.
+    /// Sends a request and returns its call id.
     pub(super) fn send(
         &mut self,
         client: usize,
@@ -262,7 +263,7 @@ impl World {
         request: Request,
         op: Op,
     ) -> CallId {
-        let call = self.call(client, id, name, Some(request), op);
+        let call = self.new_call(client, id, name, Some(request), op);
         if let Some(conn) = self.conns.get_mut(&id)
             && let Some(request) = &self.calls[call].request
         {
@@ -273,22 +274,22 @@ impl World {
         call
     }
 
-    /// The client closes the connection, whatever is on its way.
-    fn leave_connection(&mut self, conn: ConnId) {
-        let left: Result<(), Violation> = self.hang_up(conn);
-        // Only a ticket that is lost can fail, and that is found again when the run ends.
-        drop(left);
+    /// Closes the client's connection regardless of in-flight requests.
+    fn disconnect(&mut self, conn: ConnId) {
+        let result: Result<(), Violation> = self.close_client(conn);
+        // This fails only if the link lost a call, which the end of the run also detects.
+        drop(result);
     }
 
-    /// The name to send for a topic; without an index, one that no topic has.
+    /// Returns the name for a topic index, or a nonexistent name for `None`.
     fn name_to_send(&mut self, name: Option<usize>) -> Option<Bytes> {
         match name {
             Some(name) => Some(Bytes::from_static(TOPICS[name].as_bytes())),
-            None => STRANGERS[self.rng.random_range(0..STRANGERS.len())].map(Bytes::from_static),
+            None => UNKNOWN_TOPICS[self.rng.random_range(0..UNKNOWN_TOPICS.len())].map(Bytes::from_static),
         }
     }
 
-    fn some_group(&mut self) -> Bytes {
+    fn random_group(&mut self) -> Bytes {
         Bytes::from_static(GROUPS[self.rng.random_range(0..GROUPS.len())])
     }
 }

@@ -1,131 +1,144 @@
-//! What every reader is given: records, and a cursor that says where it stands then.
+//! Checks shared by fetches and pushes: a page's records and its next cursor.
 
 use std::fmt::Display;
 use std::rc::Rc;
 
 use broker::Fetched;
 use bytes::Bytes;
-use types::cursor::{Cursor, Tile};
+use types::cursor::{Cursor, SpanPosition};
 
 use super::produce;
-use crate::broker::model::{Holder, Page, Place, Reader, Seen, Span, Token, keyspace};
+use crate::broker::model::{
+    CursorOwner, IssuedCursor, Page, PageBounds, Position, ReaderKind, Span, keyspace,
+};
 use crate::broker::world::World;
 use crate::invariants::{Violation, ensure, inv_07};
 
-/// Bytes of an answer that are neither records nor the cursor's own: envelope, count, the cursor's length.
+/// Response overhead in bytes: the envelope, the record count and the cursor length.
 const RESPONSE_BYTES: usize = 6 + 4 + 5;
 
-/// A page, and whose it is.
-pub(in super::super) struct Given<'a> {
-    pub(in super::super) who: &'a dyn Display,
-    /// Index of the topic's life.
+/// The request that a page answers.
+pub(in super::super) struct PageContext<'a> {
+    pub(in super::super) caller: &'a dyn Display,
+    /// Index of the topic incarnation in `Model::topics`.
     pub(in super::super) topic: usize,
-    pub(in super::super) reader: Reader,
-    pub(in super::super) start: &'a Place,
-    /// Whose share it is, under which assignment.
-    pub(in super::super) holder: Option<Holder>,
-    /// The reader stood there, when it came with a cursor.
+    pub(in super::super) reader: ReaderKind,
+    pub(in super::super) start: &'a Position,
+    /// The member and generation, for a member read.
+    pub(in super::super) owner: Option<CursorOwner>,
+    /// The cursor in the request, if any.
     pub(in super::super) from: Option<Bytes>,
-    /// Most records.
+    /// Maximum number of records.
     pub(in super::super) max: u32,
 }
 
-/// Where a reader may be, for a member the slices of its cursor.
-pub(in super::super) fn decoded(who: &dyn Display, token: &Bytes) -> Result<Cursor, Violation> {
+/// Decodes a cursor from the node, reporting a violation if it is invalid.
+pub(in super::super) fn decode_cursor(caller: &dyn Display, token: &Bytes) -> Result<Cursor, Violation> {
     Cursor::decode(token).map_err(|_| {
-        Violation::new("ANSWER", format!("{who} gets {}, which is no cursor", token.escape_ascii()))
+        Violation::new("REPLY", format!("{caller} received the invalid cursor {}", token.escape_ascii()))
     })
 }
 
-/// Judges a page and learns from it.
-pub(in super::super) fn judge(
+/// Checks a page and records it and its cursor in the model.
+pub(in super::super) fn check(
     world: &mut World,
-    given: &Given<'_>,
+    context: &PageContext<'_>,
     fetched: &Fetched,
     cursor: &Cursor,
-) -> Result<Seen, Violation> {
-    let Given { who, topic, .. } = given;
+) -> Result<PageBounds, Violation> {
+    let PageContext { caller, topic, .. } = context;
     let (mut records, mut times) = (Vec::new(), Vec::new());
-    for run in &fetched.runs {
+    for slice in &fetched.slices {
         let before = records.len();
-        produce::split_to(&run.records, &mut records);
-        times.resize(records.len(), run.append_time.0);
-        ensure(records.len() - before == run.count as usize && run.count > 0, "ANSWER", || {
-            format!("{who}: {} records in a run of {}", records.len() - before, run.count)
+        produce::split_to(&slice.records, &mut records);
+        times.resize(records.len(), slice.append_time.0);
+        ensure(records.len() - before == slice.count as usize && slice.count > 0, "REPLY", || {
+            format!("{caller}: {} records in a slice that declares {}", records.len() - before, slice.count)
         })?;
     }
     let count = records.len();
-    ensure(count == fetched.count as usize && count <= given.max as usize, "ANSWER", || {
-        format!("{who}: {count} records, {} announced, at most {} wanted", fetched.count, given.max)
+    ensure(count == fetched.count as usize && count <= context.max as usize, "REPLY", || {
+        format!("{caller}: {count} records, {} declared, limit {}", fetched.count, context.max)
     })?;
     let bytes = RESPONSE_BYTES + fetched.cursor.len() + records.iter().map(Bytes::len).sum::<usize>();
-    ensure(count <= 1 || bytes <= world.config.frame_bytes_max, "ANSWER", || {
-        format!("{who}: {bytes} bytes, at most {} are allowed", world.config.frame_bytes_max)
+    ensure(count <= 1 || bytes <= world.config.frame_bytes_max, "REPLY", || {
+        format!("{caller}: {bytes} bytes exceed the frame limit of {}", world.config.frame_bytes_max)
     })?;
-    let spans = stands(world, given, cursor)?;
-    if let Some(from) = &given.from {
-        moves(who, &decoded(who, from)?, cursor, count)?;
+    let spans = check_cursor(world, context, cursor)?;
+    if let Some(from) = &context.from {
+        check_advance(caller, &decode_cursor(caller, from)?, cursor, count)?;
     }
-    let (life, power_lost) = (world.model.life, world.model.power_lost);
+    let (boot_id, power_lost) = (world.model.boot_id, world.model.power_lost);
     let topic = &mut world.model.topics[*topic];
-    let covers = given.holder.is_some().then(|| Rc::from(spans));
+    let covers = context.owner.is_some().then(|| Rc::from(spans));
     let page = Page {
-        who,
-        reader: given.reader,
-        start: given.start,
+        caller,
+        reader: context.reader,
+        start: context.start,
         records: &records,
         times: Some(times),
         covers,
-        single: topic.is_single(),
-        life,
+        single_range: topic.is_single_range(),
+        boot_id,
         power_lost,
     };
-    let gone = topic.deleted;
-    let seen = if gone && records.is_empty() {
-        Seen { start: given.start.clone(), after: given.start.clone().within(page.covers.clone()) }
+    let is_deleted = topic.deleted;
+    let bounds = if is_deleted && records.is_empty() {
+        PageBounds {
+            start: context.start.clone(),
+            end: context.start.clone().restricted_to(page.covers.clone()),
+        }
     } else {
         topic.log.read(&page)?
     };
     world.summary.delivered += count as u64;
-    let token =
-        Token { topic: given.topic, place: Rc::new(seen.after.clone()), holder: given.holder.clone() };
-    world.model.give(&fetched.cursor, token);
-    Ok(seen)
+    let issued = IssuedCursor {
+        topic: context.topic,
+        position: Rc::new(bounds.end.clone()),
+        owner: context.owner.clone(),
+    };
+    world.model.issue_cursor(&fetched.cursor, issued);
+    Ok(bounds)
 }
 
-/// Judges where a cursor stands; gives the slices it speaks of.
-fn stands(world: &mut World, given: &Given<'_>, cursor: &Cursor) -> Result<Vec<Span>, Violation> {
-    let who = given.who;
-    let topic = &world.model.topics[given.topic];
-    let known = |tile: &Tile| {
+/// Checks a cursor's positions and returns the key spans it covers.
+fn check_cursor(
+    world: &mut World,
+    context: &PageContext<'_>,
+    cursor: &Cursor,
+) -> Result<Vec<Span>, Violation> {
+    let caller = context.caller;
+    let topic = &world.model.topics[context.topic];
+    let known = |position: &SpanPosition| {
         topic
             .ranges
-            .get(tile.range.0)
-            .is_some_and(|range| range.span.0 <= tile.span.start() && tile.span.end() <= range.span.1)
+            .get(position.range.0)
+            .is_some_and(|range| range.span.0 <= position.span.start() && position.span.end() <= range.span.1)
     };
-    let mut spans = Vec::with_capacity(cursor.tiles.len());
-    for tile in &cursor.tiles {
-        ensure(known(tile), "ANSWER", || format!("{who} stands in {tile:?}, which is not there"))?;
-        world.model.segments.read_up_to(topic.range_id(tile.range.0), tile.next)?;
-        spans.push((tile.span.start(), tile.span.end()));
+    let mut spans = Vec::with_capacity(cursor.positions.len());
+    for position in &cursor.positions {
+        ensure(known(position), "REPLY", || format!("{caller}: position {position:?} matches no range"))?;
+        world.model.segments.read_up_to(topic.range_id(position.range.0), position.next)?;
+        spans.push((position.span.start(), position.span.end()));
     }
-    let spans = keyspace::joined(spans);
-    let whole = spans == [(0, keyspace::size(topic.bits))];
-    ensure(whole || given.holder.is_some(), "INV-42", || {
-        format!("{who} reads everything, and its cursor speaks of {spans:?}")
+    let spans = keyspace::coalesce(spans);
+    let covers_all = spans == [(0, keyspace::size(topic.bits))];
+    ensure(covers_all || context.owner.is_some(), "INV-42", || {
+        format!("{caller} reads the whole topic, but its cursor covers only {spans:?}")
     })?;
     Ok(spans)
 }
 
-/// Judges how far a reader moved that stays in the ranges it reads whole.
-fn moves(who: &dyn Display, from: &Cursor, to: &Cursor, count: usize) -> Result<(), Violation> {
-    let places =
-        |cursor: &Cursor| cursor.tiles.iter().map(|tile| (tile.range, tile.span)).collect::<Vec<_>>();
-    let each = from.tiles.len() == 1 && places(from) == places(to);
-    if !each {
+/// Checks that a reader that stays within one range advances by exactly `count` offsets.
+fn check_advance(caller: &dyn Display, from: &Cursor, to: &Cursor, count: usize) -> Result<(), Violation> {
+    let ranges = |cursor: &Cursor| {
+        cursor.positions.iter().map(|position| (position.range, position.span)).collect::<Vec<_>>()
+    };
+    let same_single_range = from.positions.len() == 1 && ranges(from) == ranges(to);
+    if !same_single_range {
         return Ok(());
     }
-    let moved = from.tiles.iter().zip(&to.tiles).map(|(from, to)| to.next.0.checked_sub(from.next.0));
+    let moved = from.positions.iter().zip(&to.positions).map(|(from, to)| to.next.0.checked_sub(from.next.0));
     let moved = moved.sum::<Option<u64>>();
-    inv_07::contiguous(who, count as u64, moved.unwrap_or(u64::MAX))
+    inv_07::contiguous(caller, count as u64, moved.unwrap_or(u64::MAX))
 }

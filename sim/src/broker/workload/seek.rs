@@ -7,17 +7,16 @@ use rand::Rng;
 use wire::{Reason, Request};
 
 use super::{Op, page};
-use crate::broker::model::{CallId, Sought, Token};
+use crate::broker::model::{CallId, IssuedCursor, SeekBounds};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
 use crate::invariants::{Violation, inv_12};
 
-/// A search.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Seek {
     at_ms: u64,
-    /// What was known when it reached the node.
-    sought: Sought,
+    /// Bounds on the result, computed when the request reached the node.
+    bounds: SeekBounds,
 }
 
 pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
@@ -30,41 +29,41 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
         _ => now.saturating_sub(world.rng.random_range(0..2 * (world.now / 1000) + 2)),
     };
     let topic = world.name_to_send(name);
-    let op = Seek { at_ms, sought: Sought::default() };
+    let op = Seek { at_ms, bounds: SeekBounds::default() };
     world.send(client, conn, name, Request::SeekTime { topic, at_ms }, Op::Seek(op));
 }
 
-pub(in super::super) fn arrived(world: &mut World, id: CallId) {
+pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let call = &world.calls[id];
     let (Some(topic), Op::Seek(op)) = (call.topic, &call.op) else { return };
     let topic = &world.model.topics[topic];
-    let known =
+    let ends_known =
         topic.ranges.iter().all(|(number, _)| !world.model.segments.has_leftover(topic.range_id(number)));
-    let sought = topic.log.seek(op.at_ms, known);
+    let bounds = topic.log.seek(op.at_ms, ends_known);
     if let Op::Seek(op) = &mut world.calls[id].op {
-        op.sought = sought;
+        op.bounds = bounds;
     }
 }
 
-pub(in super::super) fn answered(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
+pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Seek(op) = call.op.clone() else { return Ok(()) };
     match (reply, call.topic) {
-        (Reply::Sought(token), Some(topic)) => {
-            let who = call.to_string();
-            let cursor = page::decoded(&who, token)?;
-            let sought = &world.model.topics[topic];
-            inv_12::topic(&who, Some(cursor.topic), Some(sought.id), cursor.topic == sought.id)?;
-            let place = Rc::new(sought.log.sought(&op.sought));
-            world.model.give(token, Token { topic, place, holder: None });
+        (Reply::Cursor(token), Some(topic)) => {
+            let caller = call.to_string();
+            let cursor = page::decode_cursor(&caller, token)?;
+            let topic_model = &world.model.topics[topic];
+            inv_12::topic(&caller, Some(cursor.topic), Some(topic_model.id), cursor.topic == topic_model.id)?;
+            let position = Rc::new(topic_model.log.seek_result(&op.bounds));
+            world.model.issue_cursor(token, IssuedCursor { topic, position, owner: None });
             Ok(())
         }
-        (Reply::Failed(Reason::NoSuchTopic), _) => world.expect(id, reply, world.is_gone(id)),
+        (Reply::Failed(Reason::NoSuchTopic), _) => world.expect_reply(id, reply, world.is_topic_missing(id)),
         (Reply::Failed(reason), Some(topic)) => {
-            // What it looked at may be gone.
-            let gone = *reason == Reason::Storage && world.model.topics[topic].deleted;
-            world.expect(id, reply, gone || world.excused(*reason))
+            // The topic may have been deleted during the seek.
+            let is_deleted = *reason == Reason::Storage && world.model.topics[topic].deleted;
+            world.expect_reply(id, reply, is_deleted || world.is_expected_failure(*reason))
         }
-        (_, _) => world.expect(id, reply, false),
+        (_, _) => world.expect_reply(id, reply, false),
     }
 }

@@ -1,4 +1,4 @@
-//! `subscribe`: records are pushed as they come, as far as the credit reaches.
+//! `subscribe`: push streams with credit-based flow control.
 
 use broker::{Fetched, Reply, RequestId};
 use bytes::Bytes;
@@ -7,9 +7,9 @@ use types::limits;
 use wire::{Reason, Request};
 
 use super::Op;
-use super::page::{self, Given};
-use crate::broker::judge::digest_of;
-use crate::broker::model::{CallId, Holder, Place, Reader, Stream};
+use super::page::{self, PageContext};
+use crate::broker::checker::page_digest;
+use crate::broker::model::{CallId, CursorOwner, Position, ReaderKind, Stream};
 use crate::broker::network::ConnId;
 use crate::broker::world::World;
 use crate::invariants::{Violation, ensure, inv_05, inv_51};
@@ -29,7 +29,7 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
         (0, _) => None,
         (1, _) => Some(Bytes::from(vec![b'g'; limits::GROUP_NAME_BYTES_MAX + 1])),
         (_, Some(_)) => Some(Bytes::from_static(b"crew")),
-        (_, None) => Some(world.some_group()),
+        (_, None) => Some(world.random_group()),
     };
     let window = [0, 1, 2, 5, 20, 1000][world.rng.random_range(0..6)];
     let max = [0, 1, 3, 10, 5000][world.rng.random_range(0..5)];
@@ -37,32 +37,32 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
     let topic = world.name_to_send(name);
     let subscribe = wire::request::Subscribe { topic, group, member, window, max };
     let request = Request::Subscribe(subscribe.clone());
-    let call = world.call(client, conn, name, Some(request), Op::Subscribe(op));
-    if let Some(open) = world.conns.get_mut(&conn) {
-        open.link.subscribe(&subscribe, call);
-        open.undelivered += 1;
-        open.subscribed = Some(call);
-        open.sent.push_back(call);
+    let call = world.new_call(client, conn, name, Some(request), Op::Subscribe(op));
+    if let Some(connection) = world.conns.get_mut(&conn) {
+        connection.link.subscribe(&subscribe, call);
+        connection.undelivered += 1;
+        connection.subscribed = Some(call);
+        connection.sent.push_back(call);
     }
 }
 
-fn effective(asked: u32, default: u32, most: u32) -> u32 {
-    if asked == 0 { default } else { asked.min(most) }
+fn effective(requested: u32, default: u32, limit: u32) -> u32 {
+    if requested == 0 { default } else { requested.min(limit) }
 }
 
-pub(in super::super) fn arrived(world: &mut World, id: CallId, request: RequestId) {
+pub(in super::super) fn on_request(world: &mut World, id: CallId, request: RequestId) {
     let call = &world.calls[id];
     let Op::Subscribe(op) = call.op.clone() else { return };
     let valid = op.group.filter(|group| group.len() <= limits::GROUP_NAME_BYTES_MAX);
-    let (Some(group), Some(true)) = (valid, world.may(id)) else { return };
+    let (Some(group), Some(true)) = (valid, world.is_authorized(id)) else { return };
     let (name, topic) = (call.name, call.topic);
-    let mut place = Place::beginning();
+    let mut position = Position::beginning();
     if let Some(topic) = topic {
         let now = world.now;
         let group = world.model.topics[topic].group(&group);
-        place = group.at.clone();
+        position = group.position.clone();
         if let Some(member) = &op.member {
-            group.members.hear(member, now);
+            group.members.on_request(member, now);
         }
     }
     let stream = Stream {
@@ -73,14 +73,14 @@ pub(in super::super) fn arrived(world: &mut World, id: CallId, request: RequestI
         member: op.member,
         window: effective(op.window, limits::STREAM_WINDOW_DEFAULT, limits::STREAM_WINDOW_MAX),
         max: effective(op.max, limits::FETCH_RECORDS_DEFAULT, limits::FETCH_RECORDS_MAX),
-        place,
+        position,
         in_flight: 0,
         pushing: false,
     };
     world.model.streams.insert(request, stream);
 }
 
-pub(in super::super) fn answered(
+pub(in super::super) fn check_reply(
     world: &mut World,
     id: CallId,
     request: RequestId,
@@ -89,101 +89,118 @@ pub(in super::super) fn answered(
     let Op::Subscribe(op) = world.calls[id].op.clone() else { return Ok(()) };
     let valid = op.group.is_some_and(|group| group.len() <= limits::GROUP_NAME_BYTES_MAX);
     match reply {
-        Reply::Subscribed => world.expect(id, reply, valid),
+        Reply::Subscribed => world.expect_reply(id, reply, valid),
         Reply::Failed(reason) => {
             world.model.streams.remove(&request);
             let invalid = *reason == Reason::InvalidGroup && !valid;
-            world.expect(id, reply, invalid || world.excused(*reason))
+            world.expect_reply(id, reply, invalid || world.is_expected_failure(*reason))
         }
-        _ => world.expect(id, reply, false),
+        _ => world.expect_reply(id, reply, false),
     }
 }
 
 impl World {
-    /// The node gives records to a stream.
-    pub(in super::super) fn push(&mut self, id: RequestId, fetched: Fetched) -> Result<(), Violation> {
+    /// Checks a push and forwards it to the client.
+    pub(in super::super) fn on_push(&mut self, id: RequestId, fetched: Fetched) -> Result<(), Violation> {
         let Some(stream) = self.model.streams.get(&id) else {
-            return inv_05::once(format_args!("the stream {id:?}"), false);
+            return inv_05::replied_once(format_args!("the stream {id:?}"), false);
         };
         let stream = stream.clone();
-        let who = self.calls[stream.call].to_string();
-        self.say(|| {
-            format!("   {who} <- {} records, cursor {}", fetched.count, fetched.cursor.escape_ascii())
+        let caller = self.calls[stream.call].to_string();
+        self.log(|| {
+            format!("   {caller} <- {} records, cursor {}", fetched.count, fetched.cursor.escape_ascii())
         });
-        self.note(digest_of(&fetched));
-        inv_51::one_push(&who, stream.pushing)?;
-        inv_05::once(&who, fetched.count > 0)?;
+        self.mix_trace(page_digest(&fetched));
+        inv_51::one_push(&caller, stream.pushing)?;
+        inv_05::replied_once(&caller, fetched.count > 0)?;
         let in_flight = stream.in_flight.saturating_add(fetched.count);
-        inv_51::credit(&who, in_flight, stream.window)?;
-        let cursor = page::decoded(&who, &fetched.cursor)?;
+        inv_51::credit(&caller, in_flight, stream.window)?;
+        let cursor = page::decode_cursor(&caller, &fetched.cursor)?;
         let Some(topic) = stream.topic.filter(|topic| self.model.topics[*topic].id == cursor.topic) else {
-            return Err(Violation::new("INV-12", format!("{who}: a cursor of {}", cursor.topic)));
+            return Err(Violation::new(
+                "INV-12",
+                format!("{caller}: cursor is for the wrong topic {}", cursor.topic),
+            ));
         };
         let assigned = self.model.topics[topic].groups.get(&stream.group);
-        let generation = assigned.and_then(|group| group.members.assigned).map_or(0, |(now, _)| now);
-        let life = self.model.life;
+        let generation =
+            assigned.and_then(|group| group.members.assignment).map_or(0, |(generation, _)| generation);
+        let boot_id = self.model.boot_id;
         let group = stream.group.clone();
-        let holder = stream.member.clone().map(|member| Holder { group, member, generation, life });
-        let stamp = cursor.member.as_ref().map(|stamp| (stamp.member.as_bytes(), stamp.generation.0));
-        let right = stamp == holder.as_ref().map(|holder| (&holder.member[..], holder.generation));
-        ensure(right, "MEMBERS", || format!("{who}: a cursor of {stamp:?}, and it reads as {holder:?}"))?;
-        let given = Given {
-            who: &who,
+        let owner = stream.member.clone().map(|member| CursorOwner { group, member, generation, boot_id });
+        let cursor_member = cursor
+            .member
+            .as_ref()
+            .map(|cursor_member| (cursor_member.member.as_bytes(), cursor_member.generation.0));
+        let is_valid = cursor_member == owner.as_ref().map(|owner| (&owner.member[..], owner.generation));
+        ensure(is_valid, "MEMBERS", || {
+            format!("{caller}: cursor is for member {cursor_member:?}, expected {owner:?}")
+        })?;
+        let context = PageContext {
+            caller: &caller,
             topic,
-            reader: Reader::Stream,
-            start: &stream.place,
-            holder: holder.clone(),
+            reader: ReaderKind::Stream,
+            start: &stream.position,
+            owner: owner.clone(),
             from: None,
             max: stream.max,
         };
-        let seen = page::judge(self, &given, &fetched, &cursor)?;
-        if let Some(Holder { member, generation, .. }) = holder {
-            let spans = seen.after.covers().map(<[_]>::to_vec).unwrap_or_default();
-            self.model.topics[topic].group(&stream.group).members.given(&member, generation, &spans)?;
+        let bounds = page::check(self, &context, &fetched, &cursor)?;
+        if let Some(CursorOwner { member, generation, .. }) = owner {
+            let spans = bounds.end.covers().map(<[_]>::to_vec).unwrap_or_default();
+            self.model.topics[topic]
+                .group(&stream.group)
+                .members
+                .record_assignment(&member, generation, &spans)?;
         }
         if let Some(stream) = self.model.streams.get_mut(&id) {
-            stream.place = seen.after;
+            stream.position = bounds.end;
             stream.in_flight = in_flight;
             stream.pushing = true;
         }
-        self.edge_push(id, fetched);
+        self.send_push(id, fetched);
         Ok(())
     }
 
-    /// The node ends a stream.
-    pub(in super::super) fn stream_ended(&mut self, id: RequestId, reason: Reason) -> Result<(), Violation> {
+    /// Checks that the node had a valid reason to end a stream, and closes it.
+    pub(in super::super) fn on_stream_ended(
+        &mut self,
+        id: RequestId,
+        reason: Reason,
+    ) -> Result<(), Violation> {
         let Some(stream) = self.model.streams.get(&id) else {
-            return inv_05::once(format_args!("the stream {id:?}"), false);
+            return inv_05::replied_once(format_args!("the stream {id:?}"), false);
         };
-        let gone = stream.topic.is_some_and(|topic| self.model.topics[topic].deleted);
-        let full = reason == Reason::Overloaded && self.config.waiters_max < 100;
-        let allowed = (reason == Reason::NoSuchTopic && gone) || full || self.excused(reason);
+        let is_deleted = stream.topic.is_some_and(|topic| self.model.topics[topic].deleted);
+        let full = reason == Reason::Overloaded && self.config.long_polls_max < 100;
+        let allowed =
+            (reason == Reason::NoSuchTopic && is_deleted) || full || self.is_expected_failure(reason);
         let call = stream.call;
-        self.say(|| format!("   {} ends: {reason}", self.calls[call]));
-        self.expect(call, &Reply::Failed(reason), allowed)?;
-        self.stream_over(id);
-        self.edge_ends_stream(id, reason);
+        self.log(|| format!("   {} ends: {reason}", self.calls[call]));
+        self.expect_reply(call, &Reply::Failed(reason), allowed)?;
+        self.remove_stream(id);
+        self.send_stream_end(id, reason);
         Ok(())
     }
 
-    /// A stream is over, and its member leaves.
-    pub(in super::super) fn stream_over(&mut self, id: RequestId) {
+    /// Removes a stream from the model. Its member leaves the group.
+    pub(in super::super) fn remove_stream(&mut self, id: RequestId) {
         let Some(stream) = self.model.streams.remove(&id) else { return };
         if let (Some(topic), Some(member)) = (stream.topic, &stream.member) {
             self.model.topics[topic].group(&stream.group).members.leave(member);
         }
     }
 
-    /// A stream that waits although there are records for it and credit.
+    /// Finds a stream that is idle despite having both credit and records available.
     pub(in super::super) fn stuck_stream(&self) -> Option<CallId> {
         let stuck = self.model.streams.values().find(|stream| {
             let Some(topic) = stream.topic.filter(|_| stream.may_push()) else { return false };
             let topic = &self.model.topics[topic];
-            let all_are_its = stream.member.as_ref().is_none_or(|member| {
+            let owns_all_ranges = stream.member.as_ref().is_none_or(|member| {
                 let group = topic.groups.get(&stream.group);
-                group.is_some_and(|group| group.members.is_alone(member, self.now))
+                group.is_some_and(|group| group.members.is_sole_member(member, self.now))
             });
-            !topic.deleted && all_are_its && topic.log.has_more(&stream.place)
+            !topic.deleted && owns_all_ranges && topic.log.has_more(&stream.position)
         });
         stuck.map(|stream| stream.call)
     }

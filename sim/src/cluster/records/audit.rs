@@ -1,13 +1,13 @@
-//! What is on disks at moments that matter, whatever anybody says.
+//! Verifies durability claims directly against the disks.
 //!
-//! - INV-1, INV-2: when a client is told that a record is stored, so many disks hold it that all power may go;
-//! - INV-8, INV-9: two copies of a segment hold the same batches where both hold any, without a gap;
-//! - INV-19, INV-29: see [`super::tables`];
-//! - INV-15: copies that were fenced, or a primary that sealed its own, chose where a segment ends;
-//! - INV-32: a copy that was whole and is listed is given up only beside another whole one;
-//! - INV-34, INV-35: in the end each sealed segment is on as many nodes as it shall be, whole, the same on each.
+//! - INV-1, INV-2: an acknowledged record is on enough disks to survive a total power loss.
+//! - INV-8, INV-9: replicas have no gaps and hold identical batches where they overlap.
+//! - INV-19, INV-29: see [`super::segment_history`].
+//! - INV-15: a segment's end is chosen from fenced replicas, or by a primary that sealed its own.
+//! - INV-32: a complete, listed replica is discarded only if another complete one exists.
+//! - INV-34, INV-35: each sealed segment eventually has its full number of complete, identical replicas.
 //!
-//! A disk that was damaged on purpose is excused for the copies that were damaged.
+//! Replicas damaged by fault injection are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -18,332 +18,345 @@ use storage::store::State;
 use types::quorum::{ack_count, seal_count};
 use types::{Epoch, NodeId, SegmentId, TopicName, VnodeId};
 
-use super::model::{Name, shown};
-use super::platter::{self, Held};
+use super::durable_image::{self, ReplicaImage};
+use super::model::{RecordId, record_label};
 use crate::cluster::world::World;
-use crate::invariants::inv_15::Fenced;
+use crate::invariants::inv_15::SealEvidence;
 use crate::invariants::{
     Violation, inv_01, inv_08, inv_15, inv_19, inv_29, inv_30, inv_31, inv_32, inv_33, inv_34, inv_35,
 };
 
-/// What every node's disk holds.
-pub(super) type Disks = BTreeMap<NodeId, BTreeMap<SegmentId, Rc<Held>>>;
+/// The durable replicas of every node.
+pub(super) type DiskImages = BTreeMap<NodeId, BTreeMap<SegmentId, Rc<ReplicaImage>>>;
 
 impl World {
-    /// What would be left if all power went now.
-    pub(super) fn disks(&self) -> Result<Disks, Violation> {
-        self.nodes.iter().map(|(id, node)| Ok((*id, platter::held(node)?))).collect()
+    /// Returns what every node would recover after a power loss now.
+    pub(super) fn disk_images(&self) -> Result<DiskImages, Violation> {
+        self.nodes.iter().map(|(id, node)| Ok((*id, durable_image::replicas(node)?))).collect()
     }
 
-    /// The tables of the vnode that owns a topic, of whoever is furthest there.
-    pub(super) fn tables_of(&self, topic: &str) -> Option<&Vnode> {
-        let name = TopicName::new(topic.as_bytes()).ok()?;
-        // A topic that moves is on two of them for a while.
-        let lists = |tables: &&Vnode| tables.topic_by_name(&name).is_some() && tables.owns(&name);
-        self.furthest_tables().into_iter().find(lists)
+    /// Returns the newest state, on any node, of the vnode that owns a topic.
+    pub(super) fn latest_state_of(&self, topic: &str) -> Option<&Vnode> {
+        let record = TopicName::new(topic.as_bytes()).ok()?;
+        // A migrating topic is temporarily on two vnodes.
+        let lists = |state: &&Vnode| state.topic_by_name(&record).is_some() && state.owns(&record);
+        self.latest_vnode_states().into_iter().find(lists)
     }
 
-    /// Whether a segment is listed with a node, by whoever is furthest.
-    pub(in crate::cluster) fn is_listed_with(&self, segment: SegmentId, id: NodeId) -> bool {
-        let listed = |tables: &Vnode| tables.segment(segment).is_some_and(|row| row.replicas.contains(&id));
-        !self.was_deleted(segment) && self.furthest_tables().into_iter().any(listed)
+    /// Whether the newest metadata lists the node as a replica of the segment.
+    pub(in crate::cluster) fn is_listed_replica(&self, segment: SegmentId, id: NodeId) -> bool {
+        let listed = |state: &Vnode| state.segment(segment).is_some_and(|row| row.replicas.contains(&id));
+        !self.was_deleted(segment) && self.latest_vnode_states().into_iter().any(listed)
     }
 
-    /// Whether the owner of its topic has deleted a segment. That is for good, whatever the vnode lists that had the topic before.
+    /// Whether the topic's owning vnode has deleted the segment. Deletion is final, even if a previous owner
+    /// still lists it.
     pub(in crate::cluster) fn was_deleted(&self, segment: SegmentId) -> bool {
-        self.furthest_tables().into_iter().any(|tables| {
-            tables.topic(segment.range.topic).is_some_and(|topic| tables.owns(&topic.name))
-                && tables.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
-                && !tables.lists(segment)
+        self.latest_vnode_states().into_iter().any(|state| {
+            state.topic(segment.range.topic).is_some_and(|topic| state.owns(&topic.name))
+                && state.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
+                && !state.references_segment(segment)
         })
     }
 
-    /// The tables of every vnode, of whoever is furthest there. Whoever has not heard that a vnode left the ring has tables
-    /// of it that list what was deleted elsewhere since.
-    pub(super) fn furthest_tables(&self) -> Vec<&Vnode> {
-        let mut furthest: BTreeMap<VnodeId, &Vnode> = BTreeMap::new();
+    /// Returns the newest state of each vnode on any running node. This may include a vnode that has left the
+    /// ring, whose state lists segments since deleted elsewhere.
+    pub(super) fn latest_vnode_states(&self) -> Vec<&Vnode> {
+        let mut latest: BTreeMap<VnodeId, &Vnode> = BTreeMap::new();
         for (id, node) in &self.nodes {
             let Some(process) = &node.process else { continue };
             for group in self.groups_of(*id) {
-                let Some(tables) = process.node.vnode_tables(group) else { continue };
-                let known = furthest.entry(group).or_insert(tables);
-                if known.applied() < tables.applied() {
-                    *known = tables;
+                let Some(state) = process.node.vnode_metadata(group) else { continue };
+                let newest = latest.entry(group).or_insert(state);
+                if newest.applied() < state.applied() {
+                    *newest = state;
                 }
             }
         }
-        furthest.into_values().collect()
+        latest.into_values().collect()
     }
 
-    /// Some acknowledgements are looked up on the disks, and all of what was sent more than once.
-    pub(super) fn audit_acknowledged(&mut self, request: u64, is_repeated: bool) -> Result<(), Violation> {
-        let Some(mix) = self.records.mix else { return Ok(()) };
-        if !self.records.rng.random_ratio(1, mix.audits) && !is_repeated {
+    /// Checks that an acknowledged request is durable on a quorum. Checks all retried requests and a sample
+    /// of the others.
+    pub(super) fn audit_acknowledged(&mut self, request: u64, is_retry: bool) -> Result<(), Violation> {
+        let Some(settings) = self.records.settings else { return Ok(()) };
+        if !self.records.rng.random_ratio(1, settings.audit_one_in) && !is_retry {
             return Ok(());
         }
-        let disks = self.disks()?;
-        alike(&disks)?;
-        self.forgive(&disks);
-        self.look_for_losses(&disks)?;
-        let held = holders(&disks, request);
-        let nobody = BTreeMap::new();
+        let disks = self.disk_images()?;
+        check_replicas_match(&disks)?;
+        self.clear_repaired(&disks);
+        self.check_discarded_replicas(&disks)?;
+        let locations = record_locations(&disks, request);
+        let empty = BTreeMap::new();
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
         for index in 0..count {
-            let name = (request, index);
-            let found = held.get(&name).unwrap_or(&nobody);
-            let enough = found.iter().any(|(segment, nodes)| {
-                let replicas = self.records.known.replicas_of(*segment);
-                // An answer may come long after its record was stored.
-                let is_made_anew = |id: NodeId| {
-                    self.records.stopped.contains(&(id, *segment))
-                        && disks[&id].get(segment).is_none_or(|held| held.extent.rebuilding)
+            let record = (request, index);
+            let found = locations.get(&record).unwrap_or(&empty);
+            let has_quorum = found.iter().any(|(segment, nodes)| {
+                let replicas = self.records.history.replicas_of(*segment);
+                // The reply may arrive long after the write, so a replica may be rebuilding by now.
+                let is_rebuilding = |id: NodeId| {
+                    self.records.write_failed.contains(&(id, *segment))
+                        && disks[&id].get(segment).is_none_or(|image| image.extent.rebuilding)
                 };
-                let gone = replicas.iter().filter(|id| self.is_excused(**id, *segment) || is_made_anew(**id));
-                let least = ack_count(replicas.len());
-                !replicas.is_empty() && nodes.len() + gone.count() >= least
+                let exempt =
+                    replicas.iter().filter(|id| self.is_exempt(**id, *segment) || is_rebuilding(**id));
+                let quorum = ack_count(replicas.len());
+                !replicas.is_empty() && nodes.len() + exempt.count() >= quorum
             });
-            inv_01::on_a_quorum(shown(name), enough || self.records.model.is_forfeit(name), || {
-                format!("{found:?}")
-            })?;
+            inv_01::on_a_quorum(
+                record_label(record),
+                has_quorum || self.records.model.is_dropped(record),
+                || format!("{found:?}"),
+            )?;
         }
         self.summary.audits += 1;
         Ok(())
     }
 
-    /// Whether a copy may lack what it should hold: its node lost everything, or it was damaged on purpose.
-    pub(super) fn is_excused(&self, id: NodeId, segment: SegmentId) -> bool {
-        !self.nodes.contains_key(&id) || self.records.harmed.contains(&(id, segment))
+    /// Whether a replica may lack data, because its node was wiped or the simulator damaged it.
+    pub(super) fn is_exempt(&self, id: NodeId, segment: SegmentId) -> bool {
+        !self.nodes.contains_key(&id) || self.records.damaged.contains(&(id, segment))
     }
 
-    /// A copy that was damaged is as it shall be again.
-    fn forgive(&mut self, disks: &Disks) {
-        let known = &self.records.known;
-        self.records.harmed.retain(|(id, segment)| {
-            let held = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
-            let end = known.end_of(*segment);
-            let is_whole = |held: &Held| held.is_intact() && end == Some(held.extent.end);
-            !held.is_some_and(is_whole)
+    /// Ends the exemption of damaged replicas that have been repaired.
+    fn clear_repaired(&mut self, disks: &DiskImages) {
+        let history = &self.records.history;
+        self.records.damaged.retain(|(id, segment)| {
+            let image = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
+            let end = history.end_of(*segment);
+            let is_complete = |image: &ReplicaImage| image.is_intact() && end == Some(image.extent.end);
+            !image.is_some_and(is_complete)
         });
-        self.records.harmed_late.retain(|copy| self.records.harmed.contains(copy));
+        self.records.damaged_after_verify.retain(|replica| self.records.damaged.contains(replica));
     }
 
-    /// Whatever was whole when the disks were looked at last, and is listed, still is.
-    fn look_for_losses(&mut self, disks: &Disks) -> Result<(), Violation> {
-        let mut whole: BTreeMap<SegmentId, BTreeSet<NodeId>> = BTreeMap::new();
+    /// Checks INV-32 for listed replicas that were complete at the last audit and no longer are.
+    fn check_discarded_replicas(&mut self, disks: &DiskImages) -> Result<(), Violation> {
+        let mut complete: BTreeMap<SegmentId, BTreeSet<NodeId>> = BTreeMap::new();
         for (id, disk) in disks {
-            for (segment, held) in disk {
-                let end = self.records.known.end_of(*segment);
-                if held.is_intact() && end.is_some_and(|end| held.extent.end >= end) {
-                    whole.entry(*segment).or_default().insert(*id);
+            for (segment, image) in disk {
+                let end = self.records.history.end_of(*segment);
+                if image.is_intact() && end.is_some_and(|end| image.extent.end >= end) {
+                    complete.entry(*segment).or_default().insert(*id);
                 }
             }
         }
-        let first = |segment: SegmentId| self.records.known.replicas_of(segment).first().copied();
-        let nobody = BTreeSet::new();
-        for (segment, (nodes, first_then)) in &self.records.whole {
-            let now = whole.get(segment).unwrap_or(&nobody);
-            let listed = self.records.known.replicas_of(*segment);
-            let lost =
-                nodes.difference(now).filter(|id| listed.contains(id) && !self.is_excused(**id, *segment));
+        let first = |segment: SegmentId| self.records.history.replicas_of(segment).first().copied();
+        let empty = BTreeSet::new();
+        for (segment, (nodes, previous_first)) in &self.records.complete {
+            let complete_now = complete.get(segment).unwrap_or(&empty);
+            let listed = self.records.history.replicas_of(*segment);
+            let lost = nodes
+                .difference(complete_now)
+                .filter(|id| listed.contains(id) && !self.is_exempt(**id, *segment));
             for id in lost {
-                // What a device or a bit took out of service is not given up by anybody yet.
-                let held = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
-                if held.is_some_and(|held| !held.is_intact() && !held.extent.rebuilding) {
+                // A replica quarantined by a disk error or corruption has not been discarded.
+                let image = disks.get(id).and_then(|disk| disk.get(segment)).map(Rc::as_ref);
+                if image.is_some_and(|image| !image.is_intact() && !image.extent.rebuilding) {
                     continue;
                 }
-                // Deleted since with its topic, or expired: then nobody has to have it.
-                if !self.records.known.is_listed(*segment) {
+                // The segment has expired or its topic was deleted.
+                if !self.records.history.is_listed(*segment) {
                     continue;
                 }
-                let others = listed.iter().filter(|other| now.contains(other)).count();
-                let is_first = *first_then == Some(*id) && first(*segment) == Some(*id);
-                inv_32::given_up(*segment, *id, others, is_first)?;
+                let others = listed.iter().filter(|other| complete_now.contains(other)).count();
+                let is_first = *previous_first == Some(*id) && first(*segment) == Some(*id);
+                inv_32::check_discarded(*segment, *id, others, is_first)?;
             }
         }
-        self.records.whole =
-            whole.into_iter().map(|(segment, nodes)| (segment, (nodes, first(segment)))).collect();
+        self.records.complete =
+            complete.into_iter().map(|(segment, nodes)| (segment, (nodes, first(segment)))).collect();
         Ok(())
     }
 
-    /// A seal was recorded.
+    /// Checks INV-15 and INV-19 for a newly committed seal.
     pub(super) fn audit_seal(&mut self, segment: SegmentId, listed: &Segment) -> Result<(), Violation> {
-        if self.records.mix.is_none() {
+        if self.records.settings.is_none() {
             return Ok(());
         }
-        // What never took a record needs no copy.
+        // An empty segment needs no replicas.
         let Some(end) = listed.end().filter(|end| *end > listed.start) else { return Ok(()) };
-        self.may_expire(segment, end)?;
-        let all = listed.replicas.len();
-        let needed = seal_count(all);
-        let (mut whole, mut sound, mut fenced, mut by_primary, mut past) = (0, 0, 0, false, false);
-        for (at, id) in listed.replicas.iter().enumerate() {
-            let disk = self.nodes.get(id).map(|node| platter::held_of(node, segment));
-            let held = disk.transpose()?.flatten();
-            let held = held.as_deref();
-            let is_excused = self.is_excused(*id, segment);
-            let is_intact = held.is_some_and(Held::is_intact);
-            let is_ended = |held: &Held| held.extent.epoch > Epoch(1) || held.extent.state == State::Sealed;
-            let is_fenced = held.is_some_and(is_ended);
-            let is_sealed = |held: &Held| held.extent.state == State::Sealed && held.extent.end == end;
-            whole +=
-                usize::from((is_intact && held.is_some_and(|held| held.extent.end >= end)) || is_excused);
-            sound += usize::from((is_intact && is_fenced) || is_excused);
-            fenced += usize::from(is_fenced || is_excused);
-            by_primary |= at == 0 && held.is_some_and(is_sealed);
-            past |= held.is_some_and(|held| held.extent.end > end);
+        self.track_for_expiry(segment, end)?;
+        let total = listed.replicas.len();
+        let needed = seal_count(total);
+        let (mut complete, mut intact_fenced, mut fenced, mut by_primary, mut any_longer) =
+            (0, 0, 0, false, false);
+        for (index, id) in listed.replicas.iter().enumerate() {
+            let disk = self.nodes.get(id).map(|node| durable_image::replica(node, segment));
+            let image = disk.transpose()?.flatten();
+            let image = image.as_deref();
+            let is_exempt = self.is_exempt(*id, segment);
+            let is_intact = image.is_some_and(ReplicaImage::is_intact);
+            let is_fenced_or_sealed =
+                |image: &ReplicaImage| image.extent.epoch > Epoch(1) || image.extent.state == State::Sealed;
+            let is_fenced = image.is_some_and(is_fenced_or_sealed);
+            let is_sealed =
+                |image: &ReplicaImage| image.extent.state == State::Sealed && image.extent.end == end;
+            complete +=
+                usize::from((is_intact && image.is_some_and(|image| image.extent.end >= end)) || is_exempt);
+            intact_fenced += usize::from((is_intact && is_fenced) || is_exempt);
+            fenced += usize::from(is_fenced || is_exempt);
+            by_primary |= index == 0 && image.is_some_and(is_sealed);
+            any_longer |= image.is_some_and(|image| image.extent.end > end);
         }
-        let by_primary = by_primary || (whole >= ack_count(all) && !past);
+        let by_primary = by_primary || (complete >= ack_count(total) && !any_longer);
         self.summary.audits += 1;
-        inv_15::chosen(segment, end, Fenced { sound, fenced, all, needed, by_primary })?;
-        inv_19::held(segment, end, whole, needed)
+        inv_15::check(segment, end, SealEvidence { intact_fenced, fenced, total, needed, by_primary })?;
+        inv_19::check(segment, end, complete, needed)
     }
 
-    /// Copies were taken into the set of a sealed segment.
-    pub(super) fn audit_joined(
+    /// Checks replicas that were added to a sealed segment's replica set.
+    pub(super) fn audit_added(
         &mut self,
         segment: SegmentId,
         listed: &Segment,
-        joined: &[NodeId],
+        added: &[NodeId],
     ) -> Result<(), Violation> {
-        if self.records.mix.is_none() {
+        if self.records.settings.is_none() {
             return Ok(());
         }
         let Some(end) = listed.end() else { return Ok(()) };
-        for id in joined {
+        for id in added {
             let Some(node) = self.nodes.get(id) else { continue };
-            let held = platter::held_of(node, segment)?;
-            let held = held.as_deref();
-            let is_whole = held.is_some_and(|held| held.is_intact() && held.extent.end == end);
-            if self.is_excused(*id, segment) {
+            let image = durable_image::replica(node, segment)?;
+            let image = image.as_deref();
+            let is_complete = image.is_some_and(|image| image.is_intact() && image.extent.end == end);
+            if self.is_exempt(*id, segment) {
                 continue;
             }
-            inv_30::counted(segment, *id, held.map(|held| &held.extent))?;
-            inv_29::complete(segment, *id, is_whole)?;
-            inv_33::sealed(segment, *id, held.map(|held| &held.extent), end)?;
+            inv_30::check(segment, *id, image.map(|image| &image.extent))?;
+            inv_29::complete(segment, *id, is_complete)?;
+            inv_33::sealed(segment, *id, image.map(|image| &image.extent), end)?;
         }
         Ok(())
     }
 
-    /// Copies were taken out of the set of a sealed segment.
-    pub(super) fn audit_left(
+    /// Checks INV-31 after replicas were removed from a sealed segment's replica set.
+    pub(super) fn audit_removed(
         &mut self,
         segment: SegmentId,
         listed: &Segment,
         before: &[NodeId],
     ) -> Result<(), Violation> {
-        let Some(end) = listed.end().filter(|_| self.records.is_on()) else { return Ok(()) };
-        let whole = |ids: &[NodeId], stays: bool| {
-            let mut whole = 0;
+        let Some(end) = listed.end().filter(|_| self.records.is_enabled()) else { return Ok(()) };
+        let count_complete = |ids: &[NodeId], is_retained: bool| {
+            let mut complete = 0;
             for node in ids.iter().filter_map(|id| self.nodes.get(id)) {
-                let held = platter::held_of(node, segment)?;
-                self.say(|| {
+                let image = durable_image::replica(node, segment)?;
+                self.log(|| {
                     format!(
-                        "the platter of {} holds of {segment} {:?}",
+                        "durable state on {} of {segment}: {:?}",
                         node.name,
-                        held.as_ref().map(|held| (held.extent, held.is_damaged))
+                        image.as_ref().map(|image| (image.extent, image.is_damaged))
                     )
                 });
-                // One that a failed read took out of service after the healer had asked still gives its records.
-                let is_whole = |held: &Held| {
-                    (held.is_intact() || (stays && !held.is_damaged && !held.extent.rebuilding))
-                        && held.extent.end >= end
+                // A replica quarantined by a read error after the repair checked it still holds its records.
+                let is_complete = |image: &ReplicaImage| {
+                    (image.is_intact() || (is_retained && !image.is_damaged && !image.extent.rebuilding))
+                        && image.extent.end >= end
                 };
-                whole += usize::from(held.as_deref().is_some_and(is_whole));
+                complete += usize::from(image.as_deref().is_some_and(is_complete));
             }
-            Ok(whole)
+            Ok(complete)
         };
-        // Harmed, or lost with its node, after the healer had read it through.
-        let is_late = |id: &&NodeId| {
-            self.records.harmed_late.contains(&(**id, segment))
-                || (!self.nodes.contains_key(id) && self.was_just_read(**id, segment))
+        // The repair cannot know of damage or a wipe that followed its verification.
+        let lost_after_verify = |id: &&NodeId| {
+            self.records.damaged_after_verify.contains(&(**id, segment))
+                || (!self.nodes.contains_key(id) && self.was_recently_verified(**id, segment))
         };
-        let late = listed.replicas.iter().filter(is_late).count();
+        let exempt = listed.replicas.iter().filter(lost_after_verify).count();
         inv_31::not_fewer(
             segment,
-            whole(before, false)?.min(listed.replicas.len()),
-            whole(&listed.replicas, true)? + late,
+            count_complete(before, false)?.min(listed.replicas.len()),
+            count_complete(&listed.replicas, true)? + exempt,
         )
     }
 
-    /// What is wrong with the copies of sealed segments, `None` when nothing is.
-    pub(super) fn unsettled(&self, factor: usize) -> Result<Option<String>, Violation> {
-        let disks = self.disks()?;
-        alike(&disks)?;
-        let wanted = factor.min(self.nodes.len());
+    /// Returns why sealed segments are not yet fully repaired and cleaned up, or `None` if they are.
+    pub(super) fn replication_blocker(&self, factor: usize) -> Result<Option<String>, Violation> {
+        let disks = self.disk_images()?;
+        check_replicas_match(&disks)?;
+        let target = factor.min(self.nodes.len());
         for topic in &self.records.topics {
-            let Some(tables) = self.tables_of(topic) else { continue };
-            for (segment, listed) in tables.segments() {
+            let Some(state) = self.latest_state_of(topic) else { continue };
+            for (segment, listed) in state.segments() {
                 let Some(end) = listed.end() else { continue };
-                if self.records.loss.ruined.contains(&segment) {
+                if self.records.loss.destroyed.contains(&segment) {
                     continue;
                 }
-                if let Some(short) = inv_34::short(segment, &listed.replicas, wanted) {
-                    return Ok(Some(short));
+                if let Some(problem) = inv_34::under_replicated(segment, &listed.replicas, target) {
+                    return Ok(Some(problem));
                 }
-                if let Some(crowded) = self.crowded(tables, segment, &listed.replicas) {
-                    return Ok(Some(crowded));
+                if let Some(problem) = self.rack_spread_violation(state, segment, &listed.replicas) {
+                    return Ok(Some(problem));
                 }
                 for id in &listed.replicas {
-                    let held = disks.get(id).and_then(|disk| disk.get(&segment));
-                    if let Some(what) = inv_35::settled(held.map(|held| &held.extent), end) {
-                        let (replicas, harmed) = (&listed.replicas, &self.records.harmed);
-                        let harmed = harmed.contains(&(*id, segment));
+                    let image = disks.get(id).and_then(|disk| disk.get(&segment));
+                    if let Some(problem) = inv_35::incomplete(image.map(|image| &image.extent), end) {
+                        let (replicas, damaged) = (&listed.replicas, &self.records.damaged);
+                        let damaged = damaged.contains(&(*id, segment));
                         return Ok(Some(format!(
-                            "{segment} of {replicas:?} on node {id}, sealed at {end}, harmed {harmed}: {what}"
+                            "{segment} of {replicas:?} on node {id}, sealed at {end}, damaged {damaged}: \
+                             {problem}"
                         )));
                     }
-                    if held.is_some_and(|held| held.is_damaged) {
+                    if image.is_some_and(|image| image.is_damaged) {
                         return Ok(Some(format!("{segment} on node {id} is damaged")));
                     }
                 }
             }
         }
-        Ok(self.orphan(&disks))
+        Ok(self.find_orphan(&disks))
     }
 
-    /// A copy on a node that no tables list there.
-    fn orphan(&self, disks: &Disks) -> Option<String> {
-        let tables = self.furthest_tables();
+    /// Describes a replica on disk that no metadata assigns to its node, if any.
+    fn find_orphan(&self, disks: &DiskImages) -> Option<String> {
+        let state = self.latest_vnode_states();
         let is_listed = |id: NodeId, segment: SegmentId| {
-            let mut listed = tables.iter().filter_map(|tables| tables.segment(segment));
-            let mut prepared = tables.iter().filter_map(|tables| tables.prepared_segment(segment.range));
-            self.records.loss.ruined.contains(&segment)
+            let mut listed = state.iter().filter_map(|state| state.segment(segment));
+            let mut prepared = state.iter().filter_map(|state| state.prepared_segment(segment.range));
+            self.records.loss.destroyed.contains(&segment)
                 || listed.any(|listed| listed.replicas.contains(&id))
                 || prepared.any(|(prepared, replicas)| prepared == segment && replicas.contains(&id))
         };
-        let mut copies = disks.iter().flat_map(|(id, disk)| disk.keys().map(|segment| (*id, *segment)));
-        let (id, segment) = copies.find(|(id, segment)| !is_listed(*id, *segment))?;
-        Some(format!("nobody lists {segment} on node {id}"))
+        let mut replicas = disks.iter().flat_map(|(id, disk)| disk.keys().map(|segment| (*id, *segment)));
+        let (id, segment) = replicas.find(|(id, segment)| !is_listed(*id, *segment))?;
+        Some(format!("{segment} is an orphan on node {id}"))
     }
 }
 
-/// Who holds which record of a request, in which segments.
-fn holders(disks: &Disks, request: u64) -> BTreeMap<Name, BTreeMap<SegmentId, BTreeSet<NodeId>>> {
-    let mut all: BTreeMap<Name, BTreeMap<SegmentId, BTreeSet<NodeId>>> = BTreeMap::new();
+/// Maps each record of a request to the segments and nodes that store it.
+fn record_locations(
+    disks: &DiskImages,
+    request: u64,
+) -> BTreeMap<RecordId, BTreeMap<SegmentId, BTreeSet<NodeId>>> {
+    let mut all: BTreeMap<RecordId, BTreeMap<SegmentId, BTreeSet<NodeId>>> = BTreeMap::new();
     for (id, disk) in disks {
-        // What is being made anew does not count, whatever it holds.
-        for (segment, held) in disk.iter().filter(|(_, held)| !held.extent.rebuilding) {
-            for name in held.names.iter().copied().filter(|name| name.0 == request) {
-                all.entry(name).or_default().entry(*segment).or_default().insert(*id);
+        // A rebuilding replica does not count, whatever it holds.
+        for (segment, image) in disk.iter().filter(|(_, image)| !image.extent.rebuilding) {
+            for record in image.record_ids.iter().copied().filter(|record| record.0 == request) {
+                all.entry(record).or_default().entry(*segment).or_default().insert(*id);
             }
         }
     }
     all
 }
 
-/// Judges all copies against each other.
-fn alike(disks: &Disks) -> Result<(), Violation> {
-    let mut first: BTreeMap<SegmentId, (NodeId, &Held)> = BTreeMap::new();
+/// Checks that replicas have no gaps and agree with each other.
+fn check_replicas_match(disks: &DiskImages) -> Result<(), Violation> {
+    let mut longest: BTreeMap<SegmentId, (NodeId, &ReplicaImage)> = BTreeMap::new();
     for (id, disk) in disks {
-        for (segment, held) in disk {
-            inv_08::gapless(*segment, *id, held.extent.base, &held.batches)?;
-            if let Some((other, before)) = first.get(segment) {
-                inv_08::same(*segment, (*other, &before.batches), (*id, &held.batches))?;
+        for (segment, image) in disk {
+            inv_08::gapless(*segment, *id, image.extent.base, &image.batches)?;
+            if let Some((other, before)) = longest.get(segment) {
+                inv_08::identical(*segment, (*other, &before.batches), (*id, &image.batches))?;
             }
             let is_longer =
-                first.get(segment).is_none_or(|(_, other)| other.batches.len() < held.batches.len());
+                longest.get(segment).is_none_or(|(_, other)| other.batches.len() < image.batches.len());
             if is_longer {
-                first.insert(*segment, (*id, held));
+                longest.insert(*segment, (*id, image));
             }
         }
     }

@@ -1,15 +1,15 @@
-//! Clients that read a topic from its beginning, a page at a time, each page from any node.
+//! Readers that fetch a topic from the beginning, sending each fetch to any node.
 
-use broker::{Fetch, Fetched, Form, Reply, Request};
+use broker::{Fetch, FetchFormat, Fetched, Reply, Request};
 use bytes::Bytes;
 use rand::Rng;
-use types::codec::Reader as Bytewise;
-use types::cursor::{Cursor, Tile};
+use types::codec::Reader as ByteReader;
+use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
 use types::{Compression, NodeId, Offset, RangeId, RangeSeq, TopicName};
 
 use super::model::Progress;
-use super::{Asked, bytes};
+use super::{RequestKind, bytes};
 use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure, inv_25};
 
@@ -19,13 +19,13 @@ pub(super) struct Reader {
     pub(super) topic: usize,
     cursor: Option<Bytes>,
     pub(super) progress: Progress,
-    /// It asked, and was not answered.
-    pub(super) waits: bool,
-    /// It asks one node only.
-    pub(super) only: Option<NodeId>,
-    /// What lies before it for sure, as the node it asked had it when it was asked.
-    before_it: Option<String>,
-    pub(super) last: String,
+    /// A fetch is awaiting its reply.
+    pub(super) in_flight: bool,
+    /// If set, the reader fetches only from this node.
+    pub(super) pinned_node: Option<NodeId>,
+    /// Describes unread records that the node's metadata showed when the fetch was sent.
+    known_backlog: Option<String>,
+    pub(super) last_reply: String,
 }
 
 impl Reader {
@@ -34,48 +34,48 @@ impl Reader {
             topic,
             cursor: None,
             progress: Progress::default(),
-            waits: false,
-            only: None,
-            before_it: None,
-            last: String::new(),
+            in_flight: false,
+            pinned_node: None,
+            known_backlog: None,
+            last_reply: String::new(),
         }
     }
 
-    pub(super) fn of_node(topic: usize, only: NodeId) -> Self {
-        Self { only: Some(only), ..Self::new(topic) }
+    pub(super) fn pinned_to(topic: usize, pinned_node: NodeId) -> Self {
+        Self { pinned_node: Some(pinned_node), ..Self::new(topic) }
     }
 }
 
 impl World {
-    /// Some client asks for the next page.
-    pub(super) fn read_some(&mut self) -> Result<(), Violation> {
+    /// Sends the next fetch of a random reader.
+    pub(super) fn random_fetch(&mut self) -> Result<(), Violation> {
         if self.records.readers.is_empty() {
             return Ok(());
         }
-        let at = self.records.rng.random_range(0..self.records.readers.len());
-        let reader = &self.records.readers[at];
-        if reader.waits {
+        let index = self.records.rng.random_range(0..self.records.readers.len());
+        let reader = &self.records.readers[index];
+        if reader.in_flight {
             return Ok(());
         }
         // A node that was drained may be removed at any time.
-        let only = reader.only.filter(|only| self.nodes.contains_key(only));
-        let Some(id) = only.or_else(|| self.some_running()) else { return Ok(()) };
+        let pinned_node = reader.pinned_node.filter(|pinned_node| self.nodes.contains_key(pinned_node));
+        let Some(id) = pinned_node.or_else(|| self.random_serving_node()) else { return Ok(()) };
         if self.nodes.get(&id).is_none_or(|node| node.process.is_none()) {
             return Ok(());
         }
-        self.read_on(id, at)
+        self.fetch_next(id, index)
     }
 
-    /// A client asks a node for its next page.
-    pub(super) fn read_on(&mut self, id: NodeId, at: usize) -> Result<(), Violation> {
-        let before_it = self.due_before(id, at);
+    /// Sends a reader's next fetch to a node.
+    pub(super) fn fetch_next(&mut self, id: NodeId, index: usize) -> Result<(), Violation> {
+        let known_backlog = self.sealed_backlog(id, index);
         let rng = &mut self.records.rng;
         let wait_ms = [0, 0, 300, 3000][rng.random_range(0..4)];
         let max = [1, 7, 100, 100][rng.random_range(0..4)];
-        let max = if self.records.is_over { 300 } else { max };
-        let reader = &mut self.records.readers[at];
-        reader.waits = true;
-        reader.before_it = before_it;
+        let max = if self.records.is_draining { 300 } else { max };
+        let reader = &mut self.records.readers[index];
+        reader.in_flight = true;
+        reader.known_backlog = known_backlog;
         let fetch = Fetch {
             topic: Some(bytes(&self.records.topics[reader.topic])),
             cursor: reader.cursor.clone(),
@@ -83,100 +83,113 @@ impl World {
             member: None,
             max,
             wait_ms,
-            form: Form::Records,
+            format: FetchFormat::Records,
         };
-        self.ask_for(id, Asked::Fetch { reader: at }, wait_ms, Request::Fetch(fetch))
+        self.send_record_request(id, RequestKind::Fetch { reader: index }, wait_ms, Request::Fetch(fetch))
     }
 
-    /// A client is given a page, or told why not.
-    pub(super) fn fetched(&mut self, id: NodeId, at: usize, reply: &Reply) -> Result<(), Violation> {
-        self.say(|| format!("node {id} answers reader {at}: {}", brief(reply)));
-        let may_pass = self.records.loss.is_on();
-        if may_pass {
-            // It may have passed over what expired in this very step.
-            self.look(id)?;
+    /// Checks the reply to a fetch.
+    pub(super) fn on_fetch_reply(
+        &mut self,
+        id: NodeId,
+        index: usize,
+        reply: &Reply,
+    ) -> Result<(), Violation> {
+        self.log(|| format!("node {id} replies to reader {index}: {}", summarize(reply)));
+        let may_skip = self.records.loss.is_enabled();
+        if may_skip {
+            // The fetch may have skipped records that expired in this same step.
+            self.check_node(id)?;
         }
-        let reader = &mut self.records.readers[at];
-        reader.waits = false;
-        reader.last = format!("node {id}: {}", brief(reply));
+        let reader = &mut self.records.readers[index];
+        reader.in_flight = false;
+        reader.last_reply = format!("node {id}: {}", summarize(reply));
         match reply {
             Reply::Fetched(fetched) => {
-                let before_it = reader.before_it.take().filter(|_| fetched.count == 0 && !may_pass);
-                inv_25::no_end(format_args!("reader {at} on node {id}"), before_it)?;
-                self.turn_page(at, fetched)
+                let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
+                inv_25::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
+                self.consume_page(index, fetched)
             }
             Reply::Failed(reason @ (wire::Reason::InternalError | wire::Reason::PermissionDenied)) => {
-                Err(Violation::new("READS", format!("node {id} answers a good reader with {reason:?}")))
+                Err(Violation::new("READS", format!("node {id} failed a valid fetch with {reason:?}")))
             }
             Reply::Failed(_) => {
                 self.summary.reads_failed += 1;
                 Ok(())
             }
-            other => Err(Violation::new("ANSWER", format!("node {id} answers a fetch with {other:?}"))),
+            other => {
+                Err(Violation::new("REPLY", format!("unexpected fetch reply from node {id}: {other:?}")))
+            }
         }
     }
 
-    fn turn_page(&mut self, at: usize, fetched: &Fetched) -> Result<(), Violation> {
+    fn consume_page(&mut self, index: usize, fetched: &Fetched) -> Result<(), Violation> {
         let records = &mut self.records;
-        let reader = &mut records.readers[at];
+        let reader = &mut records.readers[index];
         let mut count = 0;
-        for run in &fetched.runs {
-            for record in decoded(run.compression, &run.records)? {
+        for slice in &fetched.slices {
+            for record in decode_records(slice.compression, &slice.records)? {
                 count += 1;
                 records.model.read(reader.topic, &mut reader.progress, &record)?;
             }
         }
-        ensure(count == fetched.count, "ANSWER", || {
-            format!("{count} records come with a count of {}", fetched.count)
+        ensure(count == fetched.count, "REPLY", || {
+            format!("page has {count} records but declares {}", fetched.count)
         })?;
         reader.cursor = Some(fetched.cursor.clone());
         self.summary.records_read += u64::from(count);
         Ok(())
     }
 
-    /// Something that a node must not take for the end of the data, since its tables say that there is more: a range
-    /// of which the reader reads every key is sealed further on.
-    fn due_before(&self, id: NodeId, at: usize) -> Option<String> {
-        let reader = &self.records.readers[at];
+    /// Finds a range that the reader reads in full and that the node knows to be sealed beyond the reader's
+    /// offset. If there is one, the node must not return an empty page.
+    fn sealed_backlog(&self, id: NodeId, index: usize) -> Option<String> {
+        let reader = &self.records.readers[index];
         let name = TopicName::new(self.records.topics[reader.topic].as_bytes()).ok()?;
         let node = &self.nodes.get(&id)?.process.as_ref()?.node;
-        let mut vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_tables(group));
-        let (tables, topic) =
-            vnodes.find_map(|tables| tables.topic_by_name(&name).map(|(id, _)| (tables, id)))?;
-        let tiles = match &reader.cursor {
-            Some(cursor) => Cursor::decode(cursor).ok()?.tiles,
+        let mut vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
+        let (state, topic) =
+            vnodes.find_map(|state| state.topic_by_name(&name).map(|(id, _)| (state, id)))?;
+        let positions = match &reader.cursor {
+            Some(cursor) => Cursor::decode(cursor).ok()?.positions,
             None => Vec::new(),
         };
         let root = RangeId { topic, seq: RangeSeq(0) };
-        let root =
-            tables.range(root).map(|range| Tile { range: RangeSeq(0), span: range.span, next: Offset(0) });
-        let tiles = if tiles.is_empty() { root.into_iter().collect() } else { tiles };
-        tiles.into_iter().find_map(|tile| {
-            let range = tables.range(RangeId { topic, seq: tile.range })?;
-            let is_due = range.span == tile.span && range.sealed_end > tile.next;
-            is_due.then(|| format!("{tile:?} of a range that is sealed up to {}", range.sealed_end))
+        let root = state.range(root).map(|range| SpanPosition {
+            range: RangeSeq(0),
+            span: range.span,
+            next: Offset(0),
+        });
+        let positions = if positions.is_empty() { root.into_iter().collect() } else { positions };
+        positions.into_iter().find_map(|position| {
+            let range = state.range(RangeId { topic, seq: position.range })?;
+            let has_backlog = range.span == position.span && range.sealed_end > position.next;
+            has_backlog.then(|| format!("{position:?} of a range that is sealed up to {}", range.sealed_end))
         })
     }
 }
 
-/// The records of a run.
-pub(super) fn decoded(compression: Compression, run: &Bytes) -> Result<Vec<Record>, Violation> {
-    let plain = compression::unpack(compression, run, usize::MAX);
-    let mut bytes = Bytewise::new(plain.map_err(|error| Violation::new("CODEC", error.to_string()))?);
+/// Decompresses and decodes a slice of records.
+pub(super) fn decode_records(compression: Compression, slice: &Bytes) -> Result<Vec<Record>, Violation> {
+    let uncompressed = compression::decompress(compression, slice, usize::MAX);
+    let mut bytes =
+        ByteReader::new(uncompressed.map_err(|error| Violation::new("CODEC", error.to_string()))?);
     let mut records = Vec::new();
     while bytes.remaining() > 0 {
         let record = Record::decode(&mut bytes);
-        records.push(record.map_err(|error| Violation::new("CODEC", format!("a run of records: {error}")))?);
+        records.push(
+            record.map_err(|error| Violation::new("CODEC", format!("cannot decode records: {error}")))?,
+        );
     }
     Ok(records)
 }
 
-/// An answer in few words.
-pub(super) fn brief(reply: &Reply) -> String {
+/// Formats a reply without its records.
+pub(super) fn summarize(reply: &Reply) -> String {
     match reply {
         Reply::Fetched(fetched) => {
-            let cursor = Cursor::decode(&fetched.cursor).map(|cursor| cursor.tiles);
-            format!("{} records, then {cursor:?}", fetched.count)
+            let cursor = Cursor::decode(&fetched.cursor).map(|cursor| cursor.positions);
+            format!("{} records, next cursor {cursor:?}", fetched.count)
         }
         other => format!("{other:?}"),
     }

@@ -1,8 +1,8 @@
-//! What happens to the disks that records are on, and to single copies while their node is stopped.
+//! Injects faults into data volumes, and damages individual replicas while their node is stopped.
 //!
-//! Never more than what the promise survives (INV-3): of a segment that takes records as many copies stay intact as a
-//! seal asks for, of a sealed one a complete copy. What a copy lacks because of this file is excused until it was found
-//! whole again.
+//! Damage stays within the fault tolerance of INV-3: an active segment keeps a seal quorum of intact
+//! replicas, and a sealed segment keeps one complete replica. A damaged replica is exempt from audits until
+//! it is seen repaired.
 
 use metadata::vnode::Segment;
 use rand::Rng;
@@ -11,38 +11,37 @@ use storage::segment::layout;
 use types::quorum::seal_count;
 use types::{NodeId, SegmentId};
 
-use super::audit::Disks;
-use crate::cluster::least::Kind;
-use crate::cluster::world::{Happening, World};
-use crate::disk::{Chance, Class, Found, Injection, NODE_BYTES, Side};
+use super::audit::DiskImages;
+use crate::cluster::shrink::FaultKind;
+use crate::cluster::world::{SimEvent, World};
+use crate::disk::{Chance, EntryKind, INODE_BYTES, Injection, Layer, StepClass};
 use crate::invariants::Violation;
 
-/// What is done to a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Harm {
-    /// Its directory is gone.
+pub(super) enum ReplicaDamage {
+    /// Deletes the replica's directory.
     Remove,
-    /// A bit of one of its files is another.
-    Flip,
-    /// A bit of its log is another.
-    Rot,
-    /// Its log ends earlier.
-    Cut,
+    /// Flips a bit in any file of the replica.
+    CorruptAnyFile,
+    /// Flips a bit in the log file.
+    CorruptLog,
+    /// Truncates the log file.
+    Truncate,
 }
 
 impl World {
-    /// Something goes wrong with a disk or a copy.
-    pub(super) fn harm_something(&mut self) -> Result<(), Violation> {
+    /// Injects a random data volume fault or damages a replica.
+    pub(super) fn inject_data_fault(&mut self) -> Result<(), Violation> {
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.process.is_some()).map(|(id, _)| *id).collect();
-        if ids.is_empty() || self.options.part.lacks(Kind::Harm) {
+        if ids.is_empty() || self.options.scope.excludes(FaultKind::Damage) {
             return Ok(());
         }
         let id = ids[self.records.rng.random_range(0..ids.len())];
         if self.records.rng.random_bool(0.5) {
             let kind = self.records.rng.random_range(0..6);
             self.break_data_disk(id, kind);
-            // Volumes of one size fill together.
+            // Volumes of the same size tend to fill up together.
             for other in ids.into_iter().filter(|other| kind == 0 && *other != id) {
                 if self.records.rng.random_bool(0.5) {
                     self.break_data_disk(other, kind);
@@ -50,33 +49,45 @@ impl World {
             }
             return Ok(());
         }
-        if self.records.loss.ruins { self.ruin_something() } else { self.harm_copy(id) }
+        if self.records.loss.destroys_segments {
+            self.destroy_random_segment()
+        } else {
+            self.damage_random_replica(id)
+        }
     }
 
-    /// The volume of records is full or slow for a while, or fails until somebody restarts the node.
+    /// Makes a data volume temporarily full or slow, or makes it fail until a scheduled restart.
     fn break_data_disk(&mut self, id: NodeId, kind: i32) {
-        let life = self.nodes[&id].life;
+        let boot_id = self.nodes[&id].boot_id;
         let rng = &mut self.records.rng;
-        let room = rng.random_range(0..6000);
+        let free_bytes = rng.random_range(0..6000);
         let skip = rng.random_range(0..20);
-        let classes = [Class::Write, Class::Sync, Class::SyncDir, Class::Name, Class::Open, Class::Read];
+        let classes = [
+            StepClass::Write,
+            StepClass::Sync,
+            StepClass::SyncDir,
+            StepClass::Namespace,
+            StepClass::Open,
+            StepClass::Read,
+        ];
         let class = classes[rng.random_range(0..classes.len())];
         let slow = std::time::Duration::from_millis([60, 400, 2000][rng.random_range(0..3)]);
         let delay = rng.random_range(500_000..10_000_000);
-        self.say(|| format!("the volume of records of node {id} fails: {kind} {class:?} {slow:?}"));
-        let passes = matches!(kind, 0 | 3 | 4) && self.process(id).ready;
-        if !passes {
-            self.operator.faulty.insert(id, life);
+        self.log(|| format!("the data volume of node {id} fails: {kind} {class:?} {slow:?}"));
+        let is_transient = matches!(kind, 0 | 3 | 4) && self.process(id).ready;
+        if !is_transient {
+            self.operator.faulty.insert(id, boot_id);
         }
         let disk = &mut self.node(id).disks[0];
         match kind {
             0 => {
-                let bytes = |found: &Found| match found {
-                    Found::Dir => 0,
-                    Found::File(bytes) => *bytes,
+                let bytes = |entry: &EntryKind| match entry {
+                    EntryKind::Dir => 0,
+                    EntryKind::File(bytes) => *bytes,
                 };
-                let used: u64 = disk.list(Side::View).values().map(|found| bytes(found) + NODE_BYTES).sum();
-                disk.faults_mut().capacity_bytes = Some(used + room);
+                let used: u64 =
+                    disk.list(Layer::Cached).values().map(|entry| bytes(entry) + INODE_BYTES).sum();
+                disk.faults_mut().capacity_bytes = Some(used + free_bytes);
             }
             1 => disk.faults_mut().write_error = Chance::one_in(40),
             2 => disk.faults_mut().read_error = Chance::one_in(20),
@@ -86,111 +97,131 @@ impl World {
             }
             _ => disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }
-        self.later(delay, if passes { Happening::Calm((id, life)) } else { Happening::Restart((id, life)) });
+        self.schedule_in(
+            delay,
+            if is_transient {
+                SimEvent::ClearDiskFaults((id, boot_id))
+            } else {
+                SimEvent::Restart((id, boot_id))
+            },
+        );
     }
 
-    /// A node stops, one of its copies is harmed, and it starts again.
-    fn harm_copy(&mut self, id: NodeId) -> Result<(), Violation> {
-        let disks = self.disks()?;
-        let harms = [Harm::Remove, Harm::Flip, Harm::Cut];
-        let mut may = Vec::new();
+    /// Stops a node, damages one expendable replica and schedules a restart.
+    fn damage_random_replica(&mut self, id: NodeId) -> Result<(), Violation> {
+        let disks = self.disk_images()?;
+        let kinds = [ReplicaDamage::Remove, ReplicaDamage::CorruptAnyFile, ReplicaDamage::Truncate];
+        let mut candidates = Vec::new();
         for topic in &self.records.topics {
-            let Some(tables) = self.tables_of(topic) else { continue };
-            for (segment, listed) in tables.segments().filter(|(_, listed)| listed.replicas.contains(&id)) {
-                let is_held = disks.get(&id).is_some_and(|disk| disk.contains_key(&segment));
-                for harm in harms {
-                    // Which end a segment that takes records has, only its copies know.
-                    let may_not = listed.is_active() && harm != Harm::Remove;
-                    // Nodes that have just started may list a copy that has left the set.
-                    let is_current = self.records.known.replicas_of(segment) == listed.replicas;
-                    if is_held && is_current && !may_not && self.may_spare(id, segment, listed, &disks) {
-                        may.push((segment, harm));
+            let Some(state) = self.latest_state_of(topic) else { continue };
+            for (segment, listed) in state.segments().filter(|(_, listed)| listed.replicas.contains(&id)) {
+                let is_on_disk = disks.get(&id).is_some_and(|disk| disk.contains_key(&segment));
+                for damage in kinds {
+                    // Only its replicas know where an active segment ends, so a damaged tail could go
+                    // undetected.
+                    let is_unsafe = listed.is_active() && damage != ReplicaDamage::Remove;
+                    // A freshly booted node may still list a replica that has left the set.
+                    let is_current = self.records.history.replicas_of(segment) == listed.replicas;
+                    if is_on_disk
+                        && is_current
+                        && !is_unsafe
+                        && self.survives_replica_loss(id, segment, listed, &disks)
+                    {
+                        candidates.push((segment, damage));
                     }
                 }
             }
         }
-        if may.is_empty() {
+        if candidates.is_empty() {
             return Ok(());
         }
-        let (segment, harm) = may[self.records.rng.random_range(0..may.len())];
+        let (segment, damage) = candidates[self.records.rng.random_range(0..candidates.len())];
         let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        if self.was_just_read(id, segment)
-            || processes.any(|process| process.node.has_read_through(segment, id))
+        if self.was_recently_verified(id, segment)
+            || processes.any(|process| process.node.has_verified_replica(segment, id))
         {
-            self.records.harmed_late.insert((id, segment));
+            self.records.damaged_after_verify.insert((id, segment));
         }
-        let with_power = self.records.rng.random_bool(0.5);
-        self.end(id, with_power);
-        self.harm(id, segment, harm);
+        let power_loss = self.records.rng.random_bool(0.5);
+        self.stop_process(id, power_loss);
+        self.damage(id, segment, damage);
         Ok(())
     }
 
-    /// Whether a healer may go by having read a copy through: what it proposed may be committed after it has given up.
-    pub(super) fn was_just_read(&self, id: NodeId, segment: SegmentId) -> bool {
+    /// Whether a repair may still rely on having verified this replica. Its proposal can commit after the
+    /// repair has timed out.
+    pub(super) fn was_recently_verified(&self, id: NodeId, segment: SegmentId) -> bool {
         self.records.verified_at.get(&(id, segment)).is_some_and(|at| self.now < at + 5_000_000)
     }
 
-    /// A process ends. What it has just proposed as a healer may lie in a log until somebody leads again.
-    pub(in crate::cluster) fn healer_ends(&mut self, id: NodeId) {
-        let read = self
+    /// Extends the window of `was_recently_verified` after a crash, because the node's repair proposals may
+    /// stay uncommitted until a new leader is elected.
+    pub(in crate::cluster) fn extend_verify_window(&mut self, id: NodeId) {
+        let verified = self
             .records
             .verified_at
             .keys()
-            .filter(|(node, segment)| *node == id && self.was_just_read(id, *segment));
-        let read: Vec<SegmentId> = read.map(|(_, segment)| *segment).collect();
+            .filter(|(node, segment)| *node == id && self.was_recently_verified(id, *segment));
+        let verified: Vec<SegmentId> = verified.map(|(_, segment)| *segment).collect();
         let now = self.now;
         for ((_, segment), at) in &mut self.records.verified_at {
-            if read.contains(segment) && (*at..*at + 5_000_000).contains(&now) {
+            if verified.contains(segment) && (*at..*at + 5_000_000).contains(&now) {
                 *at = now + 10_000_000;
             }
         }
     }
 
-    /// Harms a copy of a node that is stopped, and starts it again.
-    pub(super) fn harm(&mut self, id: NodeId, segment: SegmentId, harm: Harm) {
-        self.calm_disks(id);
-        self.say(|| format!("the copy of {segment} on node {id} is harmed: {harm:?}"));
-        let cut = self.records.rng.random_range(0..100);
+    /// Damages a replica on a stopped node and schedules the node's restart.
+    pub(super) fn damage(&mut self, id: NodeId, segment: SegmentId, damage: ReplicaDamage) {
+        self.clear_disk_faults(id);
+        self.log(|| format!("damaging the replica of {segment} on node {id}: {damage:?}"));
+        let keep_percent = self.records.rng.random_range(0..100);
         let dir = layout::dir(segment).as_str().to_owned();
         let disk = &mut self.node(id).disks[0];
-        let inside = format!("{dir}/");
-        match harm {
-            Harm::Remove => disk.uproot(&dir),
-            Harm::Flip => {
-                disk.flip_random_durable(|path| path.starts_with(&inside));
+        let prefix = format!("{dir}/");
+        match damage {
+            ReplicaDamage::Remove => disk.remove_all(&dir),
+            ReplicaDamage::CorruptAnyFile => {
+                disk.flip_random_durable(|path| path.starts_with(&prefix));
             }
-            Harm::Rot => {
-                disk.flip_random_durable(|path| path.strip_prefix(&inside).is_some_and(layout::is_log));
+            ReplicaDamage::CorruptLog => {
+                disk.flip_random_durable(|path| path.strip_prefix(&prefix).is_some_and(layout::is_log));
             }
-            Harm::Cut => {
-                let files = disk.list(Side::View).into_iter();
+            ReplicaDamage::Truncate => {
+                let files = disk.list(Layer::Cached).into_iter();
                 let mut logs =
-                    files.filter(|(path, _)| path.strip_prefix(&inside).is_some_and(layout::is_log));
-                if let Some((path, Found::File(len))) = logs.next() {
-                    disk.cut_file(&path, usize::try_from(len * cut / 100).unwrap_or(0));
+                    files.filter(|(path, _)| path.strip_prefix(&prefix).is_some_and(layout::is_log));
+                if let Some((path, EntryKind::File(len))) = logs.next() {
+                    disk.truncate_file(&path, usize::try_from(len * keep_percent / 100).unwrap_or(0));
                 }
             }
         }
-        self.records.harmed.insert((id, segment));
+        self.records.damaged.insert((id, segment));
         self.summary.damaged += 1;
         let delay = self.records.rng.random_range(0..3_000_000);
-        self.later(delay, Happening::Boot(id));
+        self.schedule_in(delay, SimEvent::Boot(id));
     }
 
-    /// Whether a segment survives it when a copy is lost with certainty.
-    pub(super) fn may_spare(&self, id: NodeId, segment: SegmentId, listed: &Segment, disks: &Disks) -> bool {
+    /// Whether the segment certainly survives losing its replica on node `id`.
+    pub(super) fn survives_replica_loss(
+        &self,
+        id: NodeId,
+        segment: SegmentId,
+        listed: &Segment,
+        disks: &DiskImages,
+    ) -> bool {
         let others = listed.replicas.iter().filter(|other| **other != id);
         let intact = others.filter(|other| {
-            let held = disks.get(*other).and_then(|disk| disk.get(&segment));
-            let is_enough = |end| held.is_some_and(|held| held.extent.end >= end);
-            // Its end may be chosen already and not recorded yet: then this copy may be the only one that reaches it.
-            let own = disks.get(&id).and_then(|disk| disk.get(&segment)).map(|held| held.extent);
-            let chosen = own.filter(|own| own.epoch > types::Epoch(1)).map(|own| own.end);
-            held.is_some_and(|held| held.is_intact())
+            let image = disks.get(*other).and_then(|disk| disk.get(&segment));
+            let reaches = |end| image.is_some_and(|image| image.extent.end >= end);
+            // The end may be chosen but not yet committed, and this may be the only replica that reaches it.
+            let own = disks.get(&id).and_then(|disk| disk.get(&segment)).map(|image| image.extent);
+            let chosen_end = own.filter(|own| own.epoch > types::Epoch(1)).map(|own| own.end);
+            image.is_some_and(|image| image.is_intact())
                 && match listed.end() {
-                    Some(end) => is_enough(end),
+                    Some(end) => reaches(end),
                     None => {
-                        !self.records.harmed.contains(&(**other, segment)) && chosen.is_none_or(is_enough)
+                        !self.records.damaged.contains(&(**other, segment)) && chosen_end.is_none_or(reaches)
                     }
                 }
         });
@@ -200,40 +231,41 @@ impl World {
         }
     }
 
-    /// Whether some segment is listed with a node, as whoever is furthest has it.
-    pub(in crate::cluster) fn holds_records(&self, id: NodeId) -> bool {
-        self.records.is_on()
+    /// Whether the newest metadata assigns any segment to the node.
+    pub(in crate::cluster) fn has_segment_replicas(&self, id: NodeId) -> bool {
+        self.records.is_enabled()
             && self
-                .furthest_tables()
+                .latest_vnode_states()
                 .into_iter()
-                .any(|tables| tables.holders().any(|(_, replicas)| replicas.contains(&id)))
+                .any(|state| state.replica_sets().any(|(_, replicas)| replicas.contains(&id)))
     }
 
-    /// What of records a node has as far as any tables say, for people.
-    pub(in crate::cluster) fn held_by(&self, id: NodeId) -> String {
-        let tables = self.furthest_tables();
-        let held = tables.iter().flat_map(|tables| {
-            let of_node = tables.holders().filter(|(_, replicas)| replicas.contains(&id));
-            of_node.map(|(segment, replicas)| {
-                format!("{segment} {:?} on {replicas:?}", tables.segment(segment).map(|listed| listed.state))
+    /// Describes up to four segments assigned to a node, for failure messages.
+    pub(in crate::cluster) fn describe_replicas(&self, id: NodeId) -> String {
+        let state = self.latest_vnode_states();
+        let descriptions = state.iter().flat_map(|state| {
+            let on_node = state.replica_sets().filter(|(_, replicas)| replicas.contains(&id));
+            on_node.map(|(segment, replicas)| {
+                format!("{segment} {:?} on {replicas:?}", state.segment(segment).map(|listed| listed.state))
             })
         });
-        held.take(4).collect::<Vec<_>>().join(", ")
+        descriptions.take(4).collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether all that a node holds survives its loss.
-    pub(in crate::cluster) fn may_lose(&self, id: NodeId) -> Result<bool, Violation> {
-        if !self.records.is_on() {
+    /// Whether every segment on the node survives losing it.
+    pub(in crate::cluster) fn survives_node_loss(&self, id: NodeId) -> Result<bool, Violation> {
+        if !self.records.is_enabled() {
             return Ok(true);
         }
-        let disks = self.disks()?;
+        let disks = self.disk_images()?;
         for node in self.nodes.values() {
             let Some(process) = &node.process else { continue };
-            let topology = process.node.cluster_tables().topology();
+            let topology = process.node.cluster_metadata().topology();
             let vnodes = topology.map_or_else(Vec::new, |topology| topology.placements.keys().collect());
-            for tables in vnodes.into_iter().filter_map(|vnode| process.node.vnode_tables(*vnode)) {
-                let mut segments = tables.segments().filter(|(_, listed)| listed.replicas.contains(&id));
-                if segments.any(|(segment, listed)| !self.may_spare(id, segment, listed, &disks)) {
+            for state in vnodes.into_iter().filter_map(|vnode| process.node.vnode_metadata(*vnode)) {
+                let mut segments = state.segments().filter(|(_, listed)| listed.replicas.contains(&id));
+                if segments.any(|(segment, listed)| !self.survives_replica_loss(id, segment, listed, &disks))
+                {
                     return Ok(false);
                 }
             }

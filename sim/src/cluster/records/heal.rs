@@ -1,83 +1,85 @@
-//! When everything has healed: every client hears its answer, every reader gets everything, from every node, and
-//! every sealed segment is settled.
+//! The heal phase of the record workload: every request gets a reply, every record is readable from every
+//! node, and every sealed segment is fully replicated.
 //!
-//! How long it may take is this judge's to say: three minutes for whoever reads on, and the same for the disks.
+//! The time limit of three minutes per stage is the simulator's own choice.
 
 use std::collections::BTreeSet;
 
 use super::consume::Reader;
-use super::model::shown;
+use super::model::record_label;
 use crate::cluster::client::Op;
-use crate::cluster::world::{Happening, World};
+use crate::cluster::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
-/// How long each part may take, microseconds.
-const PATIENCE: u64 = 180_000_000;
+/// Time limit for each stage, in microseconds.
+const TIMEOUT: u64 = 180_000_000;
 const STEP: u64 = 500_000;
 
 impl World {
-    /// Nothing goes wrong any more.
+    /// Runs the final record checks once faults have stopped.
     pub(in crate::cluster) fn heal_records(&mut self) -> Result<(), Violation> {
-        if self.records.mix.is_none() {
+        if self.records.settings.is_none() {
             return Ok(());
         }
-        self.records.is_over = true;
-        // Whoever read from one node before reads on from any: it may have been removed.
-        self.records.readers.iter_mut().for_each(|reader| reader.only = None);
-        if self.is_story {
-            self.later(1, Happening::Records);
+        self.records.is_draining = true;
+        // Unpin the readers, because their node may have been removed.
+        self.records.readers.iter_mut().for_each(|reader| reader.pinned_node = None);
+        if self.is_scenario {
+            self.schedule_in(1, SimEvent::RecordsTick);
         }
-        self.make_topics()?;
-        self.every_node_takes_records()?;
+        self.create_missing_topics()?;
+        self.check_nodes_accept_writes()?;
         self.wait_for(|world| {
-            let asked = world.records.waiting.values().next();
-            Ok(asked.filter(|_| !world.is_quiet_but_for_readers()).map(|asked| format!("{asked:?} waits")))
+            let request = world.records.pending.values().next();
+            Ok(request
+                .filter(|_| !world.producers_are_idle())
+                .map(|request| format!("{request:?} is still pending")))
         })?;
-        // Whoever began at the beginning, and somebody who begins now, on every node.
+        // In addition to the existing readers, read each topic from the start on every node.
         for topic in 0..self.records.topics.len() {
             for id in self.ids() {
-                self.records.readers.push(Reader::of_node(topic, id));
+                self.records.readers.push(Reader::pinned_to(topic, id));
             }
         }
-        self.wait_for(|world| Ok(world.unread()))?;
-        self.wait_for(|world| Ok(world.untold()))?;
+        self.wait_for(|world| Ok(world.find_unread()))?;
+        self.wait_for(|world| Ok(world.find_unreported_loss()))?;
         self.heal_groups()?;
-        let factor = self.records.mix.map_or(1, |mix| mix.factor);
-        self.wait_for(|world| world.unsettled(factor))?;
+        let factor = self.records.settings.map_or(1, |settings| settings.replication_factor);
+        self.wait_for(|world| world.replication_blocker(factor))?;
         self.records.is_closed = true;
         self.wait_for(|world| {
-            let asked = world.records.waiting.values().next();
-            Ok(asked.map(|asked| format!("{asked:?} waits")))
+            let request = world.records.pending.values().next();
+            Ok(request.map(|request| format!("{request:?} is still pending")))
         })?;
-        self.summary.records_due += u64::try_from(self.records.model.due_count()).unwrap_or(0);
+        self.summary.records_required += u64::try_from(self.records.model.required_count()).unwrap_or(0);
         Ok(())
     }
 
-    /// Lets time pass until nothing is missing.
+    /// Advances time until `blocker` returns `None`, for at most `TIMEOUT`.
     pub(super) fn wait_for(
         &mut self,
-        missing: impl Fn(&Self) -> Result<Option<String>, Violation>,
+        blocker: impl Fn(&Self) -> Result<Option<String>, Violation>,
     ) -> Result<(), Violation> {
-        let deadline = self.now + PATIENCE;
-        while let Some(what) = missing(self)? {
-            ensure(self.now < deadline, "LIVENESS", || what.clone())?;
+        let deadline = self.now + TIMEOUT;
+        while let Some(reason) = blocker(self)? {
+            ensure(self.now < deadline, "LIVENESS", || reason.clone())?;
             let until = self.now + STEP;
             self.run_until(until)?;
         }
         Ok(())
     }
 
-    fn is_quiet_but_for_readers(&self) -> bool {
+    fn producers_are_idle(&self) -> bool {
         self.records.producers.iter().all(|producer| producer.is_idle())
     }
 
-    /// Topics that nobody could make before are made now.
-    fn make_topics(&mut self) -> Result<(), Violation> {
+    /// Creates the topics that could not be created during the fault phase.
+    fn create_missing_topics(&mut self) -> Result<(), Violation> {
         for topic in self.records.topics.clone() {
-            let deadline = self.now + PATIENCE;
-            while self.tables_of(&topic).is_none() {
-                ensure(self.now < deadline, "LIVENESS", || format!("{topic} cannot be made"))?;
-                if let Some(id) = self.some_running() {
+            let deadline = self.now + TIMEOUT;
+            while self.latest_state_of(&topic).is_none() {
+                ensure(self.now < deadline, "LIVENESS", || format!("{topic} cannot be created"))?;
+                if let Some(id) = self.random_serving_node() {
                     self.request(id, Op::Create(topic.clone()))?;
                 }
                 let until = self.now + 2_000_000;
@@ -87,25 +89,25 @@ impl World {
         Ok(())
     }
 
-    /// Every producer is told, through every node, that something of its was stored.
-    fn every_node_takes_records(&mut self) -> Result<(), Violation> {
+    /// Checks that every producer gets an acknowledgement through every node.
+    fn check_nodes_accept_writes(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
-            for at in 0..self.records.producers.len() {
-                let began = self.now;
+            for index in 0..self.records.producers.len() {
+                let started_at = self.now;
                 while self.nodes.contains_key(&id) {
                     let before = self.summary.records_acknowledged;
-                    if self.records.producers[at].is_idle() {
-                        self.produce_on(id, at)?;
+                    if self.records.producers[index].is_idle() {
+                        self.produce_on(id, index)?;
                     }
                     let until = self.now + STEP / 5;
                     self.run_until(until)?;
-                    if self.records.producers[at].is_idle() && self.summary.records_acknowledged > before {
+                    if self.records.producers[index].is_idle() && self.summary.records_acknowledged > before {
                         break;
                     }
-                    ensure(self.now < began + PATIENCE / 3, "LIVENESS", || {
+                    ensure(self.now < started_at + TIMEOUT / 3, "LIVENESS", || {
                         format!(
-                            "node {id} takes no records of client {at}, last: {}",
-                            self.records.producers[at].last
+                            "node {id} accepts no writes from client {index}; last reply: {}",
+                            self.records.producers[index].last_reply
                         )
                     })?;
                 }
@@ -114,20 +116,24 @@ impl World {
         Ok(())
     }
 
-    /// A record that some reader was not given yet.
-    fn unread(&self) -> Option<String> {
+    /// Describes a required record that some reader has not received, if any.
+    fn find_unread(&self) -> Option<String> {
         let records = &self.records;
-        records.readers.iter().enumerate().find_map(|(at, reader)| {
-            let due: &BTreeSet<_> = records.model.due(reader.topic);
-            let missing = due.difference(&reader.progress.seen).next().filter(|_| !self.is_barred(reader))?;
-            let last = &reader.last;
+        records.readers.iter().enumerate().find_map(|(index, reader)| {
+            let required: &BTreeSet<_> = records.model.required(reader.topic);
+            let missing = required
+                .difference(&reader.progress.seen)
+                .next()
+                .filter(|_| !self.is_permanently_blocked(reader))?;
+            let last = &reader.last_reply;
             let topic = &records.topics[reader.topic];
             Some(format!(
-                "reader {at} of {topic} (only {:?}) is not given {}, {} of {} read, last: {last}",
-                reader.only,
-                shown(*missing),
+                "reader {index} of {topic} (pinned to {:?}) has not received {}; read {} of {}; last \
+                 reply: {last}",
+                reader.pinned_node,
+                record_label(*missing),
                 reader.progress.seen.len(),
-                due.len()
+                required.len()
             ))
         })
     }

@@ -1,163 +1,177 @@
-//! Records that go: by retention, or because more was destroyed than the promise survives.
+//! The `loss` world: records disappear through retention, or through damage beyond the fault tolerance.
 //!
-//! Exactly the records of the segments concerned are forfeit. Everything else is judged as ever: nothing else is missing,
-//! nothing is made up or given twice, no offset is used again, every node starts, and ranges go on taking records. And
-//! nothing goes silently: whoever was not given an acknowledged record was counted as moved over it.
+//! Only the records of the affected segments may be dropped. All other checks still apply: nothing else is
+//! missing, invented or duplicated, offsets are not reused, every node boots, and ranges stay writable. Loss
+//! must never be silent: if a reader misses an acknowledged record, a node must report the skip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use broker::{Config, Notice, upkeep};
+use broker::api::maintenance_config;
+use broker::{Config, LogEvent};
 use metadata::vnode::Vnode;
 use rand::Rng;
 use types::{Offset, RangeId, SegmentId};
 
 use super::consume::Reader;
-use super::damage::Harm;
-use super::model::{Name, shown};
-use super::platter;
+use super::damage::ReplicaDamage;
+use super::durable_image;
+use super::model::{RecordId, record_label};
 use crate::cluster::world::World;
 use crate::invariants::Violation;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Loss {
-    /// What a range keeps, where records expire.
+    /// The retention limit per range, in runs where records expire.
     bytes_max: Option<u64>,
-    /// Segments are destroyed.
-    pub(in crate::cluster) ruins: bool,
-    /// Where sealed segments end, and what is in them.
-    sealed: BTreeMap<SegmentId, (Offset, BTreeSet<Name>)>,
-    pub(super) ruined: BTreeSet<SegmentId>,
-    /// Those of them of which every copy was removed.
-    uprooted: BTreeSet<SegmentId>,
-    /// Where the records lay that are forfeit.
-    lay_in: BTreeMap<Name, RangeId>,
-    /// Ranges in which a node has told that it moved a reader.
-    told: BTreeSet<RangeId>,
+    /// Whether this run damages every replica of some segments.
+    pub(in crate::cluster) destroys_segments: bool,
+    /// The end offset and records of each sealed segment.
+    sealed: BTreeMap<SegmentId, (Offset, BTreeSet<RecordId>)>,
+    pub(super) destroyed: BTreeSet<SegmentId>,
+    /// The subset of `destroyed` whose replicas were all deleted.
+    fully_deleted: BTreeSet<SegmentId>,
+    /// The range of each dropped record.
+    dropped_from: BTreeMap<RecordId, RangeId>,
+    /// Ranges for which a node reported that a reader skipped records.
+    skip_reported: BTreeSet<RangeId>,
 }
 
 impl Loss {
     pub(super) fn new(seed: u64) -> Self {
         let bytes_max = [None, Some(0), None, Some(3000), Some(20_000)][(seed % 5) as usize];
-        Self { bytes_max, ruins: bytes_max.is_none(), ..Self::default() }
+        Self { bytes_max, destroys_segments: bytes_max.is_none(), ..Self::default() }
     }
 
-    pub(in crate::cluster) fn is_on(&self) -> bool {
-        self.ruins || self.bytes_max.is_some()
+    pub(in crate::cluster) fn is_enabled(&self) -> bool {
+        self.destroys_segments || self.bytes_max.is_some()
     }
 
     pub(super) fn configure(&self, config: &mut Config) {
         if self.bytes_max.is_some() {
             config.retention.bytes_max = self.bytes_max;
-            config.retention.every = Duration::from_secs(2);
+            config.retention.interval = Duration::from_secs(2);
         }
     }
 
-    pub(in crate::cluster) fn heard(&mut self, notice: &Notice) {
-        if let Notice::Upkeep(upkeep::Notice::Skipped { range, .. }) = notice {
-            self.told.insert(*range);
+    pub(in crate::cluster) fn on_log_event(&mut self, log_event: &LogEvent) {
+        if let LogEvent::Maintenance(maintenance_config::LogEvent::Skipped { range, .. }) = log_event {
+            self.skip_reported.insert(*range);
         }
     }
 
-    /// Sealed segments that tables which know of their end do not list any more.
-    pub(super) fn expired(&mut self, tables: &Vnode) -> Vec<(SegmentId, BTreeSet<Name>)> {
-        let is_gone = |(segment, (end, _)): &(&SegmentId, &(Offset, _))| {
-            tables.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
-                && tables.segment(**segment).is_none()
+    /// Removes and returns the sealed segments that this state has seen sealed but no longer lists.
+    pub(super) fn take_expired(&mut self, state: &Vnode) -> Vec<(SegmentId, BTreeSet<RecordId>)> {
+        let is_expired = |(segment, (end, _)): &(&SegmentId, &(Offset, _))| {
+            state.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
+                && state.segment(**segment).is_none()
         };
-        let gone: Vec<SegmentId> = self.sealed.iter().filter(is_gone).map(|(segment, _)| *segment).collect();
-        gone.into_iter().filter_map(|segment| Some((segment, self.sealed.remove(&segment)?.1))).collect()
+        let expired: Vec<SegmentId> =
+            self.sealed.iter().filter(is_expired).map(|(segment, _)| *segment).collect();
+        expired.into_iter().filter_map(|segment| Some((segment, self.sealed.remove(&segment)?.1))).collect()
     }
 }
 
 impl World {
-    /// The records that any disk holds of a segment, up to its end if it has one.
-    fn names_in(&self, segment: SegmentId, end: Option<Offset>) -> Result<BTreeSet<Name>, Violation> {
-        let mut names = BTreeSet::new();
+    /// Returns the records of a segment found on any disk, below `end` if given.
+    fn record_ids_in(
+        &self,
+        segment: SegmentId,
+        end: Option<Offset>,
+    ) -> Result<BTreeSet<RecordId>, Violation> {
+        let mut record_ids = BTreeSet::new();
         for node in self.nodes.values() {
-            if let Some(held) = platter::held_of(node, segment)? {
-                let placed = (held.extent.base.0..).zip(&held.names);
-                names.extend(
-                    placed.filter(|(at, _)| end.is_none_or(|end| *at < end.0)).map(|(_, name)| *name),
+            if let Some(image) = durable_image::replica(node, segment)? {
+                let with_offsets = (image.extent.base.0..).zip(&image.record_ids);
+                record_ids.extend(
+                    with_offsets
+                        .filter(|(offset, _)| end.is_none_or(|end| *offset < end.0))
+                        .map(|(_, record)| *record),
                 );
             }
         }
-        Ok(names)
+        Ok(record_ids)
     }
 
-    /// A segment is sealed, and may expire from now on.
-    pub(super) fn may_expire(&mut self, segment: SegmentId, end: Offset) -> Result<(), Violation> {
+    /// Remembers the records of a newly sealed segment, which may now expire.
+    pub(super) fn track_for_expiry(&mut self, segment: SegmentId, end: Offset) -> Result<(), Violation> {
         if self.records.loss.bytes_max.is_some() {
-            let names = self.names_in(segment, Some(end))?;
-            self.records.loss.sealed.insert(segment, (end, names));
+            let record_ids = self.record_ids_in(segment, Some(end))?;
+            self.records.loss.sealed.insert(segment, (end, record_ids));
         }
         Ok(())
     }
 
-    pub(super) fn forfeit(&mut self, segment: SegmentId, names: BTreeSet<Name>) {
-        for name in names {
-            self.records.model.forfeit(name);
-            self.records.loss.lay_in.insert(name, segment.range);
-            self.summary.forfeited += 1;
+    pub(super) fn mark_dropped(&mut self, segment: SegmentId, record_ids: BTreeSet<RecordId>) {
+        for record in record_ids {
+            self.records.model.mark_dropped(record);
+            self.records.loss.dropped_from.insert(record, segment.range);
+            self.summary.records_dropped += 1;
         }
     }
 
-    /// Every node that holds some segment loses power, and its copy is damaged.
-    pub(super) fn ruin_something(&mut self) -> Result<(), Violation> {
-        let tables = self.records.topics.iter().filter_map(|topic| self.tables_of(topic));
-        let all: Vec<_> = tables.flat_map(Vnode::segments).map(|(id, listed)| (id, listed.clone())).collect();
+    /// Cuts power to all replica nodes of a random segment and damages every replica.
+    pub(super) fn destroy_random_segment(&mut self) -> Result<(), Violation> {
+        let state = self.records.topics.iter().filter_map(|topic| self.latest_state_of(topic));
+        let all: Vec<_> = state.flat_map(Vnode::segments).map(|(id, listed)| (id, listed.clone())).collect();
         if all.is_empty() {
             return Ok(());
         }
         let (segment, listed) = &all[self.records.rng.random_range(0..all.len())];
-        listed.replicas.iter().for_each(|id| self.end(*id, true));
-        let names = self.names_in(*segment, listed.end())?;
-        self.records.model.traceless.extend(names.iter().filter(|_| listed.is_active()));
-        self.forfeit(*segment, names);
-        self.records.loss.ruined.insert(*segment);
-        let mut is_left = false;
-        for (at, id) in listed.replicas.iter().enumerate() {
-            // The last flush of a log that takes records is not told from one that never completed. Readers wait for
-            // a sealed segment of which no copy at all is there.
-            let held = platter::held_of(&self.nodes[id], *segment)?;
-            let is_sealed = held.is_some_and(|held| held.extent.state == storage::store::State::Sealed);
-            let harm = if (listed.is_active() && !is_sealed) || (at > 0 && self.records.rng.random_bool(0.3))
-            {
-                Harm::Remove
-            } else {
-                [Harm::Rot, Harm::Cut][self.records.rng.random_range(0..2)]
-            };
-            is_left |= harm != Harm::Remove;
-            self.harm(*id, *segment, harm);
+        listed.replicas.iter().for_each(|id| self.stop_process(*id, true));
+        let record_ids = self.record_ids_in(*segment, listed.end())?;
+        self.records.model.dedup_state_lost.extend(record_ids.iter().filter(|_| listed.is_active()));
+        self.mark_dropped(*segment, record_ids);
+        self.records.loss.destroyed.insert(*segment);
+        let mut any_remains = false;
+        for (index, id) in listed.replicas.iter().enumerate() {
+            // Delete unsealed replicas, because damage to their last flush would look like a torn write. Keep
+            // the first replica of a sealed segment, because readers wait if none exists.
+            let image = durable_image::replica(&self.nodes[id], *segment)?;
+            let is_sealed = image.is_some_and(|image| image.extent.state == storage::store::State::Sealed);
+            let damage =
+                if (listed.is_active() && !is_sealed) || (index > 0 && self.records.rng.random_bool(0.3)) {
+                    ReplicaDamage::Remove
+                } else {
+                    [ReplicaDamage::CorruptLog, ReplicaDamage::Truncate][self.records.rng.random_range(0..2)]
+                };
+            any_remains |= damage != ReplicaDamage::Remove;
+            self.damage(*id, *segment, damage);
         }
-        self.records.loss.uprooted.extend((!is_left).then_some(*segment));
+        self.records.loss.fully_deleted.extend((!any_remains).then_some(*segment));
         Ok(())
     }
 
-    /// Whether a reader is refused for good, as it must be before a sealed segment without any copy: its seal
-    /// was on its way when all were removed.
-    pub(super) fn is_barred(&self, reader: &Reader) -> bool {
+    /// Whether a reader is correctly stuck at a sealed segment with no replicas. This happens if the seal was
+    /// in flight when all replicas were deleted.
+    pub(super) fn is_permanently_blocked(&self, reader: &Reader) -> bool {
         let name = &self.records.topics[reader.topic];
-        reader.last.ends_with("Failed(Storage)")
-            && self.records.loss.uprooted.iter().any(|id| {
-                self.tables_of(name).is_some_and(|tables| {
-                    tables.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
-                        && tables.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
+        reader.last_reply.ends_with("Failed(Storage)")
+            && self.records.loss.fully_deleted.iter().any(|id| {
+                self.latest_state_of(name).is_some_and(|state| {
+                    state.topic(id.range.topic).is_some_and(|row| row.name.as_str() == name)
+                        && state.segment(*id).is_some_and(|listed| listed.end() > Some(listed.start))
                 })
             })
     }
 
-    /// A record that was acknowledged, that a reader was not given, and of which nobody has told.
-    pub(super) fn untold(&self) -> Option<String> {
+    /// Describes an acknowledged record that a reader missed without any node reporting a skip, if any.
+    pub(super) fn find_unreported_loss(&self) -> Option<String> {
         let records = &self.records;
-        let mut silent = records.loss.lay_in.iter().filter(|(_, range)| !records.loss.told.contains(range));
-        silent.find_map(|(name, range)| {
-            let topic = records.model.acknowledged_in(*name)?;
-            let lacks = records.readers.iter().find(|reader| {
-                reader.topic == topic && !reader.progress.seen.contains(name) && !self.is_barred(reader)
+        let mut unreported =
+            records.loss.dropped_from.iter().filter(|(_, range)| !records.loss.skip_reported.contains(range));
+        unreported.find_map(|(record, range)| {
+            let topic = records.model.acknowledged_topic(*record)?;
+            let affected = records.readers.iter().find(|reader| {
+                reader.topic == topic
+                    && !reader.progress.seen.contains(record)
+                    && !self.is_permanently_blocked(reader)
             })?;
-            Some(format!("{} of {range:?} is gone, and nobody says so: {}", shown(*name), lacks.last))
+            Some(format!(
+                "{} of {range:?} was lost without being reported: {}",
+                record_label(*record),
+                affected.last_reply
+            ))
         })
     }
 }

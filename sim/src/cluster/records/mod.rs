@@ -1,33 +1,33 @@
-//! Records in a cluster: clients write and read them on any node while everything goes wrong, and nothing that was
-//! acknowledged or read may ever be missing.
+//! The record workload: clients produce and fetch through any node under faults, and no record that was
+//! acknowledged or read may go missing.
 //!
-//! Owns the clients ([`produce`], [`consume`], [`groups`]), what they were told ([`model`]), and the judges of what the tables say
-//! ([`tables`]) and of what disks would hold if all power went now ([`platter`], [`audit`]). The world around it, its
-//! faults and its people are the cluster's. Topics of records are made here and are neither sealed nor removed, so that
-//! whatever was acknowledged is due in the end.
+//! This module adds clients ([`produce`], [`consume`], [`groups`]) and their [`model`] to the cluster world.
+//! It checks segment metadata ([`segment_history`]) and the data that would survive a total power loss
+//! ([`durable_image`], [`audit`]). Its topics are never sealed or deleted, so every acknowledged record must
+//! be readable at the end.
 //!
-//! - Everything of it is drawn from a stream of its own: a run without records is as it was.
-//! - No judge looks at what the product keeps in memory, but for the tables, which are compared elsewhere.
+//! - It has its own RNG, so runs without records are unaffected.
+//! - The checks read no broker memory except the metadata state, which is verified separately.
 
 mod audit;
 mod consume;
 mod damage;
+pub(super) mod durable_image;
+pub mod fault_sweep;
 mod groups;
 mod heal;
+mod idempotent;
 mod loss;
 mod model;
-pub mod moments;
-mod once;
-pub(super) mod platter;
-pub(super) mod plot;
 mod produce;
-pub mod stories;
-mod tables;
+pub mod scenarios;
+mod segment_history;
+pub(super) mod targeted_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use broker::upkeep::Resize;
+use broker::api::maintenance_config::AutoSplitConfig;
 use broker::{Config, ConnectionId, Event, Reply, Request, RequestId};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -36,121 +36,121 @@ use types::{NodeId, SegmentId};
 
 use super::client::Op;
 use super::node::ADMIN;
-use super::world::{Happening, World};
-use super::{Failure, Options, Summary, tell};
+use super::world::{SimEvent, World};
+use super::{Failure, Options, Summary, run_world};
 use crate::invariants::{Violation, ensure};
 
 use self::consume::Reader;
-use self::groups::{Groups, What};
+use self::groups::{ConsumerOp, Groups};
+use self::idempotent::IdempotentProducers;
 use self::loss::Loss;
 use self::model::Model;
-use self::once::Once;
-use self::plot::Plot;
 use self::produce::Producer;
-use self::tables::Known;
+use self::segment_history::SegmentHistory;
+use self::targeted_faults::TargetedFaults;
 
-/// How long a process that runs may take to answer beside what it was asked to wait, microseconds.
-const PATIENCE: u64 = 60_000_000;
+/// Time a running process has to reply, beyond the requested long-poll wait, in microseconds.
+const TIMEOUT: u64 = 60_000_000;
 
-/// What is the same for all nodes of one run.
+/// Settings shared by all nodes of a run.
 #[derive(Clone, Copy, Debug)]
-struct Mix {
-    /// Copies of a segment.
-    factor: usize,
+struct Settings {
+    replication_factor: usize,
     segment_bytes: u64,
     prepares_segments: bool,
     segment_age: Option<Duration>,
-    /// How long a copy may be behind before its segment goes on elsewhere.
-    behind_max: Duration,
+    /// How long a follower may lag before writes move to a new segment.
+    follower_lag_max: Duration,
     tail_cache_bytes: usize,
     journal_bytes: u64,
     flush_bytes: u64,
     join_bytes: u64,
     group_commit: (Option<storage::store::Interval>, Option<u64>),
     removal_piece_bytes: u64,
-    walk_max: usize,
-    /// Least and most that is written ahead of a log's end.
+    scan_max: usize,
+    /// Minimum and maximum preallocation beyond the end of a log.
     preallocate_bytes: (u64, u64),
-    open_copies_max: usize,
-    /// One acknowledgement in so many is looked up on the disks.
-    audits: u32,
-    /// Records in a second that are much for one range: what comes moves from key to key, and ranges are split and
-    /// merged by it.
-    much: Option<u64>,
+    open_replicas_max: usize,
+    /// One in this many acknowledgements is verified against the disks.
+    audit_one_in: u32,
+    /// Records per second at which a range splits automatically. When set, the load shifts between keys to
+    /// trigger splits and merges.
+    split_rate: Option<u64>,
 }
 
-/// What a client waits for.
+/// The sender and purpose of a pending request.
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum RequestKind {
     Produce { producer: usize, request: u64 },
-    Name { producer: usize },
+    NewProducer { producer: usize },
     Fetch { reader: usize },
-    Group { consumer: usize, what: What },
+    Group { consumer: usize, op: ConsumerOp },
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
-    asked: Asked,
-    at: u64,
+struct PendingRequest {
+    kind: RequestKind,
+    sent_at: u64,
     wait_ms: u32,
 }
 
-/// See the module.
+/// State of the record workload and its checks.
 pub(super) struct Records {
-    mix: Option<Mix>,
+    settings: Option<Settings>,
     rng: SmallRng,
     topics: Vec<String>,
     model: Model,
     producers: Vec<Producer>,
-    once: Once,
+    idempotent: IdempotentProducers,
     readers: Vec<Reader>,
     groups: Groups,
-    pub(super) plot: Plot,
+    pub(super) targeted: TargetedFaults,
     pub(super) loss: Loss,
-    ambush: Option<moments::Ambush>,
-    waiting: BTreeMap<(NodeId, RequestId), Waiting>,
-    known: Known,
-    /// Copies that were damaged on purpose and not found whole since.
-    harmed: BTreeSet<(NodeId, SegmentId)>,
-    /// Those of them that a healer had read through just before, to go by that.
-    harmed_late: BTreeSet<(NodeId, SegmentId)>,
-    /// When another node asked last for a copy to be read through.
+    armed_fault: Option<fault_sweep::ArmedFault>,
+    pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
+    history: SegmentHistory,
+    /// Replicas damaged by fault injection and not yet seen repaired.
+    damaged: BTreeSet<(NodeId, SegmentId)>,
+    /// The subset of `damaged` that a repair had just verified and may still rely on.
+    damaged_after_verify: BTreeSet<(NodeId, SegmentId)>,
+    /// When verification of each replica was last requested.
     pub(super) verified_at: BTreeMap<(NodeId, SegmentId), u64>,
-    /// Copies on which a write failed: they may be removed, to be made anew.
-    pub(super) stopped: BTreeSet<(NodeId, SegmentId)>,
-    /// Which copies of sealed segments were whole when all disks were looked at last, and whose was the first.
-    whole: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
-    /// Nothing new is written any more.
-    is_over: bool,
-    /// Pauses of clients are so many times as long: they have everything, and only wait for sessions to end.
-    leisure: u64,
-    /// Nobody asks for anything any more.
+    /// Replicas that had a write error, and so may be deleted and rebuilt.
+    pub(super) write_failed: BTreeSet<(NodeId, SegmentId)>,
+    /// For each sealed segment at the last full audit: its complete replicas and the first node in its
+    /// replica set.
+    complete: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
+    /// The heal phase has begun and the random workload produces no more records.
+    is_draining: bool,
+    /// Multiplier for client pauses, raised once clients only wait for sessions to expire.
+    slowdown: u64,
+    /// Clients send no more requests.
     is_closed: bool,
 }
 
 impl Default for Records {
     fn default() -> Self {
         Self {
-            mix: None,
+            settings: None,
             rng: SmallRng::seed_from_u64(0),
             topics: Vec::new(),
             model: Model::default(),
             producers: Vec::new(),
-            once: Once::default(),
+            idempotent: IdempotentProducers::default(),
             readers: Vec::new(),
             groups: Groups::default(),
-            plot: Plot::default(),
+            targeted: TargetedFaults::default(),
             loss: Loss::default(),
-            ambush: None,
-            waiting: BTreeMap::new(),
-            known: Known::default(),
-            harmed: BTreeSet::new(),
-            harmed_late: BTreeSet::new(),
+            armed_fault: None,
+            pending: BTreeMap::new(),
+            history: SegmentHistory::default(),
+            damaged: BTreeSet::new(),
+            damaged_after_verify: BTreeSet::new(),
             verified_at: BTreeMap::new(),
-            stopped: BTreeSet::new(),
-            whole: BTreeMap::new(),
-            is_over: false,
-            leisure: 1,
+            write_failed: BTreeSet::new(),
+            complete: BTreeMap::new(),
+            is_draining: false,
+            slowdown: 1,
             is_closed: false,
         }
     }
@@ -159,128 +159,137 @@ impl Default for Records {
 impl Records {
     fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x7265_636f_7264_7300);
-        let mix = Mix {
-            factor: [1, 2, 3, 3, 3, 3, if seed % 17 > 10 { 4 } else { 5 }][rng.random_range(0..7)],
+        let settings = Settings {
+            replication_factor: [1, 2, 3, 3, 3, 3, if seed % 17 > 10 { 4 } else { 5 }]
+                [rng.random_range(0..7)],
             segment_bytes: [400, 1500, 6000, 20_000][rng.random_range(0..4)],
-            // Nothing is drawn for it: seeds of before go on as they were.
+            // Derived without the RNG, so existing seeds keep their behaviour.
             prepares_segments: seed % 4 == 1 || seed % 7 < 4,
             segment_age: rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(2..15))),
             tail_cache_bytes: [0, 600, 1 << 20][rng.random_range(0..3)],
             journal_bytes: [0, 8000, 100_000][rng.random_range(0..3)],
-            open_copies_max: rng.random_range(2..8),
-            // Nothing is drawn for these: seeds of before go on as they were.
+            open_replicas_max: rng.random_range(2..8),
+            // Derived without the RNG, so existing seeds keep their behaviour.
             flush_bytes: if seed % 11 == 7 { 300 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             group_commit: crate::disk::group_commit(seed),
-            removal_piece_bytes: crate::disk::removal_piece_bytes(seed),
-            // With fewer, a pass over hundreds of segments is taken for a node that finds no rest.
-            walk_max: crate::disk::walk_max(seed, 16),
+            removal_piece_bytes: crate::disk::removal_chunk_bytes(seed),
+            // With a smaller limit, a scan over hundreds of segments would look like a busy loop.
+            scan_max: crate::disk::scan_batch_max(seed, 16),
             preallocate_bytes: if seed % 19 > 12 { (600, 3000) } else { (0, 0) },
-            behind_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
-            audits: if seed.is_multiple_of(5) { 12 } else { 30 },
-            much: [Some(2), None, Some(6), None][(seed % 4) as usize],
+            follower_lag_max: Duration::from_secs(if seed % 13 > 9 { 1 } else { 10 }),
+            audit_one_in: if seed.is_multiple_of(5) { 12 } else { 30 },
+            split_rate: [Some(2), None, Some(6), None][(seed % 4) as usize],
         };
-        let topics: Vec<String> = (0..rng.random_range(1..4)).map(|at| format!("r{at}")).collect();
-        let producers = (0..rng.random_range(2..6)).map(|at| Producer::new(at, topics.len(), &mut rng));
+        let topics: Vec<String> = (0..rng.random_range(1..4)).map(|index| format!("r{index}")).collect();
+        let producers = (0..rng.random_range(2..6)).map(|index| Producer::new(index, topics.len(), &mut rng));
         let producers: Vec<Producer> = producers.collect();
-        let once = Once::new(seed, producers.len());
+        let idempotent = IdempotentProducers::new(seed, producers.len());
         let readers = (0..rng.random_range(2..6)).map(|_| Reader::new(rng.random_range(0..topics.len())));
         let readers = readers.collect();
-        let plot = Plot::new(seed);
-        Self { mix: Some(mix), rng, topics, producers, once, readers, plot, ..Self::default() }
+        let targeted = TargetedFaults::new(seed);
+        Self {
+            settings: Some(settings),
+            rng,
+            topics,
+            producers,
+            idempotent,
+            readers,
+            targeted,
+            ..Self::default()
+        }
     }
 
-    /// Whether there are any.
-    pub(super) fn is_on(&self) -> bool {
-        self.mix.is_some()
+    pub(super) fn is_enabled(&self) -> bool {
+        self.settings.is_some()
     }
 
-    /// Whether there are groups, too.
+    /// Whether the run includes consumer groups.
     pub(super) fn has_groups(&self) -> bool {
-        self.groups.is_on()
+        self.groups.is_enabled()
     }
 
-    /// What a node is told.
+    /// Applies the run's settings to a node's configuration.
     pub(super) fn configure(&self, config: &mut Config) {
-        let Some(mix) = self.mix else { return };
-        config.segment_replicas = mix.factor;
-        config.segment_bytes = mix.segment_bytes;
-        config.prepares_segments = mix.prepares_segments;
-        config.scrub.every = Some(Duration::from_secs(3));
-        config.scrub.copies_per_pass = 10;
-        config.orphan_sweep.every = Duration::from_secs(4);
+        let Some(settings) = self.settings else { return };
+        config.segment_replicas = settings.replication_factor;
+        config.segment_bytes = settings.segment_bytes;
+        config.prepare_segments = settings.prepares_segments;
+        config.scrub.interval = Some(Duration::from_secs(3));
+        config.scrub.replicas_per_pass = 10;
+        config.orphan_sweep.interval = Duration::from_secs(4);
         config.orphan_sweep.min_age = Duration::from_secs(10);
-        config.orphan_sweep.sightings = 2;
-        config.segment_age = mix.segment_age;
-        config.behind_max = mix.behind_max;
-        config.store.tail_cache_bytes = mix.tail_cache_bytes;
-        config.store.journal_bytes = mix.journal_bytes;
-        config.store.flush_bytes = mix.flush_bytes;
-        config.store.join_bytes = mix.join_bytes;
-        (config.store.interval, config.records_waiting_max) = mix.group_commit;
-        config.walk_max = mix.walk_max;
-        config.store.removal_piece_bytes = mix.removal_piece_bytes;
-        config.store.preallocate_bytes = mix.preallocate_bytes;
+        config.orphan_sweep.passes_min = 2;
+        config.segment_age = settings.segment_age;
+        config.follower_lag_max = settings.follower_lag_max;
+        config.store.tail_cache_bytes = settings.tail_cache_bytes;
+        config.store.journal_bytes = settings.journal_bytes;
+        config.store.flush_bytes = settings.flush_bytes;
+        config.store.join_bytes = settings.join_bytes;
+        (config.store.interval, config.records_in_flight_max) = settings.group_commit;
+        config.scan_batch_max = settings.scan_max;
+        config.store.removal_chunk_bytes = settings.removal_piece_bytes;
+        config.store.preallocate_bytes = settings.preallocate_bytes;
         config.store.preallocate_below_bytes = 2000;
-        config.store.journal_copies_min = 1;
-        config.store.journal_part_bytes_max = 2000;
-        config.store.open_copies_max = mix.open_copies_max;
+        config.store.journal_replicas_min = 1;
+        config.store.journal_write_bytes_max = 2000;
+        config.store.open_replicas_max = settings.open_replicas_max;
         config.store.recycled_files_max = 2;
         config.store.recycled_bytes_min = 100;
-        config.store.spare_files_max = 1;
-        config.store.spare_bytes = 3000;
-        config.store.spare_piece_bytes = 1000;
+        config.store.prealloc_files_max = 1;
+        config.store.prealloc_file_bytes = 3000;
+        config.store.prealloc_chunk_bytes = 1000;
         self.loss.configure(config);
-        self.configure_resize(&mut config.resize);
+        self.configure_auto_split(&mut config.auto_split);
     }
 }
 
 impl Records {
-    /// Whether ranges are split and merged by what comes.
+    /// Whether automatic splits and merges are enabled.
     fn splits_by_load(&self) -> bool {
-        self.mix.is_some_and(|mix| mix.much.is_some())
+        self.settings.is_some_and(|settings| settings.split_rate.is_some())
     }
 
-    fn configure_resize(&self, resize: &mut Resize) {
-        let much = self.mix.and_then(|mix| mix.much);
-        resize.on = much.is_some();
-        resize.records_per_second = much.unwrap_or(1);
-        resize.report_every = Duration::from_millis(700);
-        resize.every = Duration::from_millis(900);
-        resize.split_after = Duration::from_secs(2);
-        resize.merge_after = Duration::from_secs(3);
-        resize.ranges_per_topic = 12;
-        resize.ranges_in_cluster = 24;
+    fn configure_auto_split(&self, auto_split: &mut AutoSplitConfig) {
+        let split_rate = self.settings.and_then(|settings| settings.split_rate);
+        auto_split.enabled = split_rate.is_some();
+        auto_split.records_per_second = split_rate.unwrap_or(1);
+        auto_split.report_interval = Duration::from_millis(700);
+        auto_split.interval = Duration::from_millis(900);
+        auto_split.split_after = Duration::from_secs(2);
+        auto_split.merge_after = Duration::from_secs(3);
+        auto_split.ranges_per_topic = 12;
+        auto_split.ranges_in_cluster = 24;
     }
 }
 
-/// Runs one seed of a cluster with records.
+/// Runs one seed of the `records` world.
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     run_with(seed, options, |_| {})
 }
 
-/// The same with consumers that read as groups.
+/// Runs one seed of the `groups` world, which adds consumer groups.
 pub fn run_groups(seed: u64, options: Options) -> Result<Summary, Failure> {
     run_with(seed, options, |records| records.groups = Groups::new(seed, records.topics.len()))
 }
 
-/// The same without groups, and with records that expire or are destroyed in every copy.
+/// Runs one seed of the `loss` world, in which records expire or lose every replica.
 pub fn run_loss(seed: u64, options: Options) -> Result<Summary, Failure> {
     run_with(seed, options, |records| records.loss = Loss::new(seed))
 }
 
-fn run_with(seed: u64, options: Options, with: impl FnOnce(&mut Records)) -> Result<Summary, Failure> {
+fn run_with(seed: u64, options: Options, customize: impl FnOnce(&mut Records)) -> Result<Summary, Failure> {
     let mut world = World::new(seed, options);
     world.records = Records::new(seed);
-    with(&mut world.records);
+    customize(&mut world.records);
     while world.nodes.len() < 3 && world.records.rng.random_bool(0.9) {
         world.add_node();
     }
-    tell(&mut world, |world| world.live().and_then(|()| world.heal()))
+    run_world(&mut world, |world| world.run_fault_phase().and_then(|()| world.heal()))
 }
 
-/// Whether a topic is one of records, which stays.
-pub(super) fn is_kept(topic: &str) -> bool {
+/// Whether a topic belongs to the record workload, and so is never sealed or deleted.
+pub(super) fn is_record_topic(topic: &str) -> bool {
     topic.starts_with('r')
 }
 
@@ -289,39 +298,39 @@ fn bytes(text: &str) -> Bytes {
 }
 
 impl World {
-    /// Clients begin, in a run with records.
-    pub(super) fn begin_records(&mut self) {
-        if self.records.mix.is_some() {
-            self.later(1_500_000, Happening::Records);
+    /// Schedules the first client actions if the run has a record workload.
+    pub(super) fn start_record_workload(&mut self) {
+        if self.records.settings.is_some() {
+            self.schedule_in(1_500_000, SimEvent::RecordsTick);
         }
-        self.begin_groups();
+        self.start_consumers();
     }
 
-    /// Clients do something, and something else a little later.
-    pub(super) fn handle_records(&mut self) -> Result<(), Violation> {
+    /// Runs one random action and schedules the next.
+    pub(super) fn records_tick(&mut self) -> Result<(), Violation> {
         let pause = if self.records.rng.random_bool(0.02) { 900_000 } else { 45_000 };
         let pause = self.records.rng.random_range(500..pause);
-        self.later(pause * self.records.leisure, Happening::Records);
-        self.no_client_waits_long()?;
-        if self.records.is_closed || (self.is_story && !self.healing) {
+        self.schedule_in(pause * self.records.slowdown, SimEvent::RecordsTick);
+        self.check_record_timeouts()?;
+        if self.records.is_closed || (self.is_scenario && !self.healing) {
             return Ok(());
         }
         match self.records.rng.random_range(0..100) {
             0..3 if !self.healing => self.change_ranges(),
-            3..4 if !self.healing && self.records.rng.random_bool(0.3) => self.harm_something(),
-            0..55 if !self.records.is_over => self.produce_some(),
-            _ => self.read_some(),
+            3..4 if !self.healing && self.records.rng.random_bool(0.3) => self.inject_data_fault(),
+            0..55 if !self.records.is_draining => self.random_produce(),
+            _ => self.random_fetch(),
         }
     }
 
-    /// A topic is made that is not known to be there, or its ranges are split and merged.
+    /// Creates a topic if its creation is unacknowledged, and otherwise splits, merges or describes it.
     fn change_ranges(&mut self) -> Result<(), Violation> {
-        let Some(id) = self.some_running() else { return Ok(()) };
-        let at = self.records.rng.random_range(0..self.records.topics.len());
-        let topic = self.records.topics[at].clone();
-        let is_there = self.model.topic(&topic).created.sure > 0;
+        let Some(id) = self.random_serving_node() else { return Ok(()) };
+        let index = self.records.rng.random_range(0..self.records.topics.len());
+        let topic = self.records.topics[index].clone();
+        let exists = self.model.topic(&topic).created.acked > 0;
         let op = match self.records.rng.random_range(0..10) {
-            _ if !is_there => Op::Create(topic),
+            _ if !exists => Op::Create(topic),
             0..3 => Op::Split(topic),
             3..5 => Op::Merge(topic),
             _ => Op::Describe(topic),
@@ -329,85 +338,97 @@ impl World {
         self.request(id, op)
     }
 
-    /// A node whose process serves and is not standing still.
-    fn some_running(&mut self) -> Option<NodeId> {
+    /// Picks a node that is ready and not paused.
+    fn random_serving_node(&mut self) -> Option<NodeId> {
         let now = self.now;
-        let serves = |node: &super::node::Node| {
+        let is_serving = |node: &super::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
         };
         let ids: Vec<NodeId> =
-            self.nodes.iter().filter(|(_, node)| serves(node)).map(|(id, _)| *id).collect();
+            self.nodes.iter().filter(|(_, node)| is_serving(node)).map(|(id, _)| *id).collect();
         (!ids.is_empty()).then(|| ids[self.records.rng.random_range(0..ids.len())])
     }
 
-    /// A client asks a node.
-    fn ask_for(&mut self, id: NodeId, asked: Asked, wait_ms: u32, request: Request) -> Result<(), Violation> {
-        let number = self.number();
-        let numbered = |number: usize| ConnectionId(u64::try_from(number).unwrap_or(u64::MAX));
-        let connection = match asked {
-            Asked::Produce { producer, .. } | Asked::Name { producer } => numbered(100 + producer),
-            Asked::Fetch { reader } => numbered(200 + reader),
-            Asked::Group { consumer, .. } => self.consumer_connection(consumer),
+    /// Sends a request to a node and tracks it as pending.
+    fn send_record_request(
+        &mut self,
+        id: NodeId,
+        kind: RequestKind,
+        wait_ms: u32,
+        request: Request,
+    ) -> Result<(), Violation> {
+        let number = self.next_number();
+        let connection_id = |number: usize| ConnectionId(u64::try_from(number).unwrap_or(u64::MAX));
+        let connection = match kind {
+            RequestKind::Produce { producer, .. } | RequestKind::NewProducer { producer } => {
+                connection_id(100 + producer)
+            }
+            RequestKind::Fetch { reader } => connection_id(200 + reader),
+            RequestKind::Group { consumer, .. } => self.consumer_connection(consumer),
         };
         let request_id = RequestId { connection, number };
-        self.say(|| format!("client asks node {id}: {asked:?}"));
-        self.records.waiting.insert((id, request_id), Waiting { asked, at: self.now, wait_ms });
+        self.log(|| format!("client sends to node {id}: {kind:?}"));
+        self.records.pending.insert((id, request_id), PendingRequest { kind, sent_at: self.now, wait_ms });
         let session = self.process(id).node.session(ADMIN);
         self.step(id, Event::Request { id: request_id, session, request })
     }
 
-    /// A node answers; `None` when it is nobody's here.
-    pub(super) fn hear_records(
+    /// Handles a reply. Returns `None` if the request does not belong to the record workload.
+    pub(super) fn on_record_reply(
         &mut self,
         id: NodeId,
         request: RequestId,
         reply: &Reply,
     ) -> Option<Result<(), Violation>> {
-        if self.is_forsaken(id, request) {
+        if self.take_abandoned(id, request) {
             return Some(Ok(()));
         }
-        let waiting = self.records.waiting.remove(&(id, request))?;
-        self.note(request.number);
-        Some(match waiting.asked {
-            Asked::Produce { request, .. } if self.records.once.has(request) => {
-                self.say(|| format!("node {id} answers the produce {request}: {reply:?}"));
-                self.attempted(request, Some(reply))
+        let pending = self.records.pending.remove(&(id, request))?;
+        self.mix_trace(request.number);
+        Some(match pending.kind {
+            RequestKind::Produce { request, .. } if self.records.idempotent.has_request(request) => {
+                self.log(|| format!("node {id} replies to produce {request}: {reply:?}"));
+                self.on_attempt_result(request, Some(reply))
             }
-            Asked::Produce { producer, request } => self.produced(id, producer, request, reply),
-            Asked::Name { producer } => self.named(producer, Some(reply)),
-            Asked::Fetch { reader } => self.fetched(id, reader, reply),
-            Asked::Group { consumer, what } => {
-                self.consumer_heard((id, request), consumer, (what, waiting.at), reply)
+            RequestKind::Produce { producer, request } => self.on_produce_reply(id, producer, request, reply),
+            RequestKind::NewProducer { producer } => self.on_producer_id_reply(producer, Some(reply)),
+            RequestKind::Fetch { reader } => self.on_fetch_reply(id, reader, reply),
+            RequestKind::Group { consumer, op } => {
+                self.on_consumer_reply((id, request), consumer, (op, pending.sent_at), reply)
             }
         })
     }
 
-    /// A process is gone: nobody will hear what became of what it was asked.
-    pub(super) fn hear_no_records(&mut self, id: NodeId) {
-        self.streams_lost(id);
-        let lost: Vec<_> = self.records.waiting.keys().filter(|(node, _)| *node == id).copied().collect();
+    /// Marks the outcomes of a crashed node's pending requests as unknown.
+    pub(super) fn abandon_record_requests(&mut self, id: NodeId) {
+        self.drop_streams(id);
+        let lost: Vec<_> = self.records.pending.keys().filter(|(node, _)| *node == id).copied().collect();
         for key in lost {
-            match self.records.waiting.remove(&key).map(|waiting| waiting.asked) {
-                Some(Asked::Produce { request, .. }) if self.records.once.has(request) => {
-                    self.attempted(request, None).expect("what was never heard contradicts nothing");
+            match self.records.pending.remove(&key).map(|pending| pending.kind) {
+                Some(RequestKind::Produce { request, .. })
+                    if self.records.idempotent.has_request(request) =>
+                {
+                    self.on_attempt_result(request, None).expect("a missing reply violates no invariant");
                 }
-                Some(Asked::Produce { producer, request }) => self.never_heard(producer, request),
-                Some(Asked::Name { producer }) => {
-                    self.named(producer, None).expect("what was never heard contradicts nothing");
+                Some(RequestKind::Produce { producer, request }) => {
+                    self.on_produce_abandoned(producer, request)
                 }
-                Some(Asked::Fetch { reader }) => self.records.readers[reader].waits = false,
-                Some(Asked::Group { consumer, what }) => self.consumer_unheard(consumer, what),
+                Some(RequestKind::NewProducer { producer }) => {
+                    self.on_producer_id_reply(producer, None).expect("a missing reply violates no invariant");
+                }
+                Some(RequestKind::Fetch { reader }) => self.records.readers[reader].in_flight = false,
+                Some(RequestKind::Group { consumer, op }) => self.on_consumer_request_lost(consumer, op),
                 None => {}
             }
         }
     }
 
-    fn no_client_waits_long(&self) -> Result<(), Violation> {
-        for ((id, request), waiting) in &self.records.waiting {
-            let since = waiting.at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
-            let patience = PATIENCE + u64::from(waiting.wait_ms) * 1000;
-            ensure(since + patience > self.now, "INV-5", || {
-                format!("node {id} does not answer {request:?}: {waiting:?}")
+    fn check_record_timeouts(&self) -> Result<(), Violation> {
+        for ((id, request), pending) in &self.records.pending {
+            let since = pending.sent_at.max(self.nodes.get(id).map_or(0, |node| node.paused_until));
+            let timeout = TIMEOUT + u64::from(pending.wait_ms) * 1000;
+            ensure(since + timeout > self.now, "INV-5", || {
+                format!("node {id} did not reply to {request:?}: {pending:?}")
             })?;
         }
         Ok(())

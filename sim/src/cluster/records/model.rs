@@ -1,64 +1,61 @@
-//! What clients were told of records, and what must therefore be read.
+//! The record model: derives what readers must receive from the replies that producers got.
 //!
-//! Knows nothing of nodes, ranges, segments or offsets. A record is known by the request that carried it and its place
-//! in that. Whoever reads a key from the beginning reads the same records of it in the same order, whichever node is
-//! asked: so the first to read one settles it for all.
+//! It knows nothing of nodes, ranges, segments or offsets. All readers of a key must see the same records in
+//! the same order on any node, so the first reader fixes that order.
 //!
-//! - A request that was answered ok is there, whole; one that was refused with nothing done is never read; of any other
-//!   each record may be there, and once it was read it stays.
-//! - Records of one key that were acknowledged lie in the order in which they were asked for: a client asks for the next
-//!   one when it heard of the last, or on the same connection. Of clients that repeat themselves only if they name
-//!   what a request is to follow: else what is sent again may come behind what was sent after it.
+//! - An acknowledged request is stored completely, and a definitely refused one is never read. Each record of
+//!   any other request may or may not exist, but must persist once read.
+//! - Acknowledged records of a key are stored in send order, because a client either waits for the previous
+//!   reply or uses the same connection. For idempotent producers this holds only if each request names its
+//!   predecessor. Otherwise a retry may land after a later request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::record::Record;
 
-use crate::cluster::model::Told;
+use crate::cluster::model::Outcome;
 use crate::invariants::{Violation, inv_04, inv_10, inv_41, inv_53};
 
-/// A record: its request, and its place in that.
-pub(super) type Name = (u64, u32);
+/// Identifies a record by its request number and its index in that request.
+pub(super) type RecordId = (u64, u32);
 
-/// A request that was sent.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentRequest {
     topic: usize,
     records: Vec<Record>,
-    /// `None` while nobody was told anything.
-    told: Option<Told>,
-    /// What the refusal said.
+    /// `None` while the request is in flight.
+    outcome: Option<Outcome>,
+    /// The error, if the request failed.
     refusal: Option<wire::Reason>,
-    /// Its client repeats itself.
-    repeats: bool,
-    /// It must lie behind what its client asked for before.
+    /// Sent by an idempotent producer, which may retry it.
+    is_idempotent: bool,
+    /// Must be stored after the client's earlier requests.
     is_ordered: bool,
 }
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    requests: BTreeMap<u64, Sent>,
-    /// Of each key what was acknowledged, in the order in which it was asked for.
-    acknowledged: BTreeMap<Bytes, BTreeSet<Name>>,
-    /// Of each key what was read, in the order of all readers.
-    order: BTreeMap<Bytes, Vec<Name>>,
-    /// Where each record that was read stands in its key's order.
-    places: BTreeMap<Name, usize>,
-    /// Of each topic what has to be read by whoever reads all of it.
-    due: BTreeMap<usize, BTreeSet<Name>>,
-    /// Expired or destroyed: a reader may be given these or not.
-    forfeit: BTreeSet<Name>,
-    /// Those that went with every copy of an open segment: nothing is left to know a repetition by.
-    pub(super) traceless: BTreeSet<Name>,
+    requests: BTreeMap<u64, SentRequest>,
+    /// Acknowledged records of each key, in send order.
+    acknowledged: BTreeMap<Bytes, BTreeSet<RecordId>>,
+    /// Records of each key in the order that readers saw them.
+    order: BTreeMap<Bytes, Vec<RecordId>>,
+    /// The index in `order` of each record that has been read.
+    order_index: BTreeMap<RecordId, usize>,
+    /// The records that a complete read of each topic must return.
+    required: BTreeMap<usize, BTreeSet<RecordId>>,
+    /// Expired or destroyed records, which readers may or may not receive.
+    dropped: BTreeSet<RecordId>,
+    /// Records lost with all replicas of an active segment, whose retries can no longer be deduplicated.
+    pub(super) dedup_state_lost: BTreeSet<RecordId>,
 }
 
-/// How far a reader is.
+/// The records that a reader has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
-    pub(super) seen: BTreeSet<Name>,
-    /// Of each key, how many.
+    pub(super) seen: BTreeSet<RecordId>,
+    /// The next index into each key's order.
     keys: BTreeMap<Bytes, usize>,
 }
 
@@ -68,12 +65,19 @@ impl Model {
         request: u64,
         topic: usize,
         records: Vec<Record>,
-        repeats: bool,
-        follows: bool,
+        is_idempotent: bool,
+        keeps_order: bool,
     ) {
         self.requests.insert(
             request,
-            Sent { topic, records, told: None, refusal: None, repeats, is_ordered: !repeats || follows },
+            SentRequest {
+                topic,
+                records,
+                outcome: None,
+                refusal: None,
+                is_idempotent,
+                is_ordered: !is_idempotent || keeps_order,
+            },
         );
     }
 
@@ -81,58 +85,60 @@ impl Model {
         self.requests.get(&request).map_or(0, |sent| sent.records.len())
     }
 
-    /// What whoever reads all of a topic has to read.
-    pub(super) fn due(&self, topic: usize) -> &BTreeSet<Name> {
-        const NONE: &BTreeSet<Name> = &BTreeSet::new();
-        self.due.get(&topic).unwrap_or(NONE)
+    /// Returns the records that a complete read of the topic must return.
+    pub(super) fn required(&self, topic: usize) -> &BTreeSet<RecordId> {
+        const NONE: &BTreeSet<RecordId> = &BTreeSet::new();
+        self.required.get(&topic).unwrap_or(NONE)
     }
 
-    /// Nobody has to be given a record any more.
-    pub(super) fn forfeit(&mut self, name: Name) {
-        self.forfeit.insert(name);
-        for names in self.due.values_mut().chain(self.acknowledged.values_mut()) {
-            names.remove(&name);
+    /// Stops requiring a record that expired or was destroyed.
+    pub(super) fn mark_dropped(&mut self, id: RecordId) {
+        self.dropped.insert(id);
+        for ids in self.required.values_mut().chain(self.acknowledged.values_mut()) {
+            ids.remove(&id);
         }
     }
 
-    pub(super) fn is_forfeit(&self, name: Name) -> bool {
-        self.forfeit.contains(&name)
+    pub(super) fn is_dropped(&self, id: RecordId) -> bool {
+        self.dropped.contains(&id)
     }
 
     /// The topic of a record, if it was acknowledged.
-    pub(super) fn acknowledged_in(&self, name: Name) -> Option<usize> {
-        self.requests.get(&name.0).filter(|sent| sent.told == Some(Told::Done)).map(|sent| sent.topic)
+    pub(super) fn acknowledged_topic(&self, id: RecordId) -> Option<usize> {
+        self.requests.get(&id.0).filter(|sent| sent.outcome == Some(Outcome::Acked)).map(|sent| sent.topic)
     }
 
-    /// How many records there are that were acknowledged or read.
-    pub(super) fn due_count(&self) -> usize {
-        self.due.values().map(BTreeSet::len).sum()
+    /// Counts the records that were acknowledged or read, and not dropped.
+    pub(super) fn required_count(&self) -> usize {
+        self.required.values().map(BTreeSet::len).sum()
     }
 
-    /// A client is told what became of a request, or never will be.
-    pub(super) fn tell(
+    /// Records the final outcome of a request.
+    pub(super) fn record_outcome(
         &mut self,
         request: u64,
-        told: Told,
+        outcome: Outcome,
         refusal: Option<wire::Reason>,
     ) -> Result<(), Violation> {
         let Some(sent) = self.requests.get_mut(&request) else { return Ok(()) };
-        sent.told = Some(told);
+        sent.outcome = Some(outcome);
         sent.refusal = refusal;
-        let names = (0..).zip(&sent.records).map(|(at, record)| ((request, at), record.key.clone()));
+        let ids = (0..).zip(&sent.records).map(|(index, record)| ((request, index), record.key.clone()));
         let is_ordered = sent.is_ordered;
-        let (names, topic): (Vec<(Name, Option<Bytes>)>, usize) = (names.collect(), sent.topic);
-        for (name, key) in names {
-            match told {
-                Told::Unknown => {}
-                Told::Refused if self.places.contains_key(&name) => inv_04::check(shown(name), refusal)?,
-                Told::Refused => {}
-                Told::Done if self.forfeit.contains(&name) => {}
-                Told::Done => {
-                    self.due.entry(topic).or_default().insert(name);
+        let (ids, topic): (Vec<(RecordId, Option<Bytes>)>, usize) = (ids.collect(), sent.topic);
+        for (id, key) in ids {
+            match outcome {
+                Outcome::Unknown => {}
+                Outcome::Refused if self.order_index.contains_key(&id) => {
+                    inv_04::check(record_label(id), refusal)?
+                }
+                Outcome::Refused => {}
+                Outcome::Acked if self.dropped.contains(&id) => {}
+                Outcome::Acked => {
+                    self.required.entry(topic).or_default().insert(id);
                     if let Some(key) = key.filter(|_| is_ordered) {
-                        self.acknowledged.entry(key.clone()).or_default().insert(name);
-                        self.judge_order(&key, name)?;
+                        self.acknowledged.entry(key.clone()).or_default().insert(id);
+                        self.check_order(&key, id)?;
                     }
                 }
             }
@@ -140,136 +146,136 @@ impl Model {
         Ok(())
     }
 
-    /// A reader of a topic is given a record.
+    /// Checks a record delivered to a reader.
     pub(super) fn read(
         &mut self,
         topic: usize,
         progress: &mut Progress,
         record: &Record,
     ) -> Result<(), Violation> {
-        let name = self.known(topic, record)?;
-        let again = !progress.seen.insert(name);
-        if self.requests.get(&name.0).is_some_and(|sent| sent.repeats) {
-            if self.traceless.contains(&name) {
+        let id = self.identify(topic, record)?;
+        let is_duplicate = !progress.seen.insert(id);
+        if self.requests.get(&id.0).is_some_and(|sent| sent.is_idempotent) {
+            if self.dedup_state_lost.contains(&id) {
                 return Ok(());
             }
-            inv_53::once(shown(name), again)?;
+            inv_53::stored_once(record_label(id), is_duplicate)?;
         }
-        inv_10::not_twice(shown(name), again)?;
-        self.read_on(topic, progress, name, record)
+        inv_10::not_twice(record_label(id), is_duplicate)?;
+        self.advance(topic, progress, id, record)
     }
 
-    /// Somebody who reads as a group is given a record, which may be again what one of it was given. Returns which, and
-    /// whether it is.
+    /// Checks a record delivered to a consumer group, where redelivery is possible. Returns its id and
+    /// whether it is a redelivery.
     pub(super) fn read_for_group(
         &mut self,
         topic: usize,
         progress: &mut Progress,
         record: &Record,
-    ) -> Result<(Name, bool), Violation> {
-        let name = self.known(topic, record)?;
-        if !progress.seen.insert(name) {
-            return Ok((name, true));
+    ) -> Result<(RecordId, bool), Violation> {
+        let id = self.identify(topic, record)?;
+        if !progress.seen.insert(id) {
+            return Ok((id, true));
         }
-        self.read_on(topic, progress, name, record)?;
-        Ok((name, false))
+        self.advance(topic, progress, id, record)?;
+        Ok((id, false))
     }
 
-    /// Where a record that was read stands among those of its key.
-    pub(super) fn place(&self, name: Name) -> Option<usize> {
-        self.places.get(&name).copied()
+    /// Returns a record's index in its key's order, if it has been read.
+    pub(super) fn order_index(&self, id: RecordId) -> Option<usize> {
+        self.order_index.get(&id).copied()
     }
 
-    /// Which record it is, if somebody sent it to that topic.
-    fn known(&self, topic: usize, record: &Record) -> Result<Name, Violation> {
-        let name = name_in(&record.value);
-        let sent = name.and_then(|name| Some((name, self.requests.get(&name.0)?)));
-        let place = |at: u32| usize::try_from(at).unwrap_or(usize::MAX);
-        let is_same = |(name, sent): &(Name, &Sent)| {
-            sent.topic == topic && sent.records.get(place(name.1)) == Some(record)
+    /// Returns a record's id, checking that it was sent to this topic and not refused.
+    fn identify(&self, topic: usize, record: &Record) -> Result<RecordId, Violation> {
+        let id = parse_record_id(&record.value);
+        let sent = id.and_then(|id| Some((id, self.requests.get(&id.0)?)));
+        let to_index = |index: u32| usize::try_from(index).unwrap_or(usize::MAX);
+        let is_same = |(id, sent): &(RecordId, &SentRequest)| {
+            sent.topic == topic && sent.records.get(to_index(id.1)) == Some(record)
         };
-        let Some((name, sent)) = sent.filter(is_same) else {
-            return Err(Violation::new("INV-3", format!("nobody sent {record:?}")));
+        let Some((id, sent)) = sent.filter(is_same) else {
+            return Err(Violation::new("INV-3", format!("{record:?} was never sent to this topic")));
         };
-        if sent.told == Some(Told::Refused) {
-            inv_04::check(shown(name), sent.refusal)?;
+        if sent.outcome == Some(Outcome::Refused) {
+            inv_04::check(record_label(id), sent.refusal)?;
         }
-        Ok(name)
+        Ok(id)
     }
 
-    /// The next record of whoever was not given it before.
-    fn read_on(
+    /// Checks a reader's first delivery of a record against the order of its key.
+    fn advance(
         &mut self,
         topic: usize,
         progress: &mut Progress,
-        name: Name,
+        id: RecordId,
         record: &Record,
     ) -> Result<(), Violation> {
-        if self.forfeit.contains(&name) {
+        if self.dropped.contains(&id) {
             return Ok(());
         }
-        self.due.entry(topic).or_default().insert(name);
+        self.required.entry(topic).or_default().insert(id);
         let Some(key) = record.key.clone() else {
-            self.places.insert(name, 0);
+            self.order_index.insert(id, 0);
             return Ok(());
         };
         let order = self.order.entry(key.clone()).or_default();
-        let at = progress.keys.entry(key.clone()).or_default();
-        while order.get(*at).is_some_and(|other| self.forfeit.contains(other)) {
-            *at += 1;
+        let index = progress.keys.entry(key.clone()).or_default();
+        while order.get(*index).is_some_and(|other| self.dropped.contains(other)) {
+            *index += 1;
         }
-        *at += 1;
-        if let Some(other) = order.get(*at - 1) {
-            return inv_41::same_for_all(shown(name), shown(*other), name == *other);
+        *index += 1;
+        if let Some(other) = order.get(*index - 1) {
+            return inv_41::same_for_all(record_label(id), record_label(*other), id == *other);
         }
-        self.places.insert(name, order.len());
-        order.push(name);
-        self.judge_order(&key, name)
+        self.order_index.insert(id, order.len());
+        order.push(id);
+        self.check_order(&key, id)
     }
 
-    /// Whether the acknowledged records of a key that were read come in the order in which they were asked for, and
-    /// none was left out. It was so before `name` was acknowledged or read, so only its neighbours can differ.
-    fn judge_order(&self, key: &Bytes, name: Name) -> Result<(), Violation> {
+    /// Checks that a key's acknowledged records were read in send order with no gaps. This held before `id`
+    /// was acknowledged or read, so only its neighbours need checking.
+    fn check_order(&self, key: &Bytes, id: RecordId) -> Result<(), Violation> {
         let Some(acknowledged) = self.acknowledged.get(key) else { return Ok(()) };
         let (mut last, mut missing) = (None, None);
-        let before = acknowledged.range(..name).next_back();
-        for name in before.into_iter().chain(acknowledged.range(name..).take(2)) {
-            let Some(place) = self.places.get(name) else {
-                missing = missing.or(Some(name));
+        let before = acknowledged.range(..id).next_back();
+        for id in before.into_iter().chain(acknowledged.range(id..).take(2)) {
+            let Some(order_index) = self.order_index.get(id) else {
+                missing = missing.or(Some(id));
                 continue;
             };
             if let Some(missing) = missing {
-                inv_10::check(shown(*missing), true)?;
+                inv_10::check(record_label(*missing), true)?;
             }
-            inv_10::in_order(shown(*name), last.is_some_and(|last| last > place))?;
-            last = Some(place);
+            inv_10::in_order(record_label(*id), last.is_some_and(|last| last > order_index))?;
+            last = Some(order_index);
         }
         Ok(())
     }
 }
 
-/// How a record is spoken of.
-pub(super) fn shown(name: Name) -> impl std::fmt::Display {
-    Shown(name)
+/// Formats a record id for failure messages.
+pub(super) fn record_label(id: RecordId) -> impl std::fmt::Display {
+    RecordLabel(id)
 }
 
-struct Shown(Name);
+struct RecordLabel(RecordId);
 
-impl std::fmt::Display for Shown {
+impl std::fmt::Display for RecordLabel {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "record {}/{}", self.0.0, self.0.1)
     }
 }
 
-/// The value of a record begins with its name.
-pub(super) fn value_of(name: Name, padding: usize) -> Bytes {
-    let mut value = format!("{}/{}/", name.0, name.1).into_bytes();
+/// Builds a record value that starts with the record's id.
+pub(super) fn value_of(id: RecordId, padding: usize) -> Bytes {
+    let mut value = format!("{}/{}/", id.0, id.1).into_bytes();
     value.resize(value.len() + padding, b'.');
     value.into()
 }
 
-/// The name a value begins with.
-pub(super) fn name_in(value: &[u8]) -> Option<Name> {
+/// Parses the record id at the start of a value.
+pub(super) fn parse_record_id(value: &[u8]) -> Option<RecordId> {
     let text = std::str::from_utf8(value).ok()?;
     let mut parts = text.split('/');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))

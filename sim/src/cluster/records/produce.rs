@@ -1,7 +1,7 @@
-//! Clients that write: on any node, with keys of their own and without, one request at a time or several.
+//! Producers, which write keyed and keyless records through any node, with or without pipelining.
 //!
-//! A client stays with a node while it waits for it, so that what it asked for in order arrives in order. It repeats
-//! nothing: what became of a request that was not answered is left open.
+//! A producer stays on one node while it has requests in flight, so they arrive in order. Unless it is
+//! idempotent it never retries, and an unanswered request has an unknown outcome.
 
 use broker::{Produce, Reply, Request};
 use bytes::{Bytes, BytesMut};
@@ -12,8 +12,8 @@ use types::{Compression, NodeId};
 use wire::reason::Effect;
 
 use super::model::value_of;
-use super::{Asked, bytes};
-use crate::cluster::model::Told;
+use super::{RequestKind, bytes};
+use crate::cluster::model::Outcome;
 use crate::cluster::world::World;
 use crate::invariants::{Violation, inv_06};
 
@@ -23,14 +23,14 @@ pub(super) struct Producer {
     number: usize,
     topic: usize,
     keys: u32,
-    /// Requests on their way at one time.
+    /// Maximum number of requests in flight.
     window: usize,
-    on_their_way: usize,
+    in_flight: usize,
     node: Option<NodeId>,
-    /// Records of one request at most.
-    batch: u32,
-    /// What it was told last.
-    pub(super) last: String,
+    /// Maximum number of records per request.
+    batch_max: u32,
+    /// The last reply, for failure messages.
+    pub(super) last_reply: String,
 }
 
 impl Producer {
@@ -40,10 +40,10 @@ impl Producer {
             topic: rng.random_range(0..topics),
             keys: rng.random_range(1..9),
             window: [1, 1, 3, 8][rng.random_range(0..4)],
-            on_their_way: 0,
+            in_flight: 0,
             node: None,
-            batch: [1, 3, 10][rng.random_range(0..3)],
-            last: String::new(),
+            batch_max: [1, 3, 10][rng.random_range(0..3)],
+            last_reply: String::new(),
         }
     }
 
@@ -51,69 +51,68 @@ impl Producer {
         self.topic
     }
 
-    /// It asks a node for something.
-    pub(super) fn sends(&mut self, id: NodeId) {
+    pub(super) fn on_send(&mut self, id: NodeId) {
         self.node = Some(id);
-        self.on_their_way += 1;
+        self.in_flight += 1;
     }
 
-    /// It is told something, or that nobody will tell it.
-    pub(super) fn hears(&mut self, what: String) {
-        self.on_their_way -= 1;
-        self.last = what;
+    /// Records a reply, or the loss of one.
+    pub(super) fn on_reply(&mut self, reply: String) {
+        self.in_flight -= 1;
+        self.last_reply = reply;
     }
 
-    /// Whether it waits for nothing.
     pub(super) fn is_idle(&self) -> bool {
-        self.on_their_way == 0
+        self.in_flight == 0
     }
 
-    /// Keys nobody else uses.
+    /// Picks a key that is private to this producer, or sometimes none.
     fn key(&self, rng: &mut SmallRng) -> Option<Bytes> {
         rng.random_bool(0.85)
             .then(|| Bytes::from(format!("k{}-{}", self.number, rng.random_range(0..self.keys))))
     }
 }
 
-fn sample(rng: &mut SmallRng, name: (u64, u32), key: Option<Bytes>) -> Record {
-    let value = value_of(name, [0, 0, 20, 100, 500][rng.random_range(0..5)]);
+fn sample(rng: &mut SmallRng, id: (u64, u32), key: Option<Bytes>) -> Record {
+    let value = value_of(id, [0, 0, 20, 100, 500][rng.random_range(0..5)]);
     let header = || Header { name: Bytes::from_static(b"h"), value: Bytes::from_static(b"v") };
     let headers = if rng.random_bool(0.1) { vec![header()] } else { Vec::new() };
     Record { key, value, timestamp: rng.random(), headers }
 }
 
 impl World {
-    /// Some client writes something.
-    pub(super) fn produce_some(&mut self) -> Result<(), Violation> {
-        let mut at = self.records.rng.random_range(0..self.records.producers.len());
+    /// Sends a request from a random producer.
+    pub(super) fn random_produce(&mut self) -> Result<(), Violation> {
+        let mut client = self.records.rng.random_range(0..self.records.producers.len());
         if self.records.splits_by_load() && self.records.rng.random_bool(0.7) {
-            // What comes is mostly one client's, and every few seconds another's.
-            at = usize::try_from(self.now / 8_000_000).unwrap_or(0) % self.records.producers.len();
+            // Concentrate the load on one producer, changing every few seconds.
+            client = usize::try_from(self.now / 8_000_000).unwrap_or(0) % self.records.producers.len();
         }
-        let producer = self.records.producers[at].clone();
-        if producer.on_their_way >= producer.window {
+        let producer = self.records.producers[client].clone();
+        if producer.in_flight >= producer.window {
             return Ok(());
         }
-        let stays = producer.node.filter(|_| producer.on_their_way > 0 || self.records.rng.random_bool(0.7));
-        let stays = stays.filter(|id| {
+        let sticky_node =
+            producer.node.filter(|_| producer.in_flight > 0 || self.records.rng.random_bool(0.7));
+        let sticky_node = sticky_node.filter(|id| {
             let node = self.nodes.get(id);
             let process = node.and_then(|node| node.process.as_ref());
             process.is_some_and(|process| process.ready)
         });
-        // Whoever waits for a process that is gone was told so: it waits for nobody here.
-        let Some(id) = stays.or_else(|| self.some_running()) else { return Ok(()) };
-        self.produce_on(id, at)
+        // A crash abandons all requests to that node, so switching nodes cannot reorder any.
+        let Some(id) = sticky_node.or_else(|| self.random_serving_node()) else { return Ok(()) };
+        self.produce_on(id, client)
     }
 
-    /// A client writes something through a node.
-    pub(super) fn produce_on(&mut self, id: NodeId, at: usize) -> Result<(), Violation> {
-        if self.repeat_something(id, at)? {
+    /// Sends a producer's next request to a node.
+    pub(super) fn produce_on(&mut self, id: NodeId, client: usize) -> Result<(), Violation> {
+        if self.retry_or_register(id, client)? {
             return Ok(());
         }
-        let request = self.number();
+        let request = self.next_number();
         let rng = &mut self.records.rng;
-        let producer = &mut self.records.producers[at];
-        let count = rng.random_range(1..=producer.batch);
+        let producer = &mut self.records.producers[client];
+        let count = rng.random_range(1..=producer.batch_max);
         let mut records = Vec::new();
         for index in 0..count {
             let key = producer.key(rng);
@@ -126,68 +125,79 @@ impl World {
             request,
             topic,
             records,
-            self.records.once.is_of(at),
-            self.records.once.keeps_order,
+            self.records.idempotent.is_idempotent(client),
+            self.records.idempotent.keeps_order,
         );
         let compression = Compression::ALL[usize::try_from(request % 3).unwrap_or(0)];
-        let (records, compression) = match compression::pack(compression, &encoded) {
-            Some(packed) => (packed, compression),
+        let (records, compression) = match compression::compress(compression, &encoded) {
+            Some(compressed) => (compressed, compression),
             None => (encoded.freeze(), Compression::None),
         };
         let crc = crc32fast::hash(&records);
         let topic = Some(bytes(&self.records.topics[topic]));
-        let produce = Produce { topic, records, compression, count, crc, stamp: None };
-        if self.attempt_first(id, at, request, produce.clone())? {
+        let produce = Produce { topic, records, compression, count, crc, sequence: None };
+        if self.send_first_attempt(id, client, request, produce.clone())? {
             return Ok(());
         }
-        self.records.producers[at].sends(id);
-        self.ask_for(id, Asked::Produce { producer: at, request }, 0, Request::Produce(produce))
+        self.records.producers[client].on_send(id);
+        self.send_record_request(
+            id,
+            RequestKind::Produce { producer: client, request },
+            0,
+            Request::Produce(produce),
+        )
     }
 
-    /// A client is told what became of a request.
-    pub(super) fn produced(
+    /// Records the outcome of a non-idempotent produce request.
+    pub(super) fn on_produce_reply(
         &mut self,
         id: NodeId,
         producer: usize,
         request: u64,
         reply: &Reply,
     ) -> Result<(), Violation> {
-        self.say(|| format!("node {id} answers the produce {request}: {reply:?}"));
-        self.records.producers[producer].on_their_way -= 1;
-        self.records.producers[producer].last = format!("{reply:?}");
+        self.log(|| format!("node {id} replies to produce {request}: {reply:?}"));
+        self.records.producers[producer].in_flight -= 1;
+        self.records.producers[producer].last_reply = format!("{reply:?}");
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
-        let (told, reason) = match reply {
+        let (outcome, reason) = match reply {
             Reply::Stored(stored) => {
-                inv_06::whole(format!("produce {request}"), *stored, count)?;
-                (Told::Done, None)
+                inv_06::fully_acknowledged(format!("produce {request}"), *stored, count)?;
+                (Outcome::Acked, None)
             }
             Reply::Failed(wire::Reason::InternalError) => {
-                return Err(Violation::new("OUTCOME", format!("produce {request} is answered {reply:?}")));
+                return Err(Violation::new(
+                    "OUTCOME",
+                    format!("unexpected reply to produce {request}: {reply:?}"),
+                ));
             }
             Reply::Failed(reason) => match reason.effect() {
-                Effect::None => (Told::Refused, Some(*reason)),
-                Effect::Unknown => (Told::Unknown, Some(*reason)),
+                Effect::None => (Outcome::Refused, Some(*reason)),
+                Effect::Unknown => (Outcome::Unknown, Some(*reason)),
             },
             other => {
-                return Err(Violation::new("ANSWER", format!("produce {request} is answered {other:?}")));
+                return Err(Violation::new(
+                    "REPLY",
+                    format!("unexpected reply to produce {request}: {other:?}"),
+                ));
             }
         };
         let records = u64::from(count);
-        match told {
-            Told::Done => self.summary.records_acknowledged += records,
-            Told::Unknown => self.summary.records_unknown += records,
-            Told::Refused => self.summary.records_refused += records,
+        match outcome {
+            Outcome::Acked => self.summary.records_acknowledged += records,
+            Outcome::Unknown => self.summary.records_unknown += records,
+            Outcome::Refused => self.summary.records_refused += records,
         }
-        self.records.model.tell(request, told, reason)?;
-        if told == Told::Done { self.audit_acknowledged(request, false) } else { Ok(()) }
+        self.records.model.record_outcome(request, outcome, reason)?;
+        if outcome == Outcome::Acked { self.audit_acknowledged(request, false) } else { Ok(()) }
     }
 
-    /// Nobody will say what became of a request.
-    pub(super) fn never_heard(&mut self, producer: usize, request: u64) {
-        self.records.producers[producer].on_their_way -= 1;
+    /// Marks the outcome of a request as unknown after its node crashed.
+    pub(super) fn on_produce_abandoned(&mut self, producer: usize, request: u64) {
+        self.records.producers[producer].in_flight -= 1;
         let count = self.records.model.count(request);
         self.summary.records_unknown += u64::try_from(count).unwrap_or(0);
-        let told = self.records.model.tell(request, Told::Unknown, None);
-        told.expect("an unknown outcome contradicts nothing");
+        let result = self.records.model.record_outcome(request, Outcome::Unknown, None);
+        result.expect("an unknown outcome violates no invariant");
     }
 }

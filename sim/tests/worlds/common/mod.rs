@@ -1,22 +1,21 @@
-//! What the tests of the simulator share: one place through which the disk's tests talk to it, and what is done with
-//! seeds.
+//! Shared test helpers: a synchronous harness for the simulated disk, and seed runners.
 
 #![allow(dead_code, unreachable_pub)] // each test binary uses its own part
 
 pub mod seeds;
 
 use bytes::Bytes;
-use malachi_sim::disk::{Side, SimDisk};
+use malachi_sim::disk::{Layer, SimDisk};
 use storage::disk::{Disk, Error, FileId, Job, JobId, Name, Output, Path, Step};
 
-/// A disk and the numbers given out so far.
-pub struct Run {
+/// A simulated disk with counters for job and file ids.
+pub struct DiskHarness {
     pub disk: SimDisk,
     jobs: u64,
     files: u64,
 }
 
-impl Run {
+impl DiskHarness {
     pub fn new(disk: SimDisk) -> Self {
         Self { disk, jobs: 0, files: 100 }
     }
@@ -35,25 +34,25 @@ impl Run {
     }
 
     #[track_caller]
-    pub fn done(&mut self, steps: Vec<Step>) {
+    pub fn run_ok(&mut self, steps: Vec<Step>) {
         assert_eq!(self.run(steps), Ok(Output::Done));
     }
 
-    pub fn file(&mut self) -> FileId {
+    pub fn next_file_id(&mut self) -> FileId {
         self.files += 1;
         FileId(self.files)
     }
 
     #[track_caller]
     pub fn create(&mut self, path: &Path, content: &[u8]) -> FileId {
-        let file = self.file();
-        self.done(vec![Step::Create { file, path: path.clone() }, write(file, 0, content)]);
+        let file = self.next_file_id();
+        self.run_ok(vec![Step::Create { file, path: path.clone() }, write(file, 0, content)]);
         file
     }
 
     #[track_caller]
     pub fn open(&mut self, path: &Path) -> FileId {
-        let file = self.file();
+        let file = self.next_file_id();
         let opened = self.run(vec![Step::Open { file, path: path.clone() }]);
         assert!(matches!(opened, Ok(Output::Length(_))), "{opened:?}");
         file
@@ -63,25 +62,25 @@ impl Run {
     pub fn read(&mut self, file: FileId) -> Bytes {
         match self.run(vec![Step::Read { file, at: 0, len: 1 << 20 }]) {
             Ok(Output::Data(data)) => data,
-            other => panic!("a read gave {other:?}"),
+            other => panic!("unexpected read result: {other:?}"),
         }
     }
 
-    /// Every name, with spaces between.
+    /// Lists all paths, separated by spaces.
     pub fn names(&self) -> String {
-        self.disk.list(Side::View).into_keys().collect::<Vec<_>>().join(" ")
+        self.disk.list(Layer::Cached).into_keys().collect::<Vec<_>>().join(" ")
     }
 }
 
 pub fn name(text: &str) -> Name {
-    Name::new(text).expect("test names are names")
+    Name::new(text).expect("test file names are valid")
 }
 
-pub fn top(text: &str) -> Path {
+pub fn root_path(text: &str) -> Path {
     Path { dir: None, name: name(text) }
 }
 
-pub fn below(dir: &str, text: &str) -> Path {
+pub fn path_in(dir: &str, text: &str) -> Path {
     Path { dir: Some(name(dir)), name: name(text) }
 }
 

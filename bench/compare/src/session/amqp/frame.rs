@@ -10,15 +10,13 @@ use bytes::{BufMut, BytesMut};
 
 use super::super::Error;
 
-/// What a connection begins with.
 pub(super) const PROTOCOL_HEADER: &[u8] = b"AMQP\0\0\x09\x01";
-/// Longest frame of either side, with its eight bytes around it.
+/// Maximum frame size in either direction, including 8 bytes of framing.
 pub(super) const FRAME_BYTES_MAX: u32 = 128 * 1024;
 /// Bytes of a frame besides its payload.
 pub(super) const FRAME_BYTES: usize = 8;
 const END: u8 = 0xCE;
 
-/// What a frame holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Method,
@@ -28,7 +26,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Method,
             2 => Self::Header,
@@ -48,7 +46,6 @@ impl Kind {
     }
 }
 
-/// One frame that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame<'a> {
     pub(super) kind: Kind,
@@ -56,31 +53,31 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The one at the front and how many bytes it takes; `None` when more bytes are needed.
-    pub(super) fn split(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
+    /// Parses one frame and returns it with its length, or `None` if more bytes are needed.
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<Option<(Self, usize)>, Error> {
         let Some(([kind, _, _, size @ ..], _)) = bytes.split_first_chunk::<7>() else { return Ok(None) };
-        let kind = Kind::of(*kind).ok_or(Error::Protocol("an unknown kind of frame"))?;
+        let kind = Kind::from_byte(*kind).ok_or(Error::Protocol("an unknown kind of frame"))?;
         let size = u32::from_be_bytes(*size);
         if size > FRAME_BYTES_MAX {
-            return Err(Error::Protocol("a long frame"));
+            return Err(Error::Protocol("frame too large"));
         }
         let end = 7 + size as usize;
         match bytes.get(end) {
             None => Ok(None),
             Some(&END) => Ok(Some((Self { kind, payload: &bytes[7..end] }, end + 1))),
-            Some(_) => Err(Error::Protocol("a frame that does not end")),
+            Some(_) => Err(Error::Protocol("missing frame terminator")),
         }
     }
 }
 
-/// Puts a frame behind `out`; `payload` puts what is in it.
+/// Appends a frame to `out`. `payload` writes its content.
 pub(super) fn put_frame(out: &mut BytesMut, kind: Kind, channel: u16, payload: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind.byte());
     out.put_u16(channel);
     let at = out.len();
     out.put_u32(0);
     payload(out);
-    let size = u32::try_from(out.len() - at - 4).expect("what we send is short");
+    let size = u32::try_from(out.len() - at - 4).expect("the frame size fits in u32");
     out[at..at + 4].copy_from_slice(&size.to_be_bytes());
     out.put_u8(END);
 }
@@ -99,7 +96,7 @@ pub(super) fn put_method(
     });
 }
 
-/// At most 255 bytes.
+/// Appends a short string of at most 255 bytes.
 pub(super) fn put_short(out: &mut BytesMut, text: &str) {
     out.put_u8(u8::try_from(text.len()).expect("a short name"));
     out.extend_from_slice(text.as_bytes());
@@ -129,7 +126,7 @@ pub(super) struct Arguments<'a>(pub(super) &'a [u8]);
 
 impl<'a> Arguments<'a> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(Error::Protocol("few arguments"))?;
+        let (head, rest) = self.0.split_first_chunk().ok_or(Error::Protocol("truncated arguments"))?;
         self.0 = rest;
         Ok(*head)
     }
@@ -152,7 +149,7 @@ impl<'a> Arguments<'a> {
 
     pub(super) fn short(&mut self) -> Result<&'a [u8], Error> {
         let len = usize::from(self.u8()?);
-        let (head, rest) = self.0.split_at_checked(len).ok_or(Error::Protocol("few arguments"))?;
+        let (head, rest) = self.0.split_at_checked(len).ok_or(Error::Protocol("truncated arguments"))?;
         self.0 = rest;
         Ok(head)
     }
@@ -166,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_go_round_and_damage_shows() {
+    fn frames_round_trip_and_corruption_is_detected() {
         let mut out = BytesMut::new();
         put_method(&mut out, 1, (60, 40), |out| {
             put_short(out, "log");
@@ -175,24 +172,24 @@ mod tests {
         });
         let golden = b"\x01\0\x01\0\0\0\x2c\0\x3c\0\x28\x03log\0\0\0\x18\x0cx-queue-typeS\0\0\0\x06stream\0\0\0\x04long\xce";
         assert_eq!(out[..], golden[..]);
-        let (frame, used) = Frame::split(&out).unwrap().unwrap();
+        let (frame, used) = Frame::parse(&out).unwrap().unwrap();
         assert_eq!((frame.kind, used), (Kind::Method, out.len()));
         let mut arguments = Arguments(frame.payload);
         assert_eq!((arguments.u16().unwrap(), arguments.u16().unwrap()), (60, 40));
         assert_eq!((arguments.short().unwrap(), arguments.u32().unwrap()), (&b"log"[..], 24));
-        assert!((0..out.len()).all(|len| Frame::split(&out[..len]).unwrap().is_none()));
+        assert!((0..out.len()).all(|len| Frame::parse(&out[..len]).unwrap().is_none()));
         let last = out.len() - 1;
         out[last] = 0;
-        assert!(Frame::split(&out).is_err());
-        assert!(Frame::split(b"\x01\0\x01\xff\xff\xff\xff").is_err(), "too long");
-        assert!(Frame::split(b"\x04\0\x01\0\0\0\0\xce").is_err(), "an unknown kind");
+        assert!(Frame::parse(&out).is_err());
+        assert!(Frame::parse(b"\x01\0\x01\xff\xff\xff\xff").is_err(), "too long");
+        assert!(Frame::parse(b"\x04\0\x01\0\0\0\0\xce").is_err(), "an unknown kind");
         assert!(Arguments(b"\x05four").short().is_err());
     }
 
     proptest! {
         #[test]
-        fn what_makes_no_sense_is_an_error(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let _ = Frame::split(&bytes);
+        fn malformed_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+            let _ = Frame::parse(&bytes);
             let mut arguments = Arguments(&bytes);
             while arguments.short().is_ok() {}
             prop_assert!(arguments.0.len() < 256);

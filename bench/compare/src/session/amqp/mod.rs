@@ -1,4 +1,5 @@
-//! RabbitMQ, by AMQP 0-9-1: published with confirms, read by a consumer that acknowledges half of its prefetch at once.
+//! RabbitMQ driver over AMQP 0-9-1. It uses publisher confirms, and the consumer acknowledges half its
+//! prefetch window at a time.
 
 mod frame;
 
@@ -15,12 +16,12 @@ use crate::payload::{Records, VALUE_BYTES_MAX};
 
 /// The one channel of each connection.
 const CHANNEL: u16 = 1;
-/// Class of the methods about records.
+/// The `basic` class id.
 const BASIC: u16 = 60;
-/// Of a record's properties, only its delivery mode is given.
+/// Property flag for delivery mode, the only property sent.
 const HAS_DELIVERY_MODE: u16 = 1 << 12;
 const PERSISTENT: u8 = 2;
-/// Of the flags of `queue.declare`.
+/// A `queue.declare` flag.
 const DURABLE: u8 = 2;
 
 /// Kind of the queue that is the log.
@@ -48,7 +49,7 @@ pub(crate) struct Amqp {
     is_open: bool,
     outstanding: Outstanding,
     /// Times the log was read, which also names the consumer.
-    readings: u64,
+    read_passes: u64,
     delivery: Delivery,
 }
 
@@ -56,12 +57,12 @@ pub(crate) struct Amqp {
 #[derive(Debug, Default)]
 struct Delivery {
     tag: u64,
-    /// Bytes still to come, of a record that has begun.
-    left: usize,
-    /// What has come of one in several pieces.
-    pieces: Vec<u8>,
+    /// Body bytes not yet received.
+    remaining: usize,
+    /// Reassembly buffer for a multi-frame body.
+    fragments: Vec<u8>,
     /// Records since the last acknowledgement.
-    unsettled: u32,
+    unacked: u32,
 }
 
 impl Amqp {
@@ -72,20 +73,20 @@ impl Amqp {
             buffers: Buffers::default(),
             is_open: false,
             outstanding: Outstanding::default(),
-            readings: 0,
+            read_passes: 0,
             delivery: Delivery::default(),
         }
     }
 
-    fn say(&mut self, channel: u16, id: (u16, u16), arguments: impl FnOnce(&mut BytesMut)) {
+    fn send(&mut self, channel: u16, id: (u16, u16), arguments: impl FnOnce(&mut BytesMut)) {
         put_method(&mut self.buffers.outgoing, channel, id, arguments);
     }
 
-    /// Takes in the frame at the front; whether there was a whole one.
-    fn frame(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
+    /// Processes the next frame. Returns `false` if it is incomplete.
+    fn process_next(&mut self, sink: &mut dyn Sink) -> Result<bool, Error> {
         let incoming = std::mem::take(&mut self.buffers.incoming);
-        let done = match Frame::split(&incoming) {
-            Ok(Some((frame, used))) => self.take_in(frame, sink).map(|()| Some(used)),
+        let done = match Frame::parse(&incoming) {
+            Ok(Some((frame, used))) => self.on_frame(frame, sink).map(|()| Some(used)),
             Ok(None) => Ok(None),
             Err(error) => Err(error),
         };
@@ -95,15 +96,15 @@ impl Amqp {
         Ok(used.is_some())
     }
 
-    fn take_in(&mut self, frame: Frame<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_frame(&mut self, frame: Frame<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
         match frame.kind {
-            Kind::Method => self.method(Arguments(frame.payload), sink),
+            Kind::Method => self.on_method(Arguments(frame.payload), sink),
             Kind::Header => {
                 let mut arguments = Arguments(frame.payload);
                 let _class_and_weight = arguments.u32()?;
-                self.begun(arguments.u64()?, sink)
+                self.on_content_header(arguments.u64()?, sink)
             }
-            Kind::Body => self.body(frame.payload, sink),
+            Kind::Body => self.on_body(frame.payload, sink),
             Kind::Heartbeat => {
                 put_frame(&mut self.buffers.outgoing, Kind::Heartbeat, 0, |_| {});
                 Ok(())
@@ -111,26 +112,26 @@ impl Amqp {
         }
     }
 
-    fn method(&mut self, mut arguments: Arguments<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_method(&mut self, mut arguments: Arguments<'_>, sink: &mut dyn Sink) -> Result<(), Error> {
         match (arguments.u16()?, arguments.u16()?) {
-            (10, 10) => self.say(0, (10, 11), |out| {
+            (10, 10) => self.send(0, (10, 11), |out| {
                 put_table(out, &[("product", "compare")]);
                 put_short(out, "PLAIN");
                 put_long(out, b"\0guest\0guest");
                 put_short(out, "en_US");
             }),
-            (10, 30) => self.tuned(arguments)?,
-            (10, 41) => self.say(CHANNEL, (20, 10), |out| put_short(out, "")),
-            (20, 11) => self.channel_opened(),
-            // The queue is made, confirms are on, the prefetch is set.
+            (10, 30) => self.on_tune(arguments)?,
+            (10, 41) => self.send(CHANNEL, (20, 10), |out| put_short(out, "")),
+            (20, 11) => self.on_channel_open(),
+            // `queue.declare-ok`, `basic.qos-ok` or `confirm.select-ok`.
             (50 | 60, 11) | (85, 11) => self.is_open = true,
-            (BASIC, 60) => self.delivered(arguments)?,
+            (BASIC, 60) => self.on_deliver(arguments)?,
             (BASIC, 80) => {
                 let (tag, multiple) = (arguments.u64()?, arguments.u8()? & 1 == 1);
-                self.confirmed(tag, multiple, sink)?;
+                self.on_confirm(tag, multiple, sink)?;
             }
             (BASIC, 120) => return Err(Error::Refused("basic.nack".to_owned())),
-            // The consumer is there.
+            // `basic.consume-ok`.
             (BASIC, 21) => {}
             (10, 50) | (20, 40) => {
                 let code = arguments.u16()?;
@@ -142,17 +143,17 @@ impl Amqp {
         Ok(())
     }
 
-    fn tuned(&mut self, mut arguments: Arguments<'_>) -> Result<(), Error> {
+    fn on_tune(&mut self, mut arguments: Arguments<'_>) -> Result<(), Error> {
         let (channels, frame_bytes) = (arguments.u16()?, arguments.u32()?);
         if frame_bytes != 0 && frame_bytes < FRAME_BYTES_MAX {
-            return Err(Error::Protocol("frames shorter than usual"));
+            return Err(Error::Protocol("the server's frame limit is too small"));
         }
-        self.say(0, (10, 31), |out| {
+        self.send(0, (10, 31), |out| {
             out.put_u16(channels);
             out.put_u32(FRAME_BYTES_MAX);
             out.put_u16(0);
         });
-        self.say(0, (10, 40), |out| {
+        self.send(0, (10, 40), |out| {
             put_short(out, "/");
             put_short(out, "");
             out.put_u8(0);
@@ -160,11 +161,11 @@ impl Amqp {
         Ok(())
     }
 
-    fn channel_opened(&mut self) {
+    fn on_channel_open(&mut self) {
         match self.role {
-            Role::Make => self.make(Log::FIRST),
-            Role::Append => self.say(CHANNEL, (85, 10), |out| out.put_u8(0)),
-            Role::Read(prefetch) | Role::Follow(prefetch) => self.say(CHANNEL, (BASIC, 10), |out| {
+            Role::Create => self.create_log(Log::FIRST),
+            Role::Append => self.send(CHANNEL, (85, 10), |out| out.put_u8(0)),
+            Role::Read(prefetch) | Role::Follow(prefetch) => self.send(CHANNEL, (BASIC, 10), |out| {
                 out.put_u32(0);
                 out.put_u16(u16::try_from(prefetch).unwrap_or(u16::MAX));
                 out.put_u8(0);
@@ -172,63 +173,63 @@ impl Amqp {
         }
     }
 
-    /// Tags count the published records from 1; all of them is said by 0.
-    fn confirmed(&mut self, tag: u64, multiple: bool, sink: &mut dyn Sink) -> Result<(), Error> {
+    /// Delivery tags start at 1. Tag 0 with `multiple` confirms everything.
+    fn on_confirm(&mut self, tag: u64, multiple: bool, sink: &mut dyn Sink) -> Result<(), Error> {
         match (tag.checked_sub(1), multiple) {
             (Some(record), false) => {
-                self.outstanding.one(record).into_iter().for_each(|batch| sink.acknowledged(batch));
+                self.outstanding.ack(record).into_iter().for_each(|batch| sink.on_ack(batch));
             }
             (record, true) => {
                 let record = record.unwrap_or_else(|| self.outstanding.sent());
-                self.outstanding.through(record, |batch| sink.acknowledged(batch));
+                self.outstanding.ack_through(record, |batch| sink.on_ack(batch));
             }
-            (None, false) => return Err(Error::Protocol("a confirm of nothing")),
+            (None, false) => return Err(Error::Protocol("single confirm with tag 0")),
         }
         Ok(())
     }
 
-    fn delivered(&mut self, mut arguments: Arguments<'_>) -> Result<(), Error> {
+    fn on_deliver(&mut self, mut arguments: Arguments<'_>) -> Result<(), Error> {
         let _consumer = arguments.short()?;
         self.delivery.tag = arguments.u64()?;
         Ok(())
     }
 
-    fn begun(&mut self, bytes: u64, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_content_header(&mut self, bytes: u64, sink: &mut dyn Sink) -> Result<(), Error> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= 2 * VALUE_BYTES_MAX);
-        self.delivery.left = bytes.ok_or(Error::Protocol("a long record"))?;
-        self.delivery.pieces.clear();
-        if self.delivery.left == 0 {
+        self.delivery.remaining = bytes.ok_or(Error::Protocol("record too large"))?;
+        self.delivery.fragments.clear();
+        if self.delivery.remaining == 0 {
             sink.record(b"");
-            self.settle();
+            self.ack_delivery();
         }
         Ok(())
     }
 
-    fn body(&mut self, piece: &[u8], sink: &mut dyn Sink) -> Result<(), Error> {
+    fn on_body(&mut self, fragment: &[u8], sink: &mut dyn Sink) -> Result<(), Error> {
         let delivery = &mut self.delivery;
-        if piece.is_empty() || piece.len() > delivery.left {
-            return Err(Error::Protocol("a piece that belongs to no record"));
+        if fragment.is_empty() || fragment.len() > delivery.remaining {
+            return Err(Error::Protocol("unexpected body frame"));
         }
-        delivery.left -= piece.len();
-        if delivery.left > 0 || !delivery.pieces.is_empty() {
-            delivery.pieces.extend_from_slice(piece);
+        delivery.remaining -= fragment.len();
+        if delivery.remaining > 0 || !delivery.fragments.is_empty() {
+            delivery.fragments.extend_from_slice(fragment);
         }
-        if delivery.left == 0 {
-            let whole = if delivery.pieces.is_empty() { piece } else { &delivery.pieces };
-            sink.record(whole);
-            self.settle();
+        if delivery.remaining == 0 {
+            let value = if delivery.fragments.is_empty() { fragment } else { &delivery.fragments };
+            sink.record(value);
+            self.ack_delivery();
         }
         Ok(())
     }
 
-    /// Returns credit by and by.
-    fn settle(&mut self) {
+    /// Sends a cumulative acknowledgement after every half prefetch window.
+    fn ack_delivery(&mut self) {
         let (Role::Read(prefetch) | Role::Follow(prefetch)) = self.role else { return };
-        self.delivery.unsettled += 1;
-        if self.delivery.unsettled >= prefetch / 2 {
-            self.delivery.unsettled = 0;
+        self.delivery.unacked += 1;
+        if self.delivery.unacked >= prefetch / 2 {
+            self.delivery.unacked = 0;
             let tag = self.delivery.tag;
-            self.say(CHANNEL, (BASIC, 80), |out| {
+            self.send(CHANNEL, (BASIC, 80), |out| {
                 out.put_u64(tag);
                 out.put_u8(1);
             });
@@ -249,10 +250,10 @@ impl Session for Amqp {
         self.is_open
     }
 
-    fn make(&mut self, log: Log) {
+    fn create_log(&mut self, log: Log) {
         self.is_open = false;
         let queue = self.queue.name();
-        self.say(CHANNEL, (50, 10), |out| {
+        self.send(CHANNEL, (50, 10), |out| {
             out.put_u16(0);
             put_short(out, &log.to_string());
             out.put_u8(DURABLE);
@@ -284,16 +285,16 @@ impl Session for Amqp {
 
     fn read(&mut self, log: Log) {
         let name = |number: u64| format!("reading-{number}");
-        if self.readings > 0 {
-            let old = name(self.readings);
-            self.say(CHANNEL, (BASIC, 30), |out| {
+        if self.read_passes > 0 {
+            let old = name(self.read_passes);
+            self.send(CHANNEL, (BASIC, 30), |out| {
                 put_short(out, &old);
                 out.put_u8(1);
             });
         }
-        self.readings += 1;
-        let (new, queue) = (name(self.readings), self.queue);
-        self.say(CHANNEL, (BASIC, 20), |out| {
+        self.read_passes += 1;
+        let (new, queue) = (name(self.read_passes), self.queue);
+        self.send(CHANNEL, (BASIC, 20), |out| {
             out.put_u16(0);
             put_short(out, &log.to_string());
             put_short(out, &new);
@@ -306,7 +307,7 @@ impl Session for Amqp {
     }
 
     fn receive(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
-        while self.frame(sink)? {}
+        while self.process_next(sink)? {}
         Ok(())
     }
 }

@@ -1,29 +1,29 @@
-//! Why something does or does not move, as administrators are told, and how copies are.
+//! `explain` diagnostics and replica health, as administrators see them.
 
 use membership::Status;
 use storage::store::FailReason;
 use wire::request::{Depth, NodeChange, Subject};
-use wire::response::{CopyHealth, Explanation, SegmentInfo, Verdict};
+use wire::response::{Explanation, ReplicaHealth, SegmentInfo, Verdict};
 
-use super::healing::{at, seen};
-use super::operator::change;
+use super::operator::change_node;
+use super::repair::{gossip_status, node_index};
 use super::*;
-use crate::event::OfCluster;
+use crate::api::event::ClusterRequest;
 
-fn of_range(range: u64) -> Request {
-    Request::Cluster(OfCluster::Explain(Subject::Range { topic: name("t"), range }))
+fn explain_range(range: u64) -> Request {
+    Request::Cluster(ClusterRequest::Explain(Subject::Range { topic: name("t"), range }))
 }
 
-fn of_node(node: usize) -> Request {
-    Request::Cluster(OfCluster::Explain(Subject::Node { node: id(node) }))
+fn explain_node(node: usize) -> Request {
+    Request::Cluster(ClusterRequest::Explain(Subject::Node { node: id(node) }))
 }
 
-fn of_group(group: &'static str) -> Request {
-    Request::Cluster(OfCluster::Explain(Subject::Group { topic: name("t"), group: name(group) }))
+fn explain_group(group: &'static str) -> Request {
+    Request::Cluster(ClusterRequest::Explain(Subject::Group { topic: name("t"), group: name(group) }))
 }
 
-fn segments_of(from: (u64, u64), max: u32, depth: Depth) -> Request {
-    Request::Cluster(OfCluster::Segments { topic: name("t"), from, max, depth })
+fn list_segments(from: (u64, u64), max: u32, depth: Depth) -> Request {
+    Request::Cluster(ClusterRequest::Segments { topic: name("t"), from, max, depth })
 }
 
 fn as_explanation(reply: Reply) -> Explanation {
@@ -36,14 +36,14 @@ fn text(bytes: &Bytes) -> &str {
 }
 
 impl Cluster {
-    fn why(&mut self, node: usize, request: Request) -> Explanation {
-        as_explanation(self.ask(node, request))
+    fn explain(&mut self, node: usize, request: Request) -> Explanation {
+        as_explanation(self.call(node, request))
     }
 
-    fn pages(&mut self, node: usize, depth: Depth) -> Vec<SegmentInfo> {
+    fn all_segments(&mut self, node: usize, depth: Depth) -> Vec<SegmentInfo> {
         let (mut all, mut from) = (Vec::<SegmentInfo>::new(), (0, 0));
         loop {
-            let Reply::Segments(page) = self.ask(node, segments_of(from, 1, depth)) else {
+            let Reply::Segments(page) = self.call(node, list_segments(from, 1, depth)) else {
                 panic!("segments")
             };
             let more = page.more;
@@ -55,280 +55,361 @@ impl Cluster {
         }
     }
 
-    /// The health of each copy, in the order of nodes.
-    fn healths(&mut self, asked: usize, segment: usize, depth: Depth) -> Vec<CopyHealth> {
-        let mut copies = self.pages(asked, depth)[segment].copies.clone();
-        copies.sort_by_key(|copy| copy.node);
-        copies.iter().map(|copy| copy.health).collect()
+    /// The health of each replica, in node order.
+    fn healths(&mut self, via: usize, segment: usize, depth: Depth) -> Vec<ReplicaHealth> {
+        let mut replicas = self.all_segments(via, depth)[segment].replicas.clone();
+        replicas.sort_by_key(|replica| replica.node);
+        replicas.iter().map(|replica| replica.health).collect()
     }
 }
 
-/// So many nodes, a topic `t` with a record in it, and the nodes that hold that: the primary first.
+/// A cluster of `count` nodes with one record in topic `t`, and its replica nodes, primary first.
 fn with_record(count: usize) -> (Cluster, Vec<usize>) {
-    let mut cluster = Cluster::of(count);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    cluster.until("everybody knows", |cluster| (0..count).all(|node| cluster.knows(node, "t")));
-    assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
-    cluster.pass(Duration::from_millis(400));
-    let (_, listed) = cluster.segments(0, "t")[0].clone();
-    (cluster, listed.replicas.iter().map(|node| at(*node)).collect())
+    let mut cluster = Cluster::with_nodes(count);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.wait_until("every node has the topic", |cluster| {
+        (0..count).all(|node| cluster.has_topic(node, "t"))
+    });
+    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    cluster.advance(Duration::from_millis(400));
+    let (_, segment_meta) = cluster.segments(0, "t")[0].clone();
+    (cluster, segment_meta.replicas.iter().map(|node| node_index(*node)).collect())
 }
 
 #[test]
-fn a_range_that_takes_records_says_so_wherever_it_is_asked() {
-    let (mut cluster, holders) = with_record(4);
+fn any_node_explains_a_writable_range() {
+    let (mut cluster, replica_nodes) = with_record(4);
     for node in 0..4 {
-        let told = cluster.why(node, of_range(0));
-        assert_eq!((told.verdict, text(&told.cause)), (Verdict::Moves, "open"), "{told:?}");
-        assert_eq!(told.told_by, id(holders[0]), "the primary tells");
-        let segment = told.segment.unwrap();
-        assert!(segment.copies.iter().all(|copy| copy.health == CopyHealth::Intact), "{segment:?}");
-        assert!(segment.copies.iter().all(|copy| copy.end == Some(1)), "{segment:?}");
+        let explanation = cluster.explain(node, explain_range(0));
+        assert_eq!(
+            (explanation.verdict, text(&explanation.cause)),
+            (Verdict::Progressing, "open"),
+            "{explanation:?}"
+        );
+        assert_eq!(explanation.reported_by, id(replica_nodes[0]), "the primary reports");
+        let segment = explanation.segment.unwrap();
+        assert!(
+            segment.replicas.iter().all(|replica| replica.health == ReplicaHealth::InSync),
+            "{segment:?}"
+        );
+        assert!(segment.replicas.iter().all(|replica| replica.end == Some(1)), "{segment:?}");
     }
-    assert_eq!(cluster.ask(0, of_range(7)), failed(Reason::NoSuchRange));
+    assert_eq!(cluster.call(0, explain_range(7)), failed(Reason::NoSuchRange));
 }
 
 #[test]
-fn a_follower_that_is_away_is_named() {
-    let (mut cluster, holders) = with_record(3);
-    cluster.cut(holders[0], holders[2]);
-    cluster.pass(Duration::from_millis(300));
-    assert_eq!(cluster.ask(holders[0], produce("t", &["b"])), Reply::Stored(1));
-    let told = cluster.why(holders[0], of_range(0));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Moves, "degraded"), "{told:?}");
-    assert!(text(&told.text).contains(&format!("n{}", holders[2])), "{told:?}");
-    let healths: Vec<CopyHealth> = told.segment.unwrap().copies.iter().map(|copy| copy.health).collect();
-    assert_eq!(healths, [CopyHealth::Intact, CopyHealth::Intact, CopyHealth::Unreachable]);
+fn unreachable_follower_is_named() {
+    let (mut cluster, replica_nodes) = with_record(3);
+    cluster.disconnect(replica_nodes[0], replica_nodes[2]);
+    cluster.advance(Duration::from_millis(300));
+    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), Reply::Stored(1));
+    let explanation = cluster.explain(replica_nodes[0], explain_range(0));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Progressing, "degraded"),
+        "{explanation:?}"
+    );
+    assert!(text(&explanation.text).contains(&format!("n{}", replica_nodes[2])), "{explanation:?}");
+    let healths: Vec<ReplicaHealth> =
+        explanation.segment.unwrap().replicas.iter().map(|replica| replica.health).collect();
+    assert_eq!(healths, [ReplicaHealth::InSync, ReplicaHealth::InSync, ReplicaHealth::Unreachable]);
 }
 
 #[test]
-fn a_follower_whose_disk_is_slow_is_short_and_says_why() {
-    let (mut cluster, holders) = with_record(3);
-    cluster.nodes[holders[2]].log.hold = true;
-    assert_eq!(cluster.ask(holders[0], produce("t", &["b"])), Reply::Stored(1));
-    let told = cluster.why(holders[0], of_range(0));
-    let healths: Vec<CopyHealth> = told.segment.unwrap().copies.iter().map(|copy| copy.health).collect();
-    assert_eq!(healths, [CopyHealth::Intact, CopyHealth::Intact, CopyHealth::Short]);
-    cluster.pass(Duration::from_secs(3));
-    for (node, cause) in [(holders[1], "alive"), (holders[2], "slow_disk")] {
-        assert_eq!(text(&cluster.why(node, of_node(node)).cause), cause);
+fn follower_with_a_slow_disk_is_reported_as_lagging() {
+    let (mut cluster, replica_nodes) = with_record(3);
+    cluster.nodes[replica_nodes[2]].log.stalled = true;
+    assert_eq!(cluster.call(replica_nodes[0], produce("t", &["b"])), Reply::Stored(1));
+    let explanation = cluster.explain(replica_nodes[0], explain_range(0));
+    let healths: Vec<ReplicaHealth> =
+        explanation.segment.unwrap().replicas.iter().map(|replica| replica.health).collect();
+    assert_eq!(healths, [ReplicaHealth::InSync, ReplicaHealth::InSync, ReplicaHealth::Lagging]);
+    cluster.advance(Duration::from_secs(3));
+    for (node, cause) in [(replica_nodes[1], "alive"), (replica_nodes[2], "slow_disk")] {
+        assert_eq!(text(&cluster.explain(node, explain_node(node)).cause), cause);
     }
-    cluster.nodes[holders[2]].log.hold = false;
-    cluster.pass(Duration::from_secs(1));
-    assert_eq!(text(&cluster.why(holders[2], of_node(holders[2])).cause), "alive");
+    cluster.nodes[replica_nodes[2]].log.stalled = false;
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(text(&cluster.explain(replica_nodes[2], explain_node(replica_nodes[2])).cause), "alive");
 }
 
 #[test]
-fn a_copy_that_is_made_anew_is_said_to_be() {
-    let (mut cluster, holders) = with_record(3);
-    cluster.restart(holders[0]);
-    cluster.until("it ended and is whole", |cluster| cluster.is_healed(0, "t", 3));
+fn rebuilding_replica_is_reported() {
+    let (mut cluster, replica_nodes) = with_record(3);
+    cluster.restart(replica_nodes[0]);
+    cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
+        cluster.is_fully_replicated(0, "t", 3)
+    });
     let (segment, _) = cluster.segments(0, "t")[0].clone();
-    // Nothing is carried for now.
+    // Pause repair traffic.
     cluster
         .nodes
         .iter_mut()
-        .for_each(|node| node.node.healing.pace_at = node.now.plus(Duration::from_secs(40)));
-    cluster.nodes[1].latch(segment, FailReason::Other);
-    cluster
-        .until("it is begun", |cluster| cluster.extent(1, segment).is_some_and(|extent| extent.rebuilding));
-    assert_eq!(cluster.healths(0, 0, Depth::Copies)[1], CopyHealth::Rebuilding);
-    // That it was being made is on its disk.
+        .for_each(|node| node.node.repair.throttled_until = node.now.plus(Duration::from_secs(40)));
+    cluster.nodes[1].quarantine(segment, FailReason::Other);
+    cluster.wait_until("the rebuild starts", |cluster| {
+        cluster.extent(1, segment).is_some_and(|extent| extent.rebuilding)
+    });
+    assert_eq!(cluster.healths(0, 0, Depth::Replicas)[1], ReplicaHealth::Rebuilding);
+    // The rebuilding flag survives a restart.
     cluster.restart(1);
-    cluster.until("it is whole", |cluster| cluster.is_healed(0, "t", 3));
+    cluster.wait_until("the replica is complete", |cluster| cluster.is_fully_replicated(0, "t", 3));
     assert_eq!(cluster.read_all(1, "t"), ["a"]);
 }
 
 #[test]
-fn records_without_a_quorum_are_explained_by_who_lacks_them() {
-    let (mut cluster, holders) = with_record(3);
-    cluster.cut_off(holders[0]);
-    cluster.pump();
-    let waits = cluster.nodes[holders[0]].send(produce("t", &["b"]));
-    cluster.pass(Duration::from_millis(1500));
-    let told = cluster.why(holders[0], of_range(0));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "no_quorum"), "{told:?}");
-    assert!(text(&told.text).starts_with("1 of 3 copies have the oldest append, and 2 must: "), "{told:?}");
-    assert!(told.since_ms.unwrap() >= 1_000);
-    assert_eq!(cluster.nodes[holders[0]].reply(waits), None);
-    cluster.connect_again(holders[0]);
-    cluster.until("it is answered", |cluster| {
-        cluster.nodes[holders[0]].replies.iter().any(|(of, _)| *of == waits)
+fn append_without_a_quorum_is_explained() {
+    let (mut cluster, replica_nodes) = with_record(3);
+    cluster.isolate(replica_nodes[0]);
+    cluster.deliver_all();
+    let pending = cluster.nodes[replica_nodes[0]].send(produce("t", &["b"]));
+    cluster.advance(Duration::from_millis(1500));
+    let explanation = cluster.explain(replica_nodes[0], explain_range(0));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "no_quorum"),
+        "{explanation:?}"
+    );
+    assert!(
+        text(&explanation.text)
+            .starts_with("1 of 3 replicas have stored the oldest append, but 2 are required"),
+        "{explanation:?}"
+    );
+    assert!(explanation.since_ms.unwrap() >= 1_000);
+    assert_eq!(cluster.nodes[replica_nodes[0]].reply(pending), None);
+    cluster.reconnect(replica_nodes[0]);
+    cluster.wait_until("the produce gets a reply", |cluster| {
+        cluster.nodes[replica_nodes[0]].replies.iter().any(|(reply_id, _)| *reply_id == pending)
     });
 }
 
 #[test]
-fn a_segment_that_too_few_copies_can_end_names_those_that_are_away() {
-    let (mut cluster, holders) = with_record(5);
-    cluster.cut_off(holders[0]);
-    cluster.cut_off(holders[1]);
-    let others: Vec<usize> = (0..5).filter(|node| *node != holders[0] && *node != holders[1]).collect();
-    cluster.until("the others lead", |cluster| {
-        others.iter().any(|node| cluster.nodes[*node].node.core.meta.leads(VNODE))
+fn blocked_seal_names_the_unreachable_replicas() {
+    let (mut cluster, replica_nodes) = with_record(5);
+    cluster.isolate(replica_nodes[0]);
+    cluster.isolate(replica_nodes[1]);
+    let others: Vec<usize> =
+        (0..5).filter(|node| *node != replica_nodes[0] && *node != replica_nodes[1]).collect();
+    cluster.wait_until("another node leads", |cluster| {
+        others.iter().any(|node| cluster.nodes[*node].node.ctx.meta.leads(FIRST_VNODE))
     });
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     for node in others {
-        let told = cluster.why(node, of_range(0));
-        assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "too_few_copies"), "{told:?}");
-        let said = text(&told.text);
-        assert!(said.contains("2 of 3 copies must say where it ends"), "{said}");
-        for away in &holders[..2] {
-            assert!(said.contains(&format!("n{away}")), "{said}");
+        let explanation = cluster.explain(node, explain_range(0));
+        assert_eq!(
+            (explanation.verdict, text(&explanation.cause)),
+            (Verdict::Stalled, "too_few_replicas"),
+            "{explanation:?}"
+        );
+        let message = text(&explanation.text);
+        assert!(message.contains("sealing the segment requires 2 of 3 replicas"), "{message}");
+        for unreachable in &replica_nodes[..2] {
+            assert!(message.contains(&format!("n{unreachable}")), "{message}");
         }
     }
-    cluster.connect_again(holders[1]);
-    cluster.until("it was ended and is whole", |cluster| {
-        cluster.segments(holders[2], "t").first().is_some_and(|(_, listed)| !listed.is_active())
+    cluster.reconnect(replica_nodes[1]);
+    cluster.wait_until("the segment is sealed", |cluster| {
+        cluster
+            .segments(replica_nodes[2], "t")
+            .first()
+            .is_some_and(|(_, segment_meta)| !segment_meta.is_active())
     });
 }
 
 #[test]
-fn without_a_majority_of_the_metadata_nobody_is_named_as_its_leader() {
-    let (mut cluster, holders) = with_record(3);
-    let last = holders[2];
-    cluster.cut_off(holders[0]);
-    cluster.cut_off(holders[1]);
-    cluster.pass(Duration::from_secs(5));
-    let told = cluster.why(last, of_range(0));
-    assert_eq!(told.told_by, id(last));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "too_few_copies"), "{told:?}");
-    assert!(text(&told.next).contains("nobody is known to lead its metadata"), "{told:?}");
+fn missing_metadata_leader_is_reported() {
+    let (mut cluster, replica_nodes) = with_record(3);
+    let last = replica_nodes[2];
+    cluster.isolate(replica_nodes[0]);
+    cluster.isolate(replica_nodes[1]);
+    cluster.advance(Duration::from_secs(5));
+    let explanation = cluster.explain(last, explain_range(0));
+    assert_eq!(explanation.reported_by, id(last));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "too_few_replicas"),
+        "{explanation:?}"
+    );
+    assert!(text(&explanation.next).contains("vnode has no known leader"), "{explanation:?}");
 }
 
 #[test]
-fn the_copies_of_an_ended_segment_are_settled_or_say_why_not() {
+fn sealed_segment_reports_each_replicas_health() {
     let (mut cluster, _) = with_record(3);
-    assert_eq!(cluster.ask(0, split(0)), Reply::Split { left: 1, right: 2 });
-    cluster.until("it is whole", |cluster| cluster.is_healed(0, "t", 3));
-    let told = cluster.why(1, of_range(0));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Moves, "replaced"), "{told:?}");
-    assert_eq!(cluster.healths(0, 0, Depth::Tables), [CopyHealth::Unasked; 3]);
-    assert_eq!(cluster.healths(1, 0, Depth::Copies), [CopyHealth::Settled; 3]);
-    assert_eq!(cluster.healths(2, 0, Depth::Verify), [CopyHealth::Settled; 3]);
+    assert_eq!(cluster.call(0, split(0)), Reply::Split { left: 1, right: 2 });
+    cluster.wait_until("the segment is fully replicated", |cluster| cluster.is_fully_replicated(0, "t", 3));
+    let explanation = cluster.explain(1, explain_range(0));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Progressing, "replaced"),
+        "{explanation:?}"
+    );
+    assert_eq!(cluster.healths(0, 0, Depth::Metadata), [ReplicaHealth::NotChecked; 3]);
+    assert_eq!(cluster.healths(1, 0, Depth::Replicas), [ReplicaHealth::Complete; 3]);
+    assert_eq!(cluster.healths(2, 0, Depth::Verify), [ReplicaHealth::Complete; 3]);
 
-    // Whoever only looks is told that it is there; whoever reads it through sees what is wrong.
+    // Inspection misses the corruption, but verification finds it.
     cluster.nodes[1].log.flip(".log", 80);
-    let settled = CopyHealth::Settled;
-    assert_eq!(cluster.healths(0, 0, Depth::Copies), [settled; 3]);
-    assert_eq!(cluster.healths(0, 0, Depth::Verify), [settled, CopyHealth::Damaged, settled]);
+    let complete = ReplicaHealth::Complete;
+    assert_eq!(cluster.healths(0, 0, Depth::Replicas), [complete; 3]);
+    assert_eq!(cluster.healths(0, 0, Depth::Verify), [complete, ReplicaHealth::Damaged, complete]);
 
     let (segment, _) = cluster.segments(0, "t")[0].clone();
-    cluster.nodes[2].latch(segment, FailReason::Other);
-    assert_eq!(cluster.healths(0, 0, Depth::Copies)[2], CopyHealth::Latched);
-    cluster.cut_off(2);
-    cluster.pump();
-    assert_eq!(cluster.healths(0, 0, Depth::Copies)[2], CopyHealth::Unreachable);
+    cluster.nodes[2].quarantine(segment, FailReason::Other);
+    assert_eq!(cluster.healths(0, 0, Depth::Replicas)[2], ReplicaHealth::Quarantined);
+    cluster.isolate(2);
+    cluster.deliver_all();
+    assert_eq!(cluster.healths(0, 0, Depth::Replicas)[2], ReplicaHealth::Unreachable);
 }
 
 #[test]
-fn a_topic_with_many_segments_comes_in_pages() {
+fn segment_list_is_paginated() {
     let (mut cluster, _) = with_record(1);
     for range in 0..5 {
-        assert!(matches!(cluster.ask(0, split(range)), Reply::Split { .. }));
+        assert!(matches!(cluster.call(0, split(range)), Reply::Split { .. }));
         let records: Vec<(String, String)> = (0..20).map(|n| (format!("k{n}"), format!("v{n}"))).collect();
         let records: Vec<(&str, &str)> = records.iter().map(|(key, value)| (&key[..], &value[..])).collect();
-        assert_eq!(cluster.ask(0, produce_keyed("t", &records)), Reply::Stored(20));
+        assert_eq!(cluster.call(0, produce_keyed("t", &records)), Reply::Stored(20));
     }
-    let one_by_one = cluster.pages(0, Depth::Copies);
-    let Reply::Segments(page) = cluster.ask(0, segments_of((0, 0), 0, Depth::Copies)) else {
+    let one_by_one = cluster.all_segments(0, Depth::Replicas);
+    let Reply::Segments(page) = cluster.call(0, list_segments((0, 0), 0, Depth::Replicas)) else {
         panic!("a page")
     };
     assert_eq!((page.segments, page.more), (one_by_one.clone(), false));
-    let listed: Vec<(u64, u64)> = one_by_one.iter().map(|info| (info.range, info.segment)).collect();
-    assert!(listed.is_sorted() && listed.len() > 5, "{listed:?}");
-    assert!(one_by_one.iter().flat_map(|info| &info.copies).all(|copy| copy.health.is_whole()));
+    let ids: Vec<(u64, u64)> = one_by_one.iter().map(|info| (info.range, info.segment)).collect();
+    assert!(ids.is_sorted() && ids.len() > 5, "{ids:?}");
+    assert!(one_by_one.iter().flat_map(|info| &info.replicas).all(|replica| replica.health.is_healthy()));
 }
 
 #[test]
-fn the_only_copy_that_failed_is_said_to_be_the_only_one() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    let told = as_explanation(bench.ask(of_range(0)));
-    assert_eq!((told.verdict, text(&told.cause), told.segment), (Verdict::Moves, "idle", None));
-    assert_eq!(bench.ask(produce("t", &["a"])), Reply::Stored(1));
-    let (segment, ..) = bench.node.core.meta.active_segments().next().unwrap();
-    bench.latch(segment, FailReason::Other);
-    bench.restart();
-    let told = as_explanation(bench.ask(of_range(0)));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "only_copy_failed"), "{told:?}");
-    assert_eq!(told.segment.unwrap().copies[0].health, CopyHealth::Latched);
+fn failed_only_replica_is_explained() {
+    let mut broker = TestBroker::new();
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    let explanation = as_explanation(broker.call(explain_range(0)));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause), explanation.segment),
+        (Verdict::Progressing, "idle", None)
+    );
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
+    broker.quarantine(segment, FailReason::Other);
+    broker.restart();
+    let explanation = as_explanation(broker.call(explain_range(0)));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "only_replica_failed"),
+        "{explanation:?}"
+    );
+    assert_eq!(explanation.segment.unwrap().replicas[0].health, ReplicaHealth::Quarantined);
 }
 
 #[test]
-fn nodes_that_are_gone_or_on_their_way_out_say_so() {
-    let (mut cluster, holders) = with_record(4);
-    let told = cluster.why(0, of_node(1));
-    assert_eq!((text(&told.cause), told.told_by), ("alive", id(1)), "it tells of itself");
-    let outside = (0..4).find(|node| !holders.contains(node)).unwrap();
-    assert!(matches!(cluster.ask(0, change(outside, NodeChange::Drain, false)), Reply::NodeChanged(_)));
-    let told = cluster.why(holders[0], of_node(outside));
-    assert!(["draining", "drained"].contains(&text(&told.cause)), "{told:?}");
+fn draining_suspect_and_dead_nodes_are_explained() {
+    let (mut cluster, replica_nodes) = with_record(4);
+    let explanation = cluster.explain(0, explain_node(1));
+    assert_eq!(
+        (text(&explanation.cause), explanation.reported_by),
+        ("alive", id(1)),
+        "the node reports on itself"
+    );
+    let outside = (0..4).find(|node| !replica_nodes.contains(node)).unwrap();
+    assert!(matches!(cluster.call(0, change_node(outside, NodeChange::Drain, false)), Reply::NodeChanged(_)));
+    let explanation = cluster.explain(replica_nodes[0], explain_node(outside));
+    assert!(["draining", "drained"].contains(&text(&explanation.cause)), "{explanation:?}");
 
-    let lost = holders[1];
-    cluster.cut_off(lost);
-    cluster.pump();
-    let told = cluster.why(holders[0], of_node(lost));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Waits, "suspect"), "{told:?}");
-    seen(&mut cluster, lost, Status::Down);
-    cluster.pass(Duration::from_secs(2));
-    let told = cluster.why(holders[0], of_node(lost));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "dead"), "{told:?}");
-    assert!(told.since_ms.unwrap() >= 2_000);
-    assert_eq!(cluster.ask(0, of_node(9)), failed(Reason::NoSuchNode));
+    let lost = replica_nodes[1];
+    cluster.isolate(lost);
+    cluster.deliver_all();
+    let explanation = cluster.explain(replica_nodes[0], explain_node(lost));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Waiting, "suspect"),
+        "{explanation:?}"
+    );
+    gossip_status(&mut cluster, lost, Status::Down);
+    cluster.advance(Duration::from_secs(2));
+    let explanation = cluster.explain(replica_nodes[0], explain_node(lost));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "dead"),
+        "{explanation:?}"
+    );
+    assert!(explanation.since_ms.unwrap() >= 2_000);
+    assert_eq!(cluster.call(0, explain_node(9)), failed(Reason::NoSuchNode));
 }
 
 #[test]
-fn a_group_is_behind_because_nobody_reads() {
+fn group_without_active_consumers_is_explained() {
     let (mut cluster, _) = with_record(1);
-    let told = cluster.why(0, of_group("g"));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "unknown"), "{told:?}");
-    let Reply::Fetched(fetched) = cluster.ask(0, Request::Fetch(fetch("t"))) else { panic!("records") };
+    let explanation = cluster.explain(0, explain_group("g"));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "unknown_group"),
+        "{explanation:?}"
+    );
+    let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else { panic!("records") };
     let cursor = fetched.cursor;
-    assert_eq!(cluster.ask(0, commit("t", "g", &cursor)), Reply::Committed);
-    assert_eq!(text(&cluster.why(0, of_group("g")).cause), "caught_up");
-    assert_eq!(cluster.ask(0, produce("t", &["b"])), Reply::Stored(1));
-    let told = cluster.why(0, of_group("g"));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "no_members"), "{told:?}");
+    assert_eq!(cluster.call(0, commit("t", "g", &cursor)), Reply::Committed);
+    assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "caught_up");
+    assert_eq!(cluster.call(0, produce("t", &["b"])), Reply::Stored(1));
+    let explanation = cluster.explain(0, explain_group("g"));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "no_members"),
+        "{explanation:?}"
+    );
     let reads = Fetch { group: name("g"), member: name("m"), ..fetch("t") };
-    assert!(matches!(cluster.ask(0, Request::Fetch(reads)), Reply::Fetched(_)));
-    assert_eq!(text(&cluster.why(0, of_group("g")).cause), "reading");
-    cluster.pass(Duration::from_secs(6));
-    let told = cluster.why(0, of_group("g"));
-    assert_eq!((told.verdict, text(&told.cause)), (Verdict::Stands, "members_silent"), "{told:?}");
+    assert!(matches!(cluster.call(0, Request::Fetch(reads)), Reply::Fetched(_)));
+    assert_eq!(text(&cluster.explain(0, explain_group("g")).cause), "reading");
+    cluster.advance(Duration::from_secs(6));
+    let explanation = cluster.explain(0, explain_group("g"));
+    assert_eq!(
+        (explanation.verdict, text(&explanation.cause)),
+        (Verdict::Stalled, "members_idle"),
+        "{explanation:?}"
+    );
 }
 
 #[test]
-fn only_administrators_are_told_why() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    let user = Permissions { produce: true, consume: true, ..NOBODY };
-    for request in [of_range(0), of_node(0), of_group("g"), segments_of((0, 0), 0, Depth::Tables)] {
-        assert_eq!(bench.ask_as(user, request), failed(Reason::PermissionDenied));
+fn explain_requires_admin() {
+    let mut broker = TestBroker::new();
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    let user = Permissions { produce: true, consume: true, ..NO_PERMISSIONS };
+    for request in
+        [explain_range(0), explain_node(0), explain_group("g"), list_segments((0, 0), 0, Depth::Metadata)]
+    {
+        assert_eq!(broker.call_as(user, request), failed(Reason::PermissionDenied));
     }
 }
 
-/// Named as what it is, at the node and at the range that waits for it; over as soon as something could be written.
+/// Both the node and the blocked range report the full volume.
 #[test]
-fn a_full_volume_is_called_full_until_it_has_room_again() {
-    let mut cluster = Cluster::of(1);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
-    assert_eq!(text(&cluster.why(0, of_node(0)).cause), "alive");
+fn full_volume_is_reported_until_a_write_succeeds() {
+    let mut cluster = Cluster::with_nodes(1);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    assert_eq!(text(&cluster.explain(0, explain_node(0)).cause), "alive");
     cluster.nodes[0].log.fail_writes = Some(storage::disk::ErrorKind::Full);
     for _ in 0..3 {
-        assert!(matches!(cluster.ask(0, produce("t", &["b"])), Reply::Failed(Reason::Storage)));
+        assert!(matches!(cluster.call(0, produce("t", &["b"])), Reply::Failed(Reason::Storage)));
     }
-    let told = cluster.why(0, of_node(0));
-    assert_eq!((text(&told.cause), told.verdict), ("full", Verdict::Stands));
-    assert!(text(&told.text).contains("n0") && told.since_ms.is_some(), "{}", text(&told.text));
-    assert_eq!(text(&cluster.why(0, of_range(0)).cause), "full");
+    let explanation = cluster.explain(0, explain_node(0));
+    assert_eq!((text(&explanation.cause), explanation.verdict), ("full", Verdict::Stalled));
+    assert!(
+        text(&explanation.text).contains("n0") && explanation.since_ms.is_some(),
+        "{}",
+        text(&explanation.text)
+    );
+    assert_eq!(text(&cluster.explain(0, explain_range(0)).cause), "full");
     let gauges = cluster.nodes[0].node.gauges();
     assert!(gauges.failures.enospc > 0 && gauges.quorums.reached == 1, "{gauges:?}");
-    let Reply::Fetched(fetched) = cluster.ask(0, Request::Fetch(fetch("t"))) else { panic!("it is there") };
-    assert_eq!(Page::of(fetched).values, ["a"], "reads go on");
+    let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(fetch("t"))) else {
+        panic!("expected a fetch reply")
+    };
+    assert_eq!(Page::decode(fetched).values, ["a"], "reads still work");
     cluster.nodes[0].log.fail_writes = None;
-    cluster.pass(Duration::from_secs(6));
-    assert_eq!(cluster.ask(0, produce("t", &["c"])), Reply::Stored(1));
-    assert_eq!(text(&cluster.why(0, of_node(0)).cause), "alive");
-    assert_eq!(text(&cluster.why(0, of_range(0)).cause), "open");
+    cluster.advance(Duration::from_secs(6));
+    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(text(&cluster.explain(0, explain_node(0)).cause), "alive");
+    assert_eq!(text(&cluster.explain(0, explain_range(0)).cause), "open");
 }

@@ -1,28 +1,28 @@
-//! What administrators are told of a cluster, and how nodes come and go at their wish.
+//! Cluster administration: status, the ring, and draining and removing nodes.
 
 use types::{NodeId, VnodeId};
 use wire::request::NodeChange;
 use wire::response::{
-    ClusterStatus, GroupState, NodeChanged, NodeState, Resharding, RingPage, RingStep, Standing,
+    ClusterStatus, NodeChanged, NodeState, RaftGroupStatus, RaftMemberState, Resharding, RingPage, RingStep,
 };
 
 use super::*;
-use crate::event::OfCluster;
+use crate::api::event::ClusterRequest;
 
 fn status(after: Option<NodeId>, max: u32) -> Request {
-    Request::Cluster(OfCluster::Status { after, max })
+    Request::Cluster(ClusterRequest::Status { after, max })
 }
 
 fn ring(from_token: u32, max: u32) -> Request {
-    Request::Cluster(OfCluster::Ring { from_token, max })
+    Request::Cluster(ClusterRequest::Ring { from_token, max })
 }
 
-pub(super) fn change(node: usize, change: NodeChange, dry_run: bool) -> Request {
-    Request::Cluster(OfCluster::ChangeNode { node: id(node), change, dry_run })
+pub(super) fn change_node(node: usize, change: NodeChange, dry_run: bool) -> Request {
+    Request::Cluster(ClusterRequest::ChangeNode { node: id(node), change, dry_run })
 }
 
 pub(super) fn reshard(to: u32, dry_run: bool) -> Request {
-    Request::Cluster(OfCluster::Reshard { to, dry_run })
+    Request::Cluster(ClusterRequest::Reshard { to, dry_run })
 }
 
 fn as_status(reply: Reply) -> ClusterStatus {
@@ -51,72 +51,79 @@ fn refusal(changed: &NodeChanged) -> Option<Reason> {
 
 impl Cluster {
     fn status_at(&mut self, node: usize) -> ClusterStatus {
-        as_status(self.ask(node, status(None, 0)))
+        as_status(self.call(node, status(None, 0)))
     }
 
-    /// Asks until nothing of a node is left, as people do.
-    fn until_drained(&mut self, asked: usize, node: usize) -> NodeChanged {
+    /// Polls through `via` until `node` has left all Raft groups.
+    fn wait_until_drained(&mut self, via: usize, node: usize) -> NodeChanged {
         for _ in 0..600 {
-            let changed = as_changed(self.ask(asked, change(node, NodeChange::Drain, true)));
+            let changed = as_changed(self.call(via, change_node(node, NodeChange::Drain, true)));
             if changed.vnode_count == 0 && !changed.in_cluster_group {
                 return changed;
             }
-            self.pass(Duration::from_millis(100));
+            self.advance(Duration::from_millis(100));
         }
-        panic!("it does not drain");
+        panic!("the node never drained");
     }
 }
 
 #[test]
-fn a_node_alone_tells_of_itself_and_stays() {
-    let mut bench = Bench::with(|config| {
-        config.own.name = "n0".into();
-        config.own.attributes = [("rack".into(), "r1".into())].into();
-        config.formation = Formation::Forms { vnodes: 4 };
+fn single_node_reports_itself_and_cannot_be_removed() {
+    let mut broker = TestBroker::with(|config| {
+        config.identity.name = "n0".into();
+        config.identity.attributes = [("rack".into(), "r1".into())].into();
+        config.bootstrap = BootstrapMode::Create { vnodes: 4 };
     });
-    assert_eq!(bench.ask(create("t")), Reply::Created);
-    let told = as_status(bench.ask(status(None, 0)));
-    assert_eq!((told.asked, told.leader, told.lease), (id(0), Some(id(0)), None));
-    assert_eq!((told.group.members.len(), told.vnodes, told.leaderless, told.node_count), (1, 4, 0, 1));
-    let node = &told.nodes[0];
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    let report = as_status(broker.call(status(None, 0)));
+    assert_eq!((report.responder, report.leader, report.lease), (id(0), Some(id(0)), None));
+    assert_eq!(
+        (report.group.members.len(), report.vnodes, report.leaderless, report.node_count),
+        (1, 4, 0, 1)
+    );
+    let node = &report.nodes[0];
     assert_eq!((node.node, &node.name[..], node.state), (id(0), &b"n0"[..], NodeState::Active));
-    assert_eq!((node.connected, node.vnodes, told.more), (true, 4, false));
+    assert_eq!((node.connected, node.vnodes, report.more), (true, 4, false));
     assert_eq!(node.attributes, [(Bytes::from("rack"), Bytes::from("r1"))]);
 
-    let vnodes = as_ring(bench.ask(ring(0, 0))).vnodes;
-    let places: u64 = vnodes.iter().map(|vnode| vnode.places).sum();
-    assert_eq!((vnodes.len(), places), (4, types::ring::PLACES));
+    let vnodes = as_ring(broker.call(ring(0, 0))).vnodes;
+    let hash_slots: u64 = vnodes.iter().map(|vnode| vnode.hash_slots).sum();
+    assert_eq!((vnodes.len(), hash_slots), (4, types::ring::HASH_SLOTS));
     assert_eq!(vnodes.iter().map(|vnode| vnode.topics).sum::<u32>(), 1);
     assert!(vnodes.iter().all(|vnode| vnode.members == [id(0)] && vnode.leader == Some(id(0))));
 
-    for (what, dry_run) in
+    for (node_change, dry_run) in
         [(NodeChange::Drain, true), (NodeChange::Remove, true), (NodeChange::ForceRemove, true)]
     {
-        let changed = as_changed(bench.ask(change(0, what, dry_run)));
-        assert_eq!((refusal(&changed), changed.vnode_count), (Some(Reason::LastNode), 4), "{what:?}");
-        assert_eq!(bench.ask(change(0, what, false)), failed(Reason::LastNode), "{what:?}");
+        let changed = as_changed(broker.call(change_node(0, node_change, dry_run)));
+        assert_eq!((refusal(&changed), changed.vnode_count), (Some(Reason::LastNode), 4), "{node_change:?}");
+        assert_eq!(
+            broker.call(change_node(0, node_change, false)),
+            failed(Reason::LastNode),
+            "{node_change:?}"
+        );
     }
-    assert_eq!(bench.ask(change(7, NodeChange::Drain, false)), failed(Reason::NoSuchNode));
+    assert_eq!(broker.call(change_node(7, NodeChange::Drain, false)), failed(Reason::NoSuchNode));
 }
 
 #[test]
-fn only_administrators_are_told() {
-    let mut bench = Bench::new();
-    for request in [status(None, 0), ring(0, 0), change(0, NodeChange::Drain, true), reshard(2, true)] {
-        let user = Permissions { produce: true, consume: true, ..NOBODY };
-        assert_eq!(bench.ask_as(user, request), failed(Reason::PermissionDenied));
+fn cluster_requests_require_admin() {
+    let mut broker = TestBroker::new();
+    for request in [status(None, 0), ring(0, 0), change_node(0, NodeChange::Drain, true), reshard(2, true)] {
+        let user = Permissions { produce: true, consume: true, ..NO_PERMISSIONS };
+        assert_eq!(broker.call_as(user, request), failed(Reason::PermissionDenied));
     }
 }
 
 #[test]
-fn what_does_not_fit_a_page_comes_with_the_next() {
-    let mut bench = Bench::with(|config| {
-        config.formation = Formation::Forms { vnodes: 9 };
+fn large_replies_are_paginated() {
+    let mut broker = TestBroker::with(|config| {
+        config.bootstrap = BootstrapMode::Create { vnodes: 9 };
         config.frame_bytes_max = types::limits::FRAME_BYTES_MIN;
     });
     let (mut seen, mut from) = (Vec::new(), 0);
     loop {
-        let page = as_ring(bench.ask(ring(from, 4)));
+        let page = as_ring(broker.call(ring(from, 4)));
         assert!(page.vnodes.len() <= 4 && !page.vnodes.is_empty());
         seen.extend(page.vnodes.iter().map(|vnode| vnode.vnode));
         from = page.vnodes.last().unwrap().token + 1;
@@ -125,280 +132,292 @@ fn what_does_not_fit_a_page_comes_with_the_next() {
         }
     }
     assert_eq!(seen, (0..9).map(VnodeId).collect::<Vec<_>>());
-    assert!(as_status(bench.ask(status(Some(id(0)), 0))).nodes.is_empty(), "there is none after it");
-    // More steps than a frame of that size holds: they are counted, and some are told.
-    let resharding = as_resharding(bench.ask(reshard(200, true)));
+    assert!(as_status(broker.call(status(Some(id(0)), 0))).nodes.is_empty(), "there is none after it");
+    // The plan does not fit a frame, so the reply has the full count and only some of the steps.
+    let resharding = as_resharding(broker.call(reshard(200, true)));
     assert_eq!((resharding.from, resharding.to, resharding.step_count), (9, 200, 191));
     assert!(resharding.steps.len() < 191 && !resharding.steps.is_empty());
 }
 
 #[test]
-fn a_node_that_is_too_much_for_a_frame_is_refused_by_name() {
-    let mut bench = Bench::with(|config| {
+fn node_entry_larger_than_a_frame_is_unsupported() {
+    let mut broker = TestBroker::with(|config| {
         config.frame_bytes_max = types::limits::FRAME_BYTES_MIN;
         let attribute = |at: u32| (format!("key-{at}").into(), "v".repeat(200).into());
-        config.own.attributes = (0..8).map(attribute).collect();
+        config.identity.attributes = (0..8).map(attribute).collect();
     });
-    assert_eq!(bench.ask(status(None, 0)), failed(Reason::Unsupported));
+    assert_eq!(broker.call(status(None, 0)), failed(Reason::Unsupported));
 }
 
 #[test]
-fn a_plan_for_another_number_of_vnodes_changes_nothing() {
-    let mut bench = Bench::new();
-    let grown = as_resharding(bench.ask(reshard(3, true)));
+fn reshard_dry_run_changes_nothing() {
+    let mut broker = TestBroker::new();
+    let grown = as_resharding(broker.call(reshard(3, true)));
     let split =
         |vnode, source, token| RingStep::Split { vnode: VnodeId(vnode), source: VnodeId(source), token };
     assert_eq!((grown.from, grown.to, grown.step_count), (1, 3, 2));
     assert_eq!(grown.steps[0], split(1, 0, 1 << 31));
-    assert_eq!(as_resharding(bench.ask(reshard(1, true))).steps, []);
-    assert_eq!(as_ring(bench.ask(ring(0, 0))).vnodes.len(), 1);
+    assert_eq!(as_resharding(broker.call(reshard(1, true))).steps, []);
+    assert_eq!(as_ring(broker.call(ring(0, 0))).vnodes.len(), 1);
     let too_many = u32::try_from(types::limits::VNODES_MAX + 1).unwrap();
     for bad in [0, too_many, u32::MAX] {
-        assert_eq!(bench.ask(reshard(bad, true)), failed(Reason::InvalidVnodeCount));
-        assert_eq!(bench.ask(reshard(bad, false)), failed(Reason::InvalidVnodeCount));
+        assert_eq!(broker.call(reshard(bad, true)), failed(Reason::InvalidVnodeCount));
+        assert_eq!(broker.call(reshard(bad, false)), failed(Reason::InvalidVnodeCount));
     }
 }
 
-/// The standing of each member, by node, as told by whom.
-fn standings(state: &GroupState) -> (Option<NodeId>, Vec<(NodeId, bool, Standing)>) {
+/// The reporting node, and each member's `(node, is voter, status)` in node order.
+fn member_statuses(state: &RaftGroupStatus) -> (Option<NodeId>, Vec<(NodeId, bool, RaftMemberState)>) {
     let mut members: Vec<_> =
-        state.members.iter().map(|member| (member.node, member.votes, member.standing)).collect();
+        state.members.iter().map(|member| (member.node, member.voter, member.state)).collect();
     members.sort_unstable();
-    (state.told_by, members)
+    (state.reported_by, members)
 }
 
 #[test]
-fn who_does_not_follow_is_told_of_wherever_it_is_asked() {
-    let mut cluster = Cluster::of(4);
-    cluster.pass(Duration::from_secs(2));
-    let leader = cluster.leader(VNODE).unwrap();
-    let all = |cluster: &mut Cluster, asked: usize| {
-        let group = as_ring(cluster.ask(asked, ring(0, 0))).vnodes[0].group.clone();
-        standings(&group)
+fn any_node_reports_an_unreachable_raft_member() {
+    let mut cluster = Cluster::with_nodes(4);
+    cluster.advance(Duration::from_secs(2));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let query = |cluster: &mut Cluster, via: usize| {
+        let group = as_ring(cluster.call(via, ring(0, 0))).vnodes[0].group.clone();
+        member_statuses(&group)
     };
-    let (told_by, members) = all(&mut cluster, leader);
-    assert_eq!(told_by, Some(id(leader)));
-    let whole = |(_, votes, standing): &(NodeId, bool, Standing)| *votes && *standing == Standing::Follows;
-    assert!(members.len() == 3 && members.iter().all(whole), "{members:?}");
-    // One that is no member of the vnode knows nothing of it itself.
-    for asked in 0..4 {
-        assert_eq!(all(&mut cluster, asked), (told_by, members.clone()), "{asked}");
+    let (reported_by, members) = query(&mut cluster, leader);
+    assert_eq!(reported_by, Some(id(leader)));
+    let is_healthy = |(_, voter, member_status): &(NodeId, bool, RaftMemberState)| {
+        *voter && *member_status == RaftMemberState::InSync
+    };
+    assert!(members.len() == 3 && members.iter().all(is_healthy), "{members:?}");
+    // The reply is the same on a non-member, which has to query the leader.
+    for via in 0..4 {
+        assert_eq!(query(&mut cluster, via), (reported_by, members.clone()), "{via}");
     }
 
-    let gone = members.iter().map(|(node, ..)| *node).find(|node| *node != id(leader)).unwrap();
-    let gone = (0..4).find(|node| id(*node) == gone).unwrap();
-    cluster.cut_off(gone);
-    cluster.pass(Duration::from_secs(3));
-    let leader = id(cluster.leader(VNODE).unwrap());
-    for asked in (0..4).filter(|node| *node != gone) {
-        let (told_by, members) = all(&mut cluster, asked);
-        assert_eq!(told_by, Some(leader), "{asked}");
-        let silent = members.iter().filter(|(.., standing)| *standing == Standing::Silent);
-        assert_eq!(silent.map(|(node, ..)| *node).collect::<Vec<_>>(), [id(gone)], "{asked}");
-        let state = as_status(cluster.ask(asked, status(None, 0))).group;
-        assert!(state.told_by.is_some_and(|node| node != id(gone)), "{state:?}");
+    let isolated = members.iter().map(|(node, ..)| *node).find(|node| *node != id(leader)).unwrap();
+    let isolated = (0..4).find(|node| id(*node) == isolated).unwrap();
+    cluster.isolate(isolated);
+    cluster.advance(Duration::from_secs(3));
+    let leader = id(cluster.leader(FIRST_VNODE).unwrap());
+    for via in (0..4).filter(|node| *node != isolated) {
+        let (reported_by, members) = query(&mut cluster, via);
+        assert_eq!(reported_by, Some(leader), "{via}");
+        let unreachable =
+            members.iter().filter(|(.., member_status)| *member_status == RaftMemberState::Unreachable);
+        assert_eq!(unreachable.map(|(node, ..)| *node).collect::<Vec<_>>(), [id(isolated)], "{via}");
+        let state = as_status(cluster.call(via, status(None, 0))).group;
+        assert!(state.reported_by.is_some_and(|node| node != id(isolated)), "{state:?}");
     }
-    // Who is cut off does not take what it knew for what is.
-    let (told_by, members) = all(&mut cluster, gone);
-    assert!(told_by.is_none() && members.iter().all(|(.., standing)| *standing == Standing::Unknown));
+    // An isolated node reports the status as unknown instead of using stale data.
+    let (reported_by, members) = query(&mut cluster, isolated);
+    assert!(
+        reported_by.is_none()
+            && members.iter().all(|(.., member_status)| *member_status == RaftMemberState::Unknown)
+    );
 }
 
 #[test]
-fn who_has_no_vote_yet_is_told_of_until_it_has() {
-    let mut cluster = Cluster::of(2);
+fn learner_is_reported_until_promoted() {
+    let mut cluster = Cluster::with_nodes(2);
     let late = cluster.join();
     let is_learner = |cluster: &Cluster| {
-        let leader = cluster.leader(VNODE).map(|leader| &cluster.nodes[leader].node.core.meta);
-        let group = leader.and_then(|meta| meta.group(VNODE));
+        let leader = cluster.leader(FIRST_VNODE).map(|leader| &cluster.nodes[leader].node.ctx.meta);
+        let group = leader.and_then(|meta| meta.group(FIRST_VNODE));
         group.is_some_and(|group| {
             group
                 .members()
                 .iter()
-                .any(|(member, part)| member.node == id(late) && part == raft::Part::Learner)
+                .any(|(member, role)| member.node == id(late) && role == raft::MemberRole::Learner)
         })
     };
-    cluster.until("it comes", is_learner);
-    let of_late = |cluster: &mut Cluster, asked| {
-        let group = as_ring(cluster.ask(asked, ring(0, 0))).vnodes[0].group.clone();
-        group.members.into_iter().find(|member| member.node == id(late)).map(|member| member.votes)
+    cluster.wait_until("the new node is a learner", is_learner);
+    let is_voter = |cluster: &mut Cluster, via| {
+        let group = as_ring(cluster.call(via, ring(0, 0))).vnodes[0].group.clone();
+        group.members.into_iter().find(|member| member.node == id(late)).map(|member| member.voter)
     };
-    for asked in [0, 1] {
-        assert_eq!(of_late(&mut cluster, asked), Some(false), "{asked}");
+    for via in [0, 1] {
+        assert_eq!(is_voter(&mut cluster, via), Some(false), "{via}");
     }
     let gauges = |cluster: &Cluster| {
-        let of = |node: &Bench| node.node.gauges().cluster;
-        let all: Vec<_> = cluster.nodes.iter().map(of).collect();
-        (all.iter().map(|of| of.learners).sum::<usize>(), all.iter().map(|of| of.silent).sum::<usize>())
+        let stats_of = |node: &TestBroker| node.node.gauges().cluster;
+        let all: Vec<_> = cluster.nodes.iter().map(stats_of).collect();
+        (
+            all.iter().map(|stats| stats.learners).sum::<usize>(),
+            all.iter().map(|stats| stats.unreachable).sum::<usize>(),
+        )
     };
     assert!(gauges(&cluster).0 > 0);
-    cluster.until("it votes", |cluster| cluster.voters(VNODE) == 3 && cluster.voters(CLUSTER) == 3);
-    cluster.pass(Duration::from_secs(1));
-    assert_eq!((of_late(&mut cluster, 0), gauges(&cluster)), (Some(true), (0, 0)));
-    cluster.cut_off(late);
-    cluster.pass(Duration::from_secs(3));
-    assert!(gauges(&cluster).1 > 0, "who leads hears nothing of it");
+    cluster.wait_until("the learner is promoted", |cluster| {
+        cluster.voters(FIRST_VNODE) == 3 && cluster.voters(CLUSTER) == 3
+    });
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!((is_voter(&mut cluster, 0), gauges(&cluster)), (Some(true), (0, 0)));
+    cluster.isolate(late);
+    cluster.advance(Duration::from_secs(3));
+    assert!(gauges(&cluster).1 > 0, "the leader counts the member as unreachable");
 }
 
 #[test]
-fn a_member_whose_log_failed_is_told_of_by_its_own_node() {
-    let mut cluster = Cluster::of(3);
-    let leader = cluster.leader(VNODE).unwrap();
-    let hurt = (leader + 1) % 3;
-    cluster.nodes[hurt].raft.fail_writes = Some(ErrorKind::Full);
-    assert_eq!(cluster.ask(leader, create("t")), Reply::Created);
-    cluster.until("it stops", |cluster| {
-        cluster.nodes[hurt]
+fn member_with_a_failed_log_is_reported_as_stopped() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let faulty = (leader + 1) % 3;
+    cluster.nodes[faulty].raft.fail_writes = Some(ErrorKind::Full);
+    assert_eq!(cluster.call(leader, create("t")), Reply::Created);
+    cluster.wait_until("the Raft replica stops", |cluster| {
+        cluster.nodes[faulty]
             .node
-            .core
+            .ctx
             .meta
-            .group(VNODE)
+            .group(FIRST_VNODE)
             .is_some_and(|group| group.role() == raft::Role::Stopped)
     });
-    for asked in [leader, (leader + 2) % 3, hurt] {
-        let group = as_ring(cluster.ask(asked, ring(0, 0))).vnodes[0].group.clone();
-        let member = group.members.iter().find(|member| member.node == id(hurt)).unwrap();
-        assert_eq!((group.told_by, member.standing), (Some(id(leader)), Standing::Stopped), "{asked}");
+    for via in [leader, (leader + 2) % 3, faulty] {
+        let group = as_ring(cluster.call(via, ring(0, 0))).vnodes[0].group.clone();
+        let member = group.members.iter().find(|member| member.node == id(faulty)).unwrap();
+        assert_eq!((group.reported_by, member.state), (Some(id(leader)), RaftMemberState::Stopped), "{via}");
     }
-    assert!(cluster.nodes[hurt].node.gauges().cluster.out > 0);
-    let subject = wire::request::Subject::Node { node: id(hurt) };
-    let explained = cluster.ask(leader, Request::Cluster(OfCluster::Explain(subject)));
-    let Reply::Explained(told) = explained else { panic!("{explained:?}") };
-    assert_eq!((&told.cause[..], told.told_by), (&b"raft_log_failed"[..], id(hurt)), "{told:?}");
+    assert!(cluster.nodes[faulty].node.gauges().cluster.failed > 0);
+    let subject = wire::request::Subject::Node { node: id(faulty) };
+    let explained = cluster.call(leader, Request::Cluster(ClusterRequest::Explain(subject)));
+    let Reply::Explained(report) = explained else { panic!("{explained:?}") };
+    assert_eq!((&report.cause[..], report.reported_by), (&b"raft_log_failed"[..], id(faulty)), "{report:?}");
 }
 
 #[test]
-fn a_survey_ends_when_who_was_asked_parts() {
-    let mut cluster = Cluster::of(3);
-    let leader = cluster.leader(VNODE).unwrap();
-    let asked = (leader + 1) % 3;
-    let waits = cluster.nodes[asked].send(ring(0, 0));
-    assert_eq!(cluster.nodes[asked].reply(waits), None, "others are asked first");
-    cluster.cut_off(asked);
-    cluster.pump();
-    let group = as_ring(cluster.nodes[asked].reply(waits).unwrap()).vnodes[0].group.clone();
-    assert_eq!((group.told_by, group.members.len()), (None, 3));
+fn status_query_completes_when_peers_disconnect() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let via = (leader + 1) % 3;
+    let pending = cluster.nodes[via].send(ring(0, 0));
+    assert_eq!(cluster.nodes[via].reply(pending), None, "the node queries its peers first");
+    cluster.isolate(via);
+    cluster.deliver_all();
+    let group = as_ring(cluster.nodes[via].reply(pending).unwrap()).vnodes[0].group.clone();
+    assert_eq!((group.reported_by, group.members.len()), (None, 3));
 }
 
 #[test]
-fn every_node_tells_of_all() {
-    let mut cluster = Cluster::of(3);
-    cluster.until("the lease is held", |cluster| {
-        cluster.nodes.iter().all(|node| node.node.core.meta.cluster().lease().holder.is_some())
+fn every_node_reports_all_nodes() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.wait_until("the lease is held", |cluster| {
+        cluster.nodes.iter().all(|node| node.node.ctx.meta.cluster().lease().holder.is_some())
     });
-    for asked in 0..3 {
-        let told = cluster.status_at(asked);
-        assert_eq!((told.asked, told.node_count, told.nodes.len()), (id(asked), 3, 3));
+    for via in 0..3 {
+        let report = cluster.status_at(via);
+        assert_eq!((report.responder, report.node_count, report.nodes.len()), (id(via), 3, 3));
         let leader = cluster.leader(CLUSTER).unwrap();
-        assert_eq!((told.leader, told.lease), (Some(id(leader)), Some(id(leader))));
-        assert!(told.group.members.iter().all(|member| member.votes) && told.group.members.len() == 3);
-        assert!(told.nodes.iter().all(|node| node.connected && node.vnodes == 1));
+        assert_eq!((report.leader, report.lease), (Some(id(leader)), Some(id(leader))));
+        assert!(report.group.members.iter().all(|member| member.voter) && report.group.members.len() == 3);
+        assert!(report.nodes.iter().all(|node| node.connected && node.vnodes == 1));
     }
-    let page = as_status(cluster.ask(1, status(Some(id(0)), 1)));
+    let page = as_status(cluster.call(1, status(Some(id(0)), 1)));
     assert_eq!((page.nodes[0].node, page.more), (id(1), true));
-    cluster.cut_off(2);
-    cluster.pump();
-    let told = cluster.status_at(0);
-    let connected: Vec<bool> = told.nodes.iter().map(|node| node.connected).collect();
+    cluster.isolate(2);
+    cluster.deliver_all();
+    let report = cluster.status_at(0);
+    let connected: Vec<bool> = report.nodes.iter().map(|node| node.connected).collect();
     assert_eq!(connected, [true, true, false]);
 }
 
 #[test]
 fn a_node_is_drained_and_removed() {
-    let mut cluster = Cluster::of(4);
-    cluster.until("the vnode has its three", |cluster| cluster.voters(VNODE) == 3);
-    let leaving = cluster.leader(VNODE).unwrap();
-    let asked = (leaving + 1) % 4;
-    // A trial says what there is and changes nothing.
-    let tried = as_changed(cluster.ask(asked, change(leaving, NodeChange::Drain, true)));
-    assert_eq!((refusal(&tried), tried.vnodes), (None, vec![VNODE]));
-    let of = |told: &ClusterStatus| told.nodes.iter().find(|node| node.node == id(leaving)).cloned();
-    assert_eq!(of(&cluster.status_at(asked)).unwrap().state, NodeState::Active);
+    let mut cluster = Cluster::with_nodes(4);
+    cluster.wait_until("the vnode has three voters", |cluster| cluster.voters(FIRST_VNODE) == 3);
+    let leaving = cluster.leader(FIRST_VNODE).unwrap();
+    let via = (leaving + 1) % 4;
+    // A dry run reports the node's vnodes and changes nothing.
+    let dry_run = as_changed(cluster.call(via, change_node(leaving, NodeChange::Drain, true)));
+    assert_eq!((refusal(&dry_run), dry_run.vnodes), (None, vec![FIRST_VNODE]));
+    let find_leaving =
+        |report: &ClusterStatus| report.nodes.iter().find(|node| node.node == id(leaving)).cloned();
+    assert_eq!(find_leaving(&cluster.status_at(via)).unwrap().state, NodeState::Active);
     assert_eq!(
-        cluster.ask(asked, change(leaving, NodeChange::Remove, false)),
+        cluster.call(via, change_node(leaving, NodeChange::Remove, false)),
         failed(Reason::NodeNotDrained)
     );
 
-    as_changed(cluster.ask(asked, change(leaving, NodeChange::Drain, false)));
-    assert_eq!(of(&cluster.status_at(asked)).unwrap().state, NodeState::Draining);
-    let tried = as_changed(cluster.ask(asked, change(leaving, NodeChange::Remove, true)));
-    assert_eq!(refusal(&tried), Some(Reason::NodeNotDrained), "it still holds something");
-    assert_eq!(cluster.until_drained(asked, leaving).segments, 0);
+    as_changed(cluster.call(via, change_node(leaving, NodeChange::Drain, false)));
+    assert_eq!(find_leaving(&cluster.status_at(via)).unwrap().state, NodeState::Draining);
+    let dry_run = as_changed(cluster.call(via, change_node(leaving, NodeChange::Remove, true)));
+    assert_eq!(refusal(&dry_run), Some(Reason::NodeNotDrained), "the drain has not finished");
+    assert_eq!(cluster.wait_until_drained(via, leaving).segments, 0);
 
-    let tried = as_changed(cluster.ask(asked, change(leaving, NodeChange::Remove, true)));
-    assert_eq!(refusal(&tried), None);
-    as_changed(cluster.ask(asked, change(leaving, NodeChange::Remove, false)));
-    let told = cluster.status_at(asked);
-    assert_eq!((told.node_count, of(&told)), (3, None));
+    let dry_run = as_changed(cluster.call(via, change_node(leaving, NodeChange::Remove, true)));
+    assert_eq!(refusal(&dry_run), None);
+    as_changed(cluster.call(via, change_node(leaving, NodeChange::Remove, false)));
+    let report = cluster.status_at(via);
+    assert_eq!((report.node_count, find_leaving(&report)), (3, None));
     assert_eq!(
-        cluster.ask(asked, change(leaving, NodeChange::Undrain, false)),
+        cluster.call(via, change_node(leaving, NodeChange::Undrain, false)),
         failed(Reason::NoSuchNode),
-        "an id is not listed again"
+        "a removed node id cannot return"
     );
-    assert_eq!(cluster.ask(asked, create("t")), Reply::Created);
+    assert_eq!(cluster.call(via, create("t")), Reply::Created);
 }
 
 #[test]
-fn draining_can_be_taken_back() {
-    let mut cluster = Cluster::of(2);
-    as_changed(cluster.ask(0, change(1, NodeChange::Drain, false)));
-    assert_eq!(cluster.ask(0, change(0, NodeChange::Drain, false)), failed(Reason::LastNode));
-    as_changed(cluster.ask(1, change(1, NodeChange::Undrain, false)));
+fn drain_can_be_undone() {
+    let mut cluster = Cluster::with_nodes(2);
+    as_changed(cluster.call(0, change_node(1, NodeChange::Drain, false)));
+    assert_eq!(cluster.call(0, change_node(0, NodeChange::Drain, false)), failed(Reason::LastNode));
+    as_changed(cluster.call(1, change_node(1, NodeChange::Undrain, false)));
     let states: Vec<NodeState> = cluster.status_at(1).nodes.iter().map(|node| node.state).collect();
     assert_eq!(states, [NodeState::Active, NodeState::Active]);
 }
 
 #[test]
-fn copies_of_segments_keep_a_node_unless_it_is_forced_out() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(2, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(2, produce("t", &["a"])), Reply::Stored(1));
-    as_changed(cluster.ask(0, change(2, NodeChange::Drain, false)));
-    let drained = cluster.until_drained(0, 2);
+fn node_with_replicas_is_removed_only_by_force() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(2, create("t")), Reply::Created);
+    assert_eq!(cluster.call(2, produce("t", &["a"])), Reply::Stored(1));
+    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    let drained = cluster.wait_until_drained(0, 2);
     assert_eq!(drained.segments, 1, "records do not move yet");
-    let removed = cluster.ask(0, change(2, NodeChange::Remove, false));
+    let removed = cluster.call(0, change_node(2, NodeChange::Remove, false));
     assert_eq!(removed, failed(Reason::NodeNotDrained));
-    let forced = as_changed(cluster.ask(0, change(2, NodeChange::ForceRemove, false)));
+    let forced = as_changed(cluster.call(0, change_node(2, NodeChange::ForceRemove, false)));
     assert_eq!((forced.refusal, forced.segments), (None, 1));
     assert_eq!(cluster.status_at(0).node_count, 2);
 }
 
 #[test]
-fn a_range_goes_on_once_its_only_holder_is_forced_out() {
-    let mut cluster = Cluster::of(3);
-    cluster.nodes.iter_mut().for_each(|node| node.node.core.config.segment_replicas = 1);
-    assert_eq!(cluster.ask(2, create("t")), Reply::Created);
-    assert_eq!(cluster.ask(2, produce("t", &["a"])), Reply::Stored(1));
-    let holder =
-        (0..3).find(|node| cluster.nodes[*node].node.core.store().copies().next().is_some()).unwrap();
-    let other = (holder + 1) % 3;
-    cluster.cut_off(holder);
-    cluster.pass(Duration::from_secs(30));
-    assert_eq!(cluster.ask(other, produce("t", &["b"])), failed(Reason::Unavailable), "it may come back");
-    as_changed(cluster.ask(other, change(holder, NodeChange::ForceRemove, false)));
-    cluster.pass(Duration::from_secs(30));
-    assert_eq!(cluster.ask(other, produce("t", &["c"])), Reply::Stored(1));
-    let Reply::Fetched(fetched) = cluster.ask(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
-    assert!(fetched.lost > 0, "the reader is told");
-    assert_eq!(Page::of(fetched).values, ["c"]);
+fn range_resumes_after_its_only_replica_is_force_removed() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
+    assert_eq!(cluster.call(2, create("t")), Reply::Created);
+    assert_eq!(cluster.call(2, produce("t", &["a"])), Reply::Stored(1));
+    let replica_node =
+        (0..3).find(|node| cluster.nodes[*node].node.ctx.store().replicas().next().is_some()).unwrap();
+    let other = (replica_node + 1) % 3;
+    cluster.isolate(replica_node);
+    cluster.advance(Duration::from_secs(30));
+    assert_eq!(cluster.call(other, produce("t", &["b"])), failed(Reason::Unavailable), "it may come back");
+    as_changed(cluster.call(other, change_node(replica_node, NodeChange::ForceRemove, false)));
+    cluster.advance(Duration::from_secs(30));
+    assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
+    let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    assert!(fetched.lost > 0, "the reply reports the loss");
+    assert_eq!(Page::decode(fetched).values, ["c"]);
 }
 
 #[test]
-fn a_node_that_does_not_lead_the_cluster_group_does_not_change_the_ring() {
-    let mut cluster = Cluster::of(3);
+fn reshard_requires_the_lease() {
+    let mut cluster = Cluster::with_nodes(3);
     let other = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
-    assert_eq!(cluster.ask(other, reshard(2, false)), failed(Reason::NotLeaseHolder));
-    let tried = as_resharding(cluster.ask(other, reshard(2, true)));
-    assert_eq!((tried.refusal.as_deref(), tried.step_count), (Some(&b"not_lease_holder"[..]), 1));
+    assert_eq!(cluster.call(other, reshard(2, false)), failed(Reason::NotLeaseHolder));
+    let dry_run = as_resharding(cluster.call(other, reshard(2, true)));
+    assert_eq!((dry_run.refusal.as_deref(), dry_run.step_count), (Some(&b"not_lease_holder"[..]), 1));
 }
 
 #[test]
-fn two_changes_at_once_are_both_made() {
-    let mut cluster = Cluster::of(4);
-    // Both are worked out from the same list, so the second is worked out anew.
-    let asked = [(0, 2), (1, 3)]
-        .map(|(at, node)| (at, cluster.nodes[at].send(change(node, NodeChange::Drain, false))));
-    cluster.pass(Duration::from_secs(1));
-    for (at, request) in asked {
+fn concurrent_node_changes_both_apply() {
+    let mut cluster = Cluster::with_nodes(4);
+    // Both changes are based on the same node list, so the second must be recomputed.
+    let requests = [(0, 2), (1, 3)]
+        .map(|(at, node)| (at, cluster.nodes[at].send(change_node(node, NodeChange::Drain, false))));
+    cluster.advance(Duration::from_secs(1));
+    for (at, request) in requests {
         as_changed(cluster.nodes[at].reply(request).unwrap());
     }
     let states: Vec<NodeState> = cluster.status_at(0).nodes.iter().map(|node| node.state).collect();
@@ -406,41 +425,41 @@ fn two_changes_at_once_are_both_made() {
 }
 
 #[test]
-fn a_node_that_is_at_odds_with_the_list_says_so_once() {
-    use crate::action::{Notice, Unlisted};
-    let told = |cluster: &Cluster, node: usize| {
-        let mut told = Vec::new();
-        for notice in &cluster.nodes[node].notices {
-            if let Notice::Unlisted(how) = notice {
-                told.push(how.clone());
+fn registration_conflicts_are_logged_once() {
+    use crate::api::action::{LogEvent, RegistrationConflict};
+    let unlisted_events = |cluster: &Cluster, node: usize| {
+        let mut events = Vec::new();
+        for log_event in &cluster.nodes[node].log_events {
+            if let LogEvent::RegistrationConflict(reason) = log_event {
+                events.push(reason.clone());
             }
         }
-        told
+        events
     };
-    let mut cluster = Cluster::of(3);
-    // The name of one that is listed already.
+    let mut cluster = Cluster::with_nodes(3);
+    // Join with a name that is already registered.
     let at = cluster.nodes.len();
-    cluster.nodes.push(Bench::begun(|config| {
-        describe(config, at);
-        config.own.name = "n1".into();
-        config.formation = Formation::Joins;
+    cluster.nodes.push(TestBroker::started(|config| {
+        set_identity(config, at);
+        config.identity.name = "n1".into();
+        config.bootstrap = BootstrapMode::Join;
     }));
     (0..at).for_each(|other| cluster.connect(other, at));
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(told(&cluster, at), [Unlisted::NameTaken { by: id(1) }]);
-    // And so do those that it is connected to.
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(unlisted_events(&cluster, at), [RegistrationConflict::NameTaken { by: id(1) }]);
+    // Its peers also report it as unregistered.
     assert_eq!(cluster.status_at(0).unlisted, [id(at)]);
-    cluster.cut_off(at);
-    cluster.pump();
+    cluster.isolate(at);
+    cluster.deliver_all();
     assert!(cluster.status_at(0).unlisted.is_empty());
-    cluster.connect_again(at);
-    cluster.pump();
-    cluster.nodes[2].config.own.name = "other".into();
+    cluster.reconnect(at);
+    cluster.deliver_all();
+    cluster.nodes[2].config.identity.name = "other".into();
     cluster.restart(2);
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(told(&cluster, 2), [Unlisted::Renamed { listed: "n2".to_owned() }]);
-    assert!(matches!(cluster.ask(0, change(1, NodeChange::ForceRemove, false)), Reply::NodeChanged(_)));
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(told(&cluster, 1), [Unlisted::Removed]);
-    assert!(told(&cluster, 0).is_empty());
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(unlisted_events(&cluster, 2), [RegistrationConflict::Renamed { registered: "n2".to_owned() }]);
+    assert!(matches!(cluster.call(0, change_node(1, NodeChange::ForceRemove, false)), Reply::NodeChanged(_)));
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(unlisted_events(&cluster, 1), [RegistrationConflict::Removed]);
+    assert!(unlisted_events(&cluster, 0).is_empty());
 }

@@ -1,54 +1,54 @@
-//! Where a group's fetch begins, whichever node it is asked of.
+//! Where a consumer group's fetch starts, on any node.
 
-use super::records::primary;
+use super::forwarding::primary;
 use super::*;
 
-fn of_group() -> Fetch {
+fn group_fetch() -> Fetch {
     Fetch { group: name("g"), max: 1000, ..fetch("t") }
 }
 
 fn values(reply: Reply) -> Vec<String> {
     let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
-    Page::of(fetched).values
+    Page::decode(fetched).values
 }
 
-/// What was committed and acknowledged at one node counts at another that has not heard of it yet.
+/// An acknowledged commit is honoured even by a node whose metadata does not have it yet.
 #[test]
-fn a_groups_fetch_begins_where_it_committed_at_another_node() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    cluster.until("everybody knows", |cluster| (0..3).all(|node| cluster.knows(node, "t")));
-    assert_eq!(cluster.ask(0, produce("t", &["a", "b", "c"])), Reply::Stored(3));
+fn group_fetch_sees_a_commit_made_on_another_node() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
+    assert_eq!(cluster.call(0, produce("t", &["a", "b", "c"])), Reply::Stored(3));
     let primary = primary(&mut cluster, "t");
-    let leads = cluster.leader(VNODE).unwrap();
-    let late = (0..3).find(|node| *node != primary && *node != leads).unwrap();
-    let two = match cluster.ask(leads, Request::Fetch(Fetch { max: 2, ..of_group() })) {
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let lagging = (0..3).find(|node| *node != primary && *node != leader).unwrap();
+    let two = match cluster.call(leader, Request::Fetch(Fetch { max: 2, ..group_fetch() })) {
         Reply::Fetched(fetched) => fetched.cursor,
         reply => panic!("{reply:?}"),
     };
-    cluster.cut_off(late);
-    cluster.pump();
-    assert_eq!(cluster.ask(leads, commit("t", "g", &two)), Reply::Committed);
-    cluster.connect_again(late);
-    let behind = cluster.nodes[late]
+    cluster.isolate(lagging);
+    cluster.deliver_all();
+    assert_eq!(cluster.call(leader, commit("t", "g", &two)), Reply::Committed);
+    cluster.reconnect(lagging);
+    let is_stale = cluster.nodes[lagging]
         .node
-        .core
+        .ctx
         .meta
         .vnodes()
         .all(|vnode| vnode.topics().all(|(topic, _)| vnode.groups_of(topic).next().is_none()));
-    assert!(behind, "it has not heard of it");
-    assert_eq!(values(cluster.ask(late, Request::Fetch(of_group()))), ["c"]);
+    assert!(is_stale, "the node has not applied the commit");
+    assert_eq!(values(cluster.call(lagging, Request::Fetch(group_fetch()))), ["c"]);
 }
 
-/// Who cannot learn it gives what it can: records twice rather than none.
+/// A node that cannot confirm the committed position prefers redelivery to unavailability.
 #[test]
-fn a_groups_fetch_is_answered_where_nobody_can_say_what_it_committed() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    cluster.until("everybody knows", |cluster| (0..3).all(|node| cluster.knows(node, "t")));
-    let leads = cluster.leader(VNODE).unwrap();
-    let alone = (leads + 1) % 3;
-    cluster.cut_off(alone);
-    cluster.pump();
-    assert_eq!(values(cluster.ask(alone, Request::Fetch(of_group()))), [""; 0]);
+fn isolated_node_serves_a_group_fetch_from_local_state() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let isolated = (leader + 1) % 3;
+    cluster.isolate(isolated);
+    cluster.deliver_all();
+    assert_eq!(values(cluster.call(isolated, Request::Fetch(group_fetch()))), [""; 0]);
 }

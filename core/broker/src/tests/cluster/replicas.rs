@@ -1,44 +1,46 @@
-//! Segments on several nodes: who has what, who is waited for, and what is true after somebody fails in between.
+//! Segment replication: quorum acknowledgement, catch-up, and primary and follower failures.
 
 use metadata::vnode::Segment;
 use storage::disk::ErrorKind;
 use storage::store::{self, State};
 use types::{Offset, SegmentId};
 
-use super::healing::at;
+use super::repair::node_index;
 use super::*;
-use crate::action::Cause;
+use crate::api::action::SealCause;
 
 impl Cluster {
-    /// The segment of a topic that takes records, as that node knows it.
+    /// The topic's active segment in `node`'s metadata.
     fn active(&self, node: usize, topic: &'static str) -> Option<(SegmentId, Segment)> {
-        self.segments(node, topic).into_iter().find(|(_, listed)| listed.is_active())
+        self.segments(node, topic).into_iter().find(|(_, segment_meta)| segment_meta.is_active())
     }
 
-    /// Where the copies of a segment stand.
-    fn ends(&self, (segment, listed): &(SegmentId, Segment)) -> Vec<Option<Offset>> {
-        let of = |node: &NodeId| self.extent(at(*node), *segment).map(|extent| extent.end);
-        listed.replicas.iter().map(of).collect()
+    /// The end offset of each replica of a segment.
+    fn replica_ends(&self, (segment, segment_meta): &(SegmentId, Segment)) -> Vec<Option<Offset>> {
+        let end_of = |node: &NodeId| self.extent(node_index(*node), *segment).map(|extent| extent.end);
+        segment_meta.replicas.iter().map(end_of).collect()
     }
 
-    fn produced(&mut self, node: usize, value: &str) {
-        assert_eq!(self.ask(node, produce("t", &[value])), Reply::Stored(1), "{value}");
+    fn produce_one(&mut self, node: usize, value: &str) {
+        assert_eq!(self.call(node, produce("t", &[value])), Reply::Stored(1), "{value}");
     }
 
-    /// Lets everything happen that needs no time.
-    fn rest(&mut self) {
-        self.pass(Duration::from_millis(400));
+    /// Advances time just enough for in-flight work to finish.
+    fn wait_briefly(&mut self) {
+        self.advance(Duration::from_millis(400));
     }
 }
 
-/// So many nodes and a topic `t`, and the node that is primary of its only range, with a record `first` in it.
+/// A cluster of `count` nodes with the record `first` in topic `t`. Also returns the primary.
 fn with_primary(count: usize) -> (Cluster, usize) {
-    let mut cluster = Cluster::of(count);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    cluster.until("everybody knows", |cluster| (0..count).all(|node| cluster.knows(node, "t")));
-    cluster.produced(0, "first");
-    let (_, listed) = cluster.active(0, "t").unwrap();
-    (cluster, at(listed.replicas[0]))
+    let mut cluster = Cluster::with_nodes(count);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.wait_until("every node has the topic", |cluster| {
+        (0..count).all(|node| cluster.has_topic(node, "t"))
+    });
+    cluster.produce_one(0, "first");
+    let (_, segment_meta) = cluster.active(0, "t").unwrap();
+    (cluster, node_index(segment_meta.replicas[0]))
 }
 
 fn values(count: usize) -> Vec<String> {
@@ -46,16 +48,16 @@ fn values(count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_record_is_on_as_many_nodes_as_it_shall_be() {
-    for (count, copies) in [(1, 1), (2, 2), (3, 3), (5, 3)] {
+fn records_reach_the_replication_factor() {
+    for (count, replicas) in [(1, 1), (2, 2), (3, 3), (5, 3)] {
         let (mut cluster, _) = with_primary(count);
         for n in 0..20 {
-            cluster.produced(n % count, &format!("v{n}"));
+            cluster.produce_one(n % count, &format!("v{n}"));
         }
-        cluster.rest();
+        cluster.wait_briefly();
         let active = cluster.active(0, "t").unwrap();
-        assert_eq!(active.1.replicas.len(), copies, "of {count}");
-        assert_eq!(cluster.ends(&active), vec![Some(Offset(21)); copies], "of {count}");
+        assert_eq!(active.1.replicas.len(), replicas, "of {count}");
+        assert_eq!(cluster.replica_ends(&active), vec![Some(Offset(21)); replicas], "of {count}");
         for node in 0..count {
             assert_eq!(cluster.read_all(node, "t"), values(20), "of {count}");
         }
@@ -63,112 +65,115 @@ fn a_record_is_on_as_many_nodes_as_it_shall_be() {
 }
 
 #[test]
-fn a_follower_that_was_away_is_not_waited_for_and_catches_up() {
+fn unreachable_follower_does_not_block_and_catches_up() {
     let (mut cluster, primary) = with_primary(3);
-    let away = (primary + 1) % 3;
-    cluster.cut_off(away);
+    let isolated = (primary + 1) % 3;
+    cluster.isolate(isolated);
     for n in 0..30 {
-        cluster.produced(primary, &format!("v{n}"));
+        cluster.produce_one(primary, &format!("v{n}"));
     }
     let active = cluster.active(primary, "t").unwrap();
-    let ends = cluster.ends(&active);
+    let ends = cluster.replica_ends(&active);
     assert_eq!(ends.iter().filter(|end| **end == Some(Offset(31))).count(), 2, "{ends:?}");
-    cluster.connect_again(away);
-    cluster.until("it caught up", |cluster| cluster.ends(&active) == vec![Some(Offset(31)); 3]);
-    assert_eq!(cluster.active(primary, "t").unwrap().0, active.0, "nothing had to end for it");
-    // It counts again: another may be away now.
-    cluster.cut_off((primary + 2) % 3);
-    cluster.produced(primary, "after");
-    assert_eq!(cluster.extent(away, active.0).unwrap().end, Offset(32));
+    cluster.reconnect(isolated);
+    cluster.wait_until("the follower catches up", |cluster| {
+        cluster.replica_ends(&active) == vec![Some(Offset(31)); 3]
+    });
+    assert_eq!(cluster.active(primary, "t").unwrap().0, active.0, "the segment was not sealed");
+    // The follower counts towards the quorum again, so the other one may fail.
+    cluster.isolate((primary + 2) % 3);
+    cluster.produce_one(primary, "after");
+    assert_eq!(cluster.extent(isolated, active.0).unwrap().end, Offset(32));
 }
 
-/// Others acknowledge in its place, and nobody would be given anything for as long as it lasts.
+/// The followers would keep forming a quorum, but readers would get nothing during the stall.
 #[test]
-fn a_primary_whose_disk_does_not_get_on_hands_its_segments_to_others() {
+fn primary_with_a_stalled_disk_fails_over() {
     let (mut cluster, slow) = with_primary(3);
     let before = cluster.active(slow, "t").unwrap();
     let other = (slow + 1) % 3;
-    cluster.nodes[slow].log.hold = true;
-    cluster.produced(other, "v0");
-    // Metadata goes on: the disk of the log alone is slow.
-    cluster.until("its segment has ended", |cluster| {
+    cluster.nodes[slow].log.stalled = true;
+    cluster.produce_one(other, "v0");
+    // Only the log disk is stalled, so metadata changes still commit.
+    cluster.wait_until("the segment is sealed", |cluster| {
         cluster.active(other, "t").is_none_or(|active| active.0 != before.0)
     });
-    cluster.produced(other, "v1");
-    let (_, listed) = cluster.active(other, "t").unwrap();
-    assert_ne!(at(listed.replicas[0]), slow);
-    // Nobody is asked in vain here for longer than that lasts: what is asked of other nodes has no deadline.
-    cluster.nodes[slow].log.hold = false;
-    cluster.until("its copies are whole", |cluster| cluster.is_healed(other, "t", 3));
+    cluster.produce_one(other, "v1");
+    let (_, segment_meta) = cluster.active(other, "t").unwrap();
+    assert_ne!(node_index(segment_meta.replicas[0]), slow);
+    // Resume the disk before reading, because RPCs in this harness never time out.
+    cluster.nodes[slow].log.stalled = false;
+    cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(other, "t", 3));
     assert_eq!(cluster.read_all(other, "t"), values(2));
 }
 
-/// Far more than its window, while its disk does nothing.
+/// The follower's disk stalls for far more batches than the replication window holds.
 #[test]
-fn a_follower_that_is_slow_gets_what_it_lacks_from_the_primarys_copy() {
+fn slow_follower_catches_up_from_the_primarys_log() {
     let (mut cluster, primary) = with_primary(3);
     let slow = (primary + 1) % 3;
     let active = cluster.active(primary, "t").unwrap();
-    cluster.nodes[slow].log.hold = true;
+    cluster.nodes[slow].log.stalled = true;
     let count = 2 * types::limits::REPLICA_WINDOW_BATCHES;
     for n in 0..count {
-        cluster.produced(primary, &format!("v{n}"));
+        cluster.produce_one(primary, &format!("v{n}"));
     }
     assert!(cluster.extent(slow, active.0).unwrap().end <= Offset(1));
-    cluster.nodes[slow].log.hold = false;
+    cluster.nodes[slow].log.stalled = false;
     let all = Offset(count as u64 + 1);
-    cluster.until("it caught up", |cluster| cluster.ends(&active) == vec![Some(all); 3]);
-    cluster.produced(primary, "after");
-    cluster.rest();
-    assert_eq!(cluster.ends(&active), vec![Some(all.plus(1)); 3]);
+    cluster
+        .wait_until("the follower catches up", |cluster| cluster.replica_ends(&active) == vec![Some(all); 3]);
+    cluster.produce_one(primary, "after");
+    cluster.wait_briefly();
+    assert_eq!(cluster.replica_ends(&active), vec![Some(all.plus(1)); 3]);
 }
 
 #[test]
-fn a_copy_that_was_removed_is_made_anew_and_counts_once_it_is_whole() {
+fn removed_active_replica_is_rebuilt() {
     let (mut cluster, primary) = with_primary(3);
     for n in 0..10 {
-        cluster.produced(primary, &format!("v{n}"));
+        cluster.produce_one(primary, &format!("v{n}"));
     }
     let active = cluster.active(primary, "t").unwrap();
-    let poor = (primary + 1) % 3;
-    cluster.rest();
-    cluster.nodes[poor].log.wipe();
-    cluster.restart(poor);
-    cluster.until("it is whole", |cluster| {
-        cluster.extent(poor, active.0).is_some_and(|extent| extent.end == Offset(11) && !extent.rebuilding)
+    let wiped = (primary + 1) % 3;
+    cluster.wait_briefly();
+    cluster.nodes[wiped].log.wipe();
+    cluster.restart(wiped);
+    cluster.wait_until("the replica is rebuilt", |cluster| {
+        cluster.extent(wiped, active.0).is_some_and(|extent| extent.end == Offset(11) && !extent.rebuilding)
     });
     assert_eq!(cluster.active(primary, "t").unwrap().0, active.0);
-    assert_eq!(cluster.read_all(poor, "t"), values(10));
+    assert_eq!(cluster.read_all(wiped, "t"), values(10));
 }
 
 #[test]
-fn two_copies_need_both_and_go_on_with_one_when_the_other_is_gone() {
+fn two_replicas_must_both_acknowledge() {
     let (mut cluster, primary) = with_primary(2);
     let before = cluster.active(primary, "t").unwrap();
     assert_eq!(before.1.replicas.len(), 2);
-    // Metadata of two nodes needs both as well, so that only the way between the copies is long.
+    // A two-node Raft group also needs both nodes, so stall only the follower's log disk.
     let other = 1 - primary;
-    cluster.nodes[other].log.hold = true;
+    cluster.nodes[other].log.stalled = true;
     let waiting = cluster.nodes[primary].send(produce("t", &["v0"]));
-    cluster.rest();
-    assert_eq!(cluster.nodes[primary].reply(waiting), None, "one copy is not enough");
-    cluster.nodes[other].log.hold = false;
-    cluster.rest();
+    cluster.wait_briefly();
+    assert_eq!(cluster.nodes[primary].reply(waiting), None, "one replica is not a quorum");
+    cluster.nodes[other].log.stalled = false;
+    cluster.wait_briefly();
     assert_eq!(cluster.nodes[primary].reply(waiting), Some(Reply::Stored(1)));
     assert_eq!(cluster.read_all(other, "t"), values(1));
 }
 
 #[test]
-fn a_follower_whose_copy_fails_is_replaced_and_nobody_notices() {
+fn failed_follower_is_replaced_transparently() {
     let (mut cluster, primary) = with_primary(4);
     let before = cluster.active(primary, "t").unwrap();
-    let failing = at(before.1.replicas[1]);
+    let failing = node_index(before.1.replicas[1]);
     cluster.nodes[failing].log.fail_writes = Some(ErrorKind::Full);
     for n in 0..10 {
-        cluster.produced(primary, &format!("v{n}"));
+        cluster.produce_one(primary, &format!("v{n}"));
     }
-    cluster.rest();
-    cluster.produced(primary, "v10");
+    cluster.wait_briefly();
+    cluster.produce_one(primary, "v10");
     let after = cluster.active(primary, "t").unwrap();
     assert_ne!(after.0, before.0);
     assert_eq!(after.1.replicas.len(), 3);
@@ -177,80 +182,89 @@ fn a_follower_whose_copy_fails_is_replaced_and_nobody_notices() {
 }
 
 #[test]
-fn a_follower_that_stays_away_is_replaced_when_there_is_another() {
+fn unreachable_follower_is_replaced_by_a_spare_node() {
     let (mut cluster, primary) = with_primary(4);
     let before = cluster.active(primary, "t").unwrap();
-    let gone = at(before.1.replicas[1]);
-    cluster.cut_off(gone);
-    cluster.produced(primary, "v0");
-    cluster.pass(Duration::from_secs(5));
-    cluster.produced(primary, "v1");
+    let isolated = node_index(before.1.replicas[1]);
+    cluster.isolate(isolated);
+    cluster.produce_one(primary, "v0");
+    cluster.advance(Duration::from_secs(5));
+    cluster.produce_one(primary, "v1");
     assert_eq!(cluster.active(primary, "t").unwrap().0, before.0, "it may come back");
-    cluster.pass(Duration::from_secs(10));
-    cluster.produced(primary, "v2");
+    cluster.advance(Duration::from_secs(10));
+    cluster.produce_one(primary, "v2");
     let after = cluster.active(primary, "t").unwrap();
-    assert!(after.1.replicas.len() == 3 && !after.1.replicas.contains(&id(gone)), "{:?}", after.1.replicas);
+    assert!(
+        after.1.replicas.len() == 3 && !after.1.replicas.contains(&id(isolated)),
+        "{:?}",
+        after.1.replicas
+    );
     assert_eq!(cluster.read_all(primary, "t"), values(3));
 }
 
 #[test]
-fn with_nobody_to_take_its_place_nothing_ends_for_one_that_stays_away() {
+fn unreachable_follower_causes_no_seal_without_a_spare_node() {
     let (mut cluster, primary) = with_primary(3);
     let before = cluster.active(primary, "t").unwrap();
-    cluster.cut_off((primary + 1) % 3);
+    cluster.isolate((primary + 1) % 3);
     for n in 0..5 {
-        cluster.produced(primary, &format!("v{n}"));
-        cluster.pass(Duration::from_secs(6));
+        cluster.produce_one(primary, &format!("v{n}"));
+        cluster.advance(Duration::from_secs(6));
     }
     assert_eq!(cluster.active(primary, "t").unwrap(), before);
 }
 
 #[test]
-fn a_node_that_joins_is_given_copies() {
+fn joining_node_receives_replicas() {
     let (mut cluster, primary) = with_primary(2);
     assert_eq!(cluster.active(primary, "t").unwrap().1.replicas.len(), 2);
     cluster.join();
-    cluster.until("it serves", |cluster| cluster.nodes[2].ready);
-    cluster.pass(Duration::from_secs(15));
-    cluster.produced(primary, "v0");
+    cluster.wait_until("the new node is ready", |cluster| cluster.nodes[2].ready);
+    cluster.advance(Duration::from_secs(15));
+    cluster.produce_one(primary, "v0");
     assert_eq!(cluster.active(primary, "t").unwrap().1.replicas.len(), 3);
     assert_eq!(cluster.read_all(2, "t"), values(1));
 }
 
 #[test]
-fn a_full_segment_ends_on_every_node_at_the_same_place() {
+fn full_segment_is_sealed_at_the_same_offset_on_all_replicas() {
     let (mut cluster, primary) = with_primary(3);
-    cluster.nodes[primary].node.core.config.segment_bytes = 1000;
+    cluster.nodes[primary].node.ctx.config.segment_bytes = 1000;
     let value = "x".repeat(200);
     for _ in 0..12 {
-        cluster.produced(primary, &value);
+        cluster.produce_one(primary, &value);
     }
-    cluster.rest();
-    let ended: Vec<_> = cluster.segments(primary, "t").into_iter().filter(|(_, s)| !s.is_active()).collect();
-    assert!(ended.len() > 1);
-    for segment in &ended {
+    cluster.wait_briefly();
+    let sealed: Vec<_> = cluster.segments(primary, "t").into_iter().filter(|(_, s)| !s.is_active()).collect();
+    assert!(sealed.len() > 1);
+    for segment in &sealed {
         assert_eq!(segment.1.replicas.len(), 3);
         for node in 0..3 {
-            assert!(cluster.is_whole(node, segment), "{node}: {:?}", cluster.extent(node, segment.0));
+            assert!(cluster.is_complete(node, segment), "{node}: {:?}", cluster.extent(node, segment.0));
         }
     }
-    let is_cause = |notice: &Notice| matches!(notice, Notice::SegmentSealed { cause: Cause::Size, .. });
-    assert!(cluster.nodes[primary].notices.iter().filter(|notice| is_cause(notice)).count() >= ended.len());
+    let is_size_seal =
+        |log_event: &LogEvent| matches!(log_event, LogEvent::SegmentSealed { cause: SealCause::Size, .. });
+    assert!(
+        cluster.nodes[primary].log_events.iter().filter(|log_event| is_size_seal(log_event)).count()
+            >= sealed.len()
+    );
     assert_eq!(cluster.read_all((primary + 1) % 3, "t").len(), 13);
 }
 
 #[test]
-fn a_primary_whose_disk_fails_loses_nothing_and_answers_what_others_have() {
+fn primary_disk_failure_loses_no_acked_record() {
     let (mut cluster, primary) = with_primary(3);
     for n in 0..5 {
-        cluster.produced(primary, &format!("v{n}"));
+        cluster.produce_one(primary, &format!("v{n}"));
     }
     cluster.nodes[primary].log.fail_writes = Some(ErrorKind::Io);
     let other = (primary + 1) % 3;
-    let asked = cluster.nodes[other].send(produce("t", &["v5"]));
-    cluster
-        .until("it has an answer", |cluster| cluster.nodes[other].replies.iter().any(|(id, _)| *id == asked));
-    let stored = cluster.nodes[other].reply(asked) == Some(Reply::Stored(1));
+    let request_id = cluster.nodes[other].send(produce("t", &["v5"]));
+    cluster.wait_until("the produce gets a reply", |cluster| {
+        cluster.nodes[other].replies.iter().any(|(id, _)| *id == request_id)
+    });
+    let stored = cluster.nodes[other].reply(request_id) == Some(Reply::Stored(1));
     cluster.nodes[primary].log.fail_writes = None;
     let all = cluster.read_all(other, "t");
     assert!(all.starts_with(&values(5)), "{all:?}");
@@ -258,82 +272,90 @@ fn a_primary_whose_disk_fails_loses_nothing_and_answers_what_others_have() {
 }
 
 #[test]
-fn a_primary_whose_volume_is_full_leaves_itself_out_until_it_has_room() {
+fn full_primary_excludes_itself_until_it_has_space() {
     let (mut cluster, primary) = with_primary(3);
-    cluster.produced(primary, "v0");
+    cluster.produce_one(primary, "v0");
     cluster.nodes[primary].log.fail_writes = Some(ErrorKind::Full);
     let other = (primary + 1) % 3;
-    // Whether the first is stored nobody may know.
-    let first = cluster.ask(other, produce("t", &["v1"]));
+    // The first produce may have an unknown outcome.
+    let first = cluster.call(other, produce("t", &["v1"]));
     assert!(matches!(first, Reply::Stored(1) | Reply::Failed(_)), "{first:?}");
     for n in 2..6 {
-        assert_eq!(cluster.ask(other, produce("t", &[format!("v{n}").as_str()])), Reply::Stored(1));
-        assert_eq!(cluster.ask(primary, produce("t", &[format!("w{n}").as_str()])), Reply::Stored(1));
+        assert_eq!(cluster.call(other, produce("t", &[format!("v{n}").as_str()])), Reply::Stored(1));
+        assert_eq!(cluster.call(primary, produce("t", &[format!("w{n}").as_str()])), Reply::Stored(1));
     }
     cluster.nodes[primary].log.fail_writes = None;
-    cluster.pass(Duration::from_secs(70));
-    assert!(cluster.nodes[primary].node.core.able_nodes().contains(&id(primary)), "it has room again");
+    cluster.advance(Duration::from_secs(70));
+    assert!(
+        cluster.nodes[primary].node.ctx.eligible_nodes().contains(&id(primary)),
+        "the node is eligible again"
+    );
     let all = cluster.read_all(primary, "t");
     assert!(all.ends_with(&["v5".to_owned(), "w5".to_owned()]) && all.len() >= 9, "{all:?}");
 }
 
-/// With two copies one is enough to end the segment, and is not enough to promise anything.
+/// One of two replicas is enough to seal a segment, but not to acknowledge a record.
 #[test]
-fn what_only_one_of_two_copies_has_is_not_acknowledged_when_the_segment_ends_on_it() {
+fn record_on_one_of_two_replicas_is_not_acked_by_a_seal() {
     let (mut cluster, primary) = with_primary(2);
     let other = 1 - primary;
-    // The third is not given copies, and makes the metadata go on.
+    // The third node has no replica of this segment. It only keeps the metadata quorum available.
     let third = cluster.join();
-    cluster.until("it serves", |cluster| cluster.nodes[third].ready);
-    cluster.until("the groups have grown", |cluster| cluster.voters(VNODE) == 3);
+    cluster.wait_until("the new node is ready", |cluster| cluster.nodes[third].ready);
+    cluster.wait_until("the vnode has three voters", |cluster| cluster.voters(FIRST_VNODE) == 3);
     let old = cluster.active(primary, "t").unwrap();
     assert_eq!(old.1.replicas.len(), 2);
-    cluster.nodes[other].log.hold = true;
-    let asked = cluster.nodes[primary].send(produce("t", &["v0"]));
-    cluster.rest();
-    assert_eq!(cluster.nodes[primary].reply(asked), None);
-    cluster.cut_off(other);
-    cluster.until("it ended", |cluster| {
+    cluster.nodes[other].log.stalled = true;
+    let request_id = cluster.nodes[primary].send(produce("t", &["v0"]));
+    cluster.wait_briefly();
+    assert_eq!(cluster.nodes[primary].reply(request_id), None);
+    cluster.isolate(other);
+    cluster.wait_until("the segment is sealed", |cluster| {
         cluster
             .segments(primary, "t")
             .iter()
-            .any(|(segment, listed)| *segment == old.0 && !listed.is_active())
+            .any(|(segment, segment_meta)| *segment == old.0 && !segment_meta.is_active())
     });
-    cluster.rest();
-    assert_eq!(cluster.nodes[primary].reply(asked), Some(failed(Reason::NoQuorum)));
-    cluster.produced(primary, "v1");
-    assert_eq!(cluster.read_all(primary, "t"), ["first", "v0", "v1"], "it may be there all the same");
+    cluster.wait_briefly();
+    assert_eq!(cluster.nodes[primary].reply(request_id), Some(failed(Reason::NoQuorum)));
+    cluster.produce_one(primary, "v1");
+    assert_eq!(
+        cluster.read_all(primary, "t"),
+        ["first", "v0", "v1"],
+        "an unacknowledged record may still be stored"
+    );
 }
 
-/// What a client was told of one record.
+/// The reply that a client got for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum Outcome {
     Stored,
     Failed(wire::Effect),
 }
 
-/// Records are on their way when a primary goes.
+/// A scenario in which the primary fails with produces in flight.
 #[derive(Clone, Copy, Debug)]
-struct Going {
+struct PrimaryFailure {
     count: usize,
-    /// Things that are done before.
+    /// Delivery steps to run before the failure.
     steps: usize,
-    comes_back: bool,
-    /// Followers whose disks do nothing before.
+    restarts: bool,
+    /// The number of followers whose disks are stalled until the failure.
     slow: usize,
-    /// The client is the primary's, and the slow ones lose what they had not written.
-    at_primary: bool,
+    /// The client connects to the primary, and the stalled followers restart and lose their unwritten data.
+    client_on_primary: bool,
 }
 
-fn primary_goes(going: Going, change: impl Fn(&mut Config)) {
-    let Going { count, steps, comes_back, slow, at_primary } = going;
+fn check_primary_failure(failure: PrimaryFailure, configure: impl Fn(&mut Config)) {
+    let PrimaryFailure { count, steps, restarts, slow, client_on_primary } = failure;
     let (mut cluster, primary) = with_primary(count);
-    cluster.nodes.iter_mut().for_each(|node| change(&mut node.node.core.config));
-    let (_, listed) = cluster.active(primary, "t").unwrap();
-    let slow: Vec<usize> = listed.replicas.iter().skip(1).take(slow).map(|node| at(*node)).collect();
-    slow.iter().for_each(|node| cluster.nodes[*node].log.hold = true);
+    cluster.nodes.iter_mut().for_each(|node| configure(&mut node.node.ctx.config));
+    let (_, segment_meta) = cluster.active(primary, "t").unwrap();
+    let slow: Vec<usize> =
+        segment_meta.replicas.iter().skip(1).take(slow).map(|node| node_index(*node)).collect();
+    slow.iter().for_each(|node| cluster.nodes[*node].log.stalled = true);
     let other = (primary + 1) % count;
-    let client = if at_primary { primary } else { other };
+    let client = if client_on_primary { primary } else { other };
     let sent: Vec<(String, RequestId)> = (0..12)
         .map(|n| {
             let value = format!("v{n}");
@@ -341,52 +363,53 @@ fn primary_goes(going: Going, change: impl Fn(&mut Config)) {
             (value, id)
         })
         .collect();
-    cluster.pump_for(steps);
-    if comes_back {
+    cluster.deliver_steps(steps);
+    if restarts {
         cluster.restart(primary);
     } else {
-        cluster.cut_off(primary);
+        cluster.isolate(primary);
     }
-    slow.iter().for_each(|node| cluster.nodes[*node].log.hold = false);
-    if at_primary {
+    slow.iter().for_each(|node| cluster.nodes[*node].log.stalled = false);
+    if client_on_primary {
         slow.iter().for_each(|node| cluster.restart(*node));
-        cluster.cut_off(primary);
+        cluster.isolate(primary);
     }
-    cluster.until("everything is answered", |cluster| {
-        sent.iter().all(|(_, asked)| cluster.nodes[client].replies.iter().any(|(id, _)| id == asked))
+    cluster.wait_until("every produce gets a reply", |cluster| {
+        sent.iter()
+            .all(|(_, request_id)| cluster.nodes[client].replies.iter().any(|(id, _)| id == request_id))
     });
-    let told: Vec<(String, Told)> = sent
+    let outcomes: Vec<(String, Outcome)> = sent
         .into_iter()
-        .map(|(value, asked)| {
-            let told = match cluster.nodes[client].reply(asked).unwrap() {
-                Reply::Stored(1) => Told::Stored,
-                Reply::Failed(reason) => Told::Failed(reason.effect()),
+        .map(|(value, request_id)| {
+            let outcome = match cluster.nodes[client].reply(request_id).unwrap() {
+                Reply::Stored(1) => Outcome::Stored,
+                Reply::Failed(reason) => Outcome::Failed(reason.effect()),
                 reply => panic!("{reply:?}"),
             };
-            (value, told)
+            (value, outcome)
         })
         .collect();
     let client = other;
-    let mut last = cluster.ask(client, produce("t", &["last"]));
+    let mut last = cluster.call(client, produce("t", &["last"]));
     for _ in 0..20 {
         if last == Reply::Stored(1) {
             break;
         }
-        cluster.pass(Duration::from_secs(1));
-        last = cluster.ask(client, produce("t", &["last"]));
+        cluster.advance(Duration::from_secs(1));
+        last = cluster.call(client, produce("t", &["last"]));
     }
-    assert_eq!(last, Reply::Stored(1), "the range goes on");
+    assert_eq!(last, Reply::Stored(1), "the range is writable again");
     let all = cluster.read_all(client, "t");
-    let context = format!("{going:?}: {told:?} {all:?}");
+    let context = format!("{failure:?}: {outcomes:?} {all:?}");
     assert_eq!(all.first().map(String::as_str), Some("first"), "{context}");
-    for (value, told) in &told {
+    for (value, outcome) in &outcomes {
         let times = all.iter().filter(|found| *found == value).count();
-        let right = match told {
-            Told::Stored => times == 1,
-            Told::Failed(wire::Effect::Unknown) => times <= 1,
-            Told::Failed(wire::Effect::None) => times == 0,
+        let is_correct = match outcome {
+            Outcome::Stored => times == 1,
+            Outcome::Failed(wire::Effect::Unknown) => times <= 1,
+            Outcome::Failed(wire::Effect::None) => times == 0,
         };
-        assert!(right, "{value} is there {times} times, {context}");
+        assert!(is_correct, "{value} is there {times} times, {context}");
     }
     let order: Vec<usize> = all.iter().filter_map(|value| value.strip_prefix('v')?.parse().ok()).collect();
     assert!(order.is_sorted(), "{context}");
@@ -394,17 +417,17 @@ fn primary_goes(going: Going, change: impl Fn(&mut Config)) {
 }
 
 impl Cluster {
-    /// Delivers so many things, in the order in which [`Cluster::pump`] does.
-    fn pump_for(&mut self, steps: usize) {
+    /// Runs at most `steps` rounds of one disk job per node and one message delivery.
+    fn deliver_steps(&mut self, steps: usize) {
         for _ in 0..steps {
             let mut busy = false;
             for from in 0..self.nodes.len() {
                 busy |= self.nodes[from].run_jobs(1) == 0;
                 for action in std::mem::take(&mut self.nodes[from].outgoing) {
-                    self.post(from, action);
+                    self.route(from, action);
                 }
             }
-            if let Some((to, from, event)) = self.mail.pop_front() {
+            if let Some((to, from, event)) = self.in_flight.pop_front() {
                 self.nodes[to].step(Event::Peer(from, event));
                 busy = true;
             }
@@ -416,85 +439,95 @@ impl Cluster {
 }
 
 #[test]
-fn nothing_acknowledged_is_missing_wherever_the_primary_goes() {
+fn acked_records_survive_primary_loss_at_any_step() {
     for (count, slow) in [(3, 0), (3, 1), (3, 2), (5, 0), (5, 1)] {
         for steps in 0..30 {
-            primary_goes(Going { count, steps, comes_back: false, slow, at_primary: false }, |_| {});
+            check_primary_failure(
+                PrimaryFailure { count, steps, restarts: false, slow, client_on_primary: false },
+                |_| {},
+            );
         }
     }
 }
 
 #[test]
-fn nothing_acknowledged_is_missing_when_followers_lose_what_they_had_not_written() {
+fn acked_records_survive_followers_losing_unwritten_data() {
     for slow in [1, 2] {
         for steps in 0..30 {
-            primary_goes(Going { count: 3, steps, comes_back: false, slow, at_primary: true }, |_| {});
+            check_primary_failure(
+                PrimaryFailure { count: 3, steps, restarts: false, slow, client_on_primary: true },
+                |_| {},
+            );
         }
     }
 }
 
 #[test]
-fn nothing_acknowledged_is_missing_wherever_the_primary_starts_again() {
+fn acked_records_survive_a_primary_restart_at_any_step() {
     for (count, slow) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
         for steps in 0..30 {
-            primary_goes(Going { count, steps, comes_back: true, slow, at_primary: false }, |_| {});
+            check_primary_failure(
+                PrimaryFailure { count, steps, restarts: true, slow, client_on_primary: false },
+                |_| {},
+            );
         }
     }
 }
 
-/// Cut off, it goes on by itself for a while; nobody may be told that this is stored.
+/// An isolated primary keeps appending locally for a while, but must not acknowledge.
 #[test]
-fn a_primary_without_the_others_acknowledges_nothing_and_forgets_what_it_took() {
+fn isolated_primary_acks_nothing_and_is_truncated() {
     let (mut cluster, primary) = with_primary(3);
     let old = cluster.active(primary, "t").unwrap();
-    cluster.cut_off(primary);
+    cluster.isolate(primary);
     let lost = cluster.nodes[primary].send(produce("t", &["lost"]));
     let other = (primary + 1) % 3;
-    cluster.until("the others go on", |cluster| {
+    cluster.wait_until("the other nodes seal the segment", |cluster| {
         cluster.active(other, "t").is_none_or(|(segment, _)| segment != old.0)
     });
-    cluster.produced(other, "v0");
-    cluster.pass(Duration::from_secs(20));
-    let told = cluster.nodes[primary].reply(lost);
-    assert!(matches!(told, Some(Reply::Failed(_))), "{told:?}");
-    assert!(cluster.extent(primary, old.0).unwrap().end > Offset(1), "its own copy took it");
-    cluster.connect_again(primary);
-    cluster.until("its copy is as the others are", |cluster| {
+    cluster.produce_one(other, "v0");
+    cluster.advance(Duration::from_secs(20));
+    let reply = cluster.nodes[primary].reply(lost);
+    assert!(matches!(reply, Some(Reply::Failed(_))), "{reply:?}");
+    assert!(cluster.extent(primary, old.0).unwrap().end > Offset(1), "the local replica stored the record");
+    cluster.reconnect(primary);
+    cluster.wait_until("its replica matches the others", |cluster| {
         let segment = cluster.segments(other, "t").into_iter().find(|(segment, _)| *segment == old.0);
-        segment.is_some_and(|segment| cluster.is_whole(primary, &segment))
+        segment.is_some_and(|segment| cluster.is_complete(primary, &segment))
     });
     assert_eq!(cluster.read_all(primary, "t"), values(1));
     let sealed = cluster.extent(primary, old.0).unwrap();
     assert_eq!((sealed.end, sealed.state), (Offset(1), State::Sealed));
-    assert!(matches!(cluster.nodes[primary].node.core.copy(old.0), Some(store::Status::Here(_))));
+    assert!(matches!(cluster.nodes[primary].node.ctx.local_replica(old.0), Some(store::Status::Present(_))));
 }
 
-/// The checks see what they are for: with each of these bugs something that was acknowledged is missing.
-#[cfg(feature = "planted")]
+/// Each of these mutants loses an acknowledged record, which the checks above must detect.
 #[test]
-fn an_acknowledgement_that_is_too_early_is_found_out() {
-    use crate::planted::Bug;
-    for bug in [Bug::AckUnreplicated, Bug::CountPrimaryTwice] {
+fn early_ack_mutants_are_detected() {
+    use crate::mutants::Mutant;
+    for mutant in [Mutant::AckUnreplicated, Mutant::CountPrimaryTwice] {
         let found = (0..60).any(|steps| {
-            let going = Going { count: 3, steps, comes_back: false, slow: 2, at_primary: true };
-            std::panic::catch_unwind(|| primary_goes(going, |config| config.bug = Some(bug))).is_err()
+            let failure =
+                PrimaryFailure { count: 3, steps, restarts: false, slow: 2, client_on_primary: true };
+            std::panic::catch_unwind(|| check_primary_failure(failure, |config| config.mutant = Some(mutant)))
+                .is_err()
         });
-        assert!(found, "{bug:?} was not found");
+        assert!(found, "{mutant:?} was not detected");
     }
 }
 
 #[test]
-fn a_node_that_is_avoided_is_better_than_a_single_copy() {
-    let mut cluster = Cluster::of(3);
-    assert_eq!(cluster.ask(0, create("t")), Reply::Created);
-    cluster.until("everybody knows", |cluster| (0..3).all(|node| cluster.knows(node, "t")));
+fn avoided_node_is_preferred_to_a_single_replica() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
     for node in 0..3 {
         let others = (0..3).filter(|other| *other != node).map(id);
-        others.for_each(|other| cluster.nodes[node].node.core.avoid(other));
+        others.for_each(|other| cluster.nodes[node].node.ctx.avoid(other));
     }
-    assert_eq!(cluster.ask(0, produce("t", &["a"])), Reply::Stored(1));
-    let meta = &cluster.nodes[0].node.core.meta;
+    assert_eq!(cluster.call(0, produce("t", &["a"])), Reply::Stored(1));
+    let meta = &cluster.nodes[0].node.ctx.meta;
     let (topic, _) = meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap();
-    let of_topic = meta.of(topic).segments().find(|(segment, _)| segment.range.topic == topic);
-    assert_eq!(of_topic.map(|(_, listed)| listed.replicas.len()), Some(2));
+    let of_topic = meta.state_for(topic).segments().find(|(segment, _)| segment.range.topic == topic);
+    assert_eq!(of_topic.map(|(_, segment_meta)| segment_meta.replicas.len()), Some(2));
 }

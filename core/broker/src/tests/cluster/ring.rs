@@ -1,5 +1,4 @@
-//! The ring changes while topics live: they are spread over its vnodes, move between them with everything of theirs,
-//! and nobody loses anything by it.
+//! Resharding: topics move between vnodes with all their state, and nothing is lost.
 
 use types::{TopicName, VnodeId};
 
@@ -9,376 +8,388 @@ use super::*;
 const TOPICS: [&str; 16] =
     ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "t8", "t9", "t10", "t11", "t12", "t13", "t14", "t15"];
 
-impl Bench {
-    /// How many topics each vnode of the ring has; each topic is on the vnode the ring says, and on no other.
+impl TestBroker {
+    /// The number of topics on each vnode. Panics if a topic is not where the ring routes it.
     #[track_caller]
-    fn spread(&self) -> Vec<usize> {
-        self.spread_if_settled().unwrap_or_else(|misplaced| panic!("{misplaced}"))
+    fn topic_counts(&self) -> Vec<usize> {
+        self.try_topic_counts().unwrap_or_else(|misplaced| panic!("{misplaced}"))
     }
 
-    /// What is where it does not belong, as far as this node's tables have come, otherwise.
-    fn spread_if_settled(&self) -> Result<Vec<usize>, String> {
-        let meta = &self.node.core.meta;
+    /// The number of topics on each vnode, or a description of a topic that is misplaced in this node's
+    /// metadata.
+    fn try_topic_counts(&self) -> Result<Vec<usize>, String> {
+        let meta = &self.node.ctx.meta;
         let ring = &meta.cluster().topology().unwrap().ring;
-        let mut spread = Vec::new();
-        for (vnode, arc) in ring.arcs() {
-            let tables = meta.tables_of(vnode);
-            for (_, topic) in tables.topics() {
+        let mut counts = Vec::new();
+        for (vnode, token_range) in ring.token_ranges() {
+            let state = meta.vnode_state(vnode);
+            for (_, topic) in state.topics() {
                 let hash = types::keyspace::KeyHash::Xxh32.of(topic.name.as_str().as_bytes());
-                if !arc.covers(hash) || (ring.len() > 1 && !tables.owns(&topic.name)) {
+                if !token_range.covers(hash) || (ring.len() > 1 && !state.owns(&topic.name)) {
                     return Err(format!("{} is on {vnode}", topic.name.as_str()));
                 }
             }
-            spread.push(tables.topic_count());
+            counts.push(state.topic_count());
         }
-        Ok(spread)
+        Ok(counts)
     }
 
     fn vnodes(&self) -> usize {
-        self.node.core.meta.cluster().topology().map_or(0, |topology| topology.ring.len())
+        self.node.ctx.meta.cluster().topology().map_or(0, |topology| topology.ring.len())
     }
 
-    fn is_quiet(&self) -> bool {
-        self.node.core.meta.cluster().topology().is_some_and(|topology| topology.pending.is_none())
+    fn is_ring_stable(&self) -> bool {
+        self.node.ctx.meta.cluster().topology().is_some_and(|topology| topology.pending.is_none())
     }
 }
 
 impl Cluster {
-    /// Asks whoever leads until the ring has so many vnodes, as the command does.
+    /// Repeats the reshard request until the ring has `to` vnodes, as the CLI does.
     fn reshard(&mut self, to: u32) {
         for _ in 0..300 {
             let Some(leader) = self.leader(CLUSTER) else {
-                self.pass(Duration::from_millis(100));
+                self.advance(Duration::from_millis(100));
                 continue;
             };
-            let bench = &self.nodes[leader];
-            if bench.is_quiet() && bench.vnodes() == to as usize {
-                return self.until("everybody has heard", |cluster| {
-                    let there = |node: &Bench| node.is_quiet() && node.vnodes() == to as usize;
+            let broker = &self.nodes[leader];
+            if broker.is_ring_stable() && broker.vnodes() == to as usize {
+                return self.wait_until("every node has the new ring", |cluster| {
+                    let is_done = |node: &TestBroker| node.is_ring_stable() && node.vnodes() == to as usize;
                     cluster
                         .nodes
                         .iter()
                         .enumerate()
-                        .all(|(at, node)| there(node) || cluster.half_deaf == Some(at))
+                        .all(|(at, node)| is_done(node) || cluster.observes_only_first_vnode == Some(at))
                 });
             }
-            self.ask(leader, reshard(to, false));
-            self.pass(Duration::from_millis(200));
+            self.call(leader, reshard(to, false));
+            self.advance(Duration::from_millis(200));
         }
         panic!("the ring never has {to} vnodes");
     }
 
     #[track_caller]
-    fn all_spread(&mut self, over: usize) {
-        // The tables of the cluster may be ahead of a vnode's on a node that was away.
-        let has_all = |node: &Bench| {
-            node.spread_if_settled().is_ok_and(|spread| spread.into_iter().sum::<usize>() == TOPICS.len())
+    fn assert_topics_spread(&mut self, vnodes: usize) {
+        // On a node that was isolated, the cluster metadata may be ahead of a vnode's.
+        let has_all = |node: &TestBroker| {
+            node.try_topic_counts().is_ok_and(|counts| counts.into_iter().sum::<usize>() == TOPICS.len())
         };
-        self.until("every node knows every topic", |cluster| cluster.nodes.iter().all(has_all));
+        self.wait_until("every node knows every topic", |cluster| cluster.nodes.iter().all(has_all));
         for node in &self.nodes {
-            let spread = node.spread();
-            assert_eq!(spread.len(), over);
-            assert!(over > 8 || spread.iter().all(|topics| *topics > 0), "{spread:?}");
+            let counts = node.topic_counts();
+            assert_eq!(counts.len(), vnodes);
+            assert!(vnodes > 8 || counts.iter().all(|topics| *topics > 0), "{counts:?}");
         }
     }
 }
 
-fn alone(vnodes: u32) -> Bench {
-    let mut bench = Bench::begun(|config| config.formation = Formation::Forms { vnodes });
+fn single_node(vnodes: u32) -> TestBroker {
+    let mut broker = TestBroker::started(|config| config.bootstrap = BootstrapMode::Create { vnodes });
     for _ in 0..100 {
-        if bench.ready {
+        if broker.ready {
             break;
         }
-        bench.pass(Duration::from_millis(100));
+        broker.advance(Duration::from_millis(100));
     }
-    assert!(bench.ready, "{:?}", bench.stop);
-    bench
+    assert!(broker.ready, "{:?}", broker.stop);
+    broker
 }
 
 fn page_of(fetched: Reply) -> Page {
     let Reply::Fetched(fetched) = fetched else { panic!("{fetched:?}") };
-    Page::of(fetched)
+    Page::decode(fetched)
 }
 
 #[test]
 fn a_fresh_node_spreads_topics_over_its_vnodes() {
-    let mut bench = alone(8);
+    let mut broker = single_node(8);
     for topic in TOPICS {
-        assert_eq!(bench.ask(create(topic)), Reply::Created);
-        assert_eq!(bench.ask(create(topic)), Reply::Failed(Reason::AlreadyExists));
-        assert_eq!(bench.ask(produce(topic, &[topic])), Reply::Stored(1));
+        assert_eq!(broker.call(create(topic)), Reply::Created);
+        assert_eq!(broker.call(create(topic)), Reply::Failed(Reason::AlreadyExists));
+        assert_eq!(broker.call(produce(topic, &[topic])), Reply::Stored(1));
     }
-    let spread = bench.spread();
-    assert!(spread.iter().sum::<usize>() == 16 && spread.iter().all(|topics| *topics < 8), "{spread:?}");
-    bench.restart();
+    let counts = broker.topic_counts();
+    assert!(counts.iter().sum::<usize>() == 16 && counts.iter().all(|topics| *topics < 8), "{counts:?}");
+    broker.restart();
     for topic in TOPICS {
-        assert_eq!(page_of(bench.ask(Request::Fetch(fetch(topic)))).values, [topic]);
+        assert_eq!(page_of(broker.call(Request::Fetch(fetch(topic)))).values, [topic]);
     }
-    assert_eq!(bench.spread(), spread);
-    // Nothing is left to do under the lease.
-    bench.pass(Duration::from_secs(30));
-    assert_eq!(bench.node.core.meta.cluster().lease().holder, None);
+    assert_eq!(broker.topic_counts(), counts);
+    // The lease is released when no work needs it.
+    broker.advance(Duration::from_secs(30));
+    assert_eq!(broker.node.ctx.meta.cluster().lease().holder, None);
 }
 
 #[test]
 fn three_nodes_spread_topics_over_the_vnodes() {
-    let mut cluster = Cluster::new_with(|config| config.formation = Formation::Forms { vnodes: 8 });
+    let mut cluster = Cluster::new_with(|config| config.bootstrap = BootstrapMode::Create { vnodes: 8 });
     cluster.join();
     cluster.join();
-    cluster.until("every node serves", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
     for (at, topic) in TOPICS.into_iter().enumerate() {
-        assert_eq!(cluster.ask(at % 3, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
     }
-    cluster.until("the vnodes have grown", |cluster| (0..8).all(|vnode| cluster.voters(VnodeId(vnode)) == 3));
-    cluster.until("all is known", |cluster| {
+    cluster.wait_until("every vnode has three voters", |cluster| {
+        (0..8).all(|vnode| cluster.voters(VnodeId(vnode)) == 3)
+    });
+    cluster.wait_until("every node has every topic", |cluster| {
         cluster.nodes.iter().all(|node| {
-            node.spread_if_settled().is_ok_and(|spread| spread.iter().sum::<usize>() == TOPICS.len())
+            node.try_topic_counts().is_ok_and(|counts| counts.iter().sum::<usize>() == TOPICS.len())
         })
     });
-    let spread = cluster.nodes[0].spread();
-    assert!(spread.iter().filter(|topics| **topics > 0).count() >= 6, "{spread:?}");
-    assert!(cluster.nodes.iter().all(|node| node.spread() == spread));
+    let counts = cluster.nodes[0].topic_counts();
+    assert!(counts.iter().filter(|topics| **topics > 0).count() >= 6, "{counts:?}");
+    assert!(cluster.nodes.iter().all(|node| node.topic_counts() == counts));
 }
 
 #[test]
-fn a_node_alone_gets_more_vnodes_and_fewer() {
-    let mut bench = alone(1);
+fn single_node_reshards_up_and_down() {
+    let mut broker = single_node(1);
     for topic in TOPICS {
-        assert_eq!(bench.ask(create(topic)), Reply::Created);
-        assert_eq!(bench.ask(produce(topic, &["a", "b"])), Reply::Stored(2));
+        assert_eq!(broker.call(create(topic)), Reply::Created);
+        assert_eq!(broker.call(produce(topic, &["a", "b"])), Reply::Stored(2));
     }
-    let first = page_of(bench.ask(Request::Fetch(Fetch { max: 1, ..fetch("t3") })));
-    assert_eq!(bench.ask(commit("t3", "g", &first.cursor)), Reply::Committed);
+    let first = page_of(broker.call(Request::Fetch(Fetch { max: 1, ..fetch("t3") })));
+    assert_eq!(broker.call(commit("t3", "g", &first.cursor)), Reply::Committed);
     for to in [5_u32, 2, 8, 1] {
-        let told = as_resharding(bench.ask(reshard(to, false)));
-        assert_eq!((told.to, told.refusal), (to, None));
+        let plan = as_resharding(broker.call(reshard(to, false)));
+        assert_eq!((plan.to, plan.refusal), (to, None));
         for _ in 0..200 {
-            if bench.is_quiet() && bench.vnodes() == to as usize {
+            if broker.is_ring_stable() && broker.vnodes() == to as usize {
                 break;
             }
-            bench.pass(Duration::from_millis(100));
+            broker.advance(Duration::from_millis(100));
         }
-        assert_eq!((bench.vnodes(), bench.is_quiet()), (to as usize, true));
-        let spread = bench.spread();
-        assert_eq!((spread.len(), spread.iter().sum::<usize>()), (to as usize, TOPICS.len()));
-        // Groups of vnodes that left are gone.
-        let groups = bench.node.gauges().cluster.groups;
+        assert_eq!((broker.vnodes(), broker.is_ring_stable()), (to as usize, true));
+        let counts = broker.topic_counts();
+        assert_eq!((counts.len(), counts.iter().sum::<usize>()), (to as usize, TOPICS.len()));
+        // The Raft groups of removed vnodes are deleted.
+        let groups = broker.node.gauges().cluster.groups;
         assert_eq!(groups, to as usize + 1);
         for topic in TOPICS {
-            assert_eq!(bench.ask(produce(topic, &["c"])), Reply::Stored(1));
+            assert_eq!(broker.call(produce(topic, &["c"])), Reply::Stored(1));
         }
-        let own = Fetch { group: name("g"), max: 1, ..fetch("t3") };
-        assert_eq!(page_of(bench.ask(Request::Fetch(own))).values, ["b"]);
-        bench.restart();
-        bench.pass(Duration::from_millis(500));
-        assert!(bench.ready);
-        assert_eq!(bench.spread(), spread);
+        let group_fetch = Fetch { group: name("g"), max: 1, ..fetch("t3") };
+        assert_eq!(page_of(broker.call(Request::Fetch(group_fetch))).values, ["b"]);
+        broker.restart();
+        broker.advance(Duration::from_millis(500));
+        assert!(broker.ready);
+        assert_eq!(broker.topic_counts(), counts);
     }
-    let page = page_of(bench.ask(Request::Fetch(Fetch { max: 10, ..fetch("t7") })));
+    let page = page_of(broker.call(Request::Fetch(Fetch { max: 10, ..fetch("t7") })));
     assert_eq!(page.values, ["a", "b", "c", "c", "c", "c"]);
-    bench.pass(Duration::from_secs(30));
-    assert_eq!(bench.node.core.meta.cluster().lease().holder, None);
+    broker.advance(Duration::from_secs(30));
+    assert_eq!(broker.node.ctx.meta.cluster().lease().holder, None);
 }
 
 #[test]
-fn three_nodes_get_more_vnodes_and_fewer_while_they_are_asked() {
-    let mut cluster = Cluster::of(3);
+fn cluster_reshards_up_and_down_between_produces() {
+    let mut cluster = Cluster::with_nodes(3);
     for (at, topic) in TOPICS.into_iter().enumerate() {
-        assert_eq!(cluster.ask(at % 3, create(topic)), Reply::Created);
-        assert_eq!(cluster.ask(at % 3, produce(topic, &["a"])), Reply::Stored(1));
+        assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(at % 3, produce(topic, &["a"])), Reply::Stored(1));
     }
     for to in [4_u32, 3, 1, 2] {
         cluster.reshard(to);
-        cluster.all_spread(to as usize);
+        cluster.assert_topics_spread(to as usize);
         for (at, topic) in TOPICS.into_iter().enumerate() {
-            assert_eq!(cluster.ask(at % 3, produce(topic, &["b"])), Reply::Stored(1));
+            assert_eq!(cluster.call(at % 3, produce(topic, &["b"])), Reply::Stored(1));
         }
-        cluster.until("groups that left are gone, and the others whole", |cluster| {
-            let topology = cluster.nodes[0].node.core.meta.cluster().topology().unwrap();
-            let whole = topology.placements.keys().all(|vnode| cluster.voters(*vnode) == 3);
-            let groups = |node: &Bench| node.node.gauges().cluster.groups;
-            whole && cluster.nodes.iter().all(|node| groups(node) == to as usize + 1)
+        cluster.wait_until("removed Raft groups are deleted and the rest are healthy", |cluster| {
+            let topology = cluster.nodes[0].node.ctx.meta.cluster().topology().unwrap();
+            let healthy = topology.placements.keys().all(|vnode| cluster.voters(*vnode) == 3);
+            let groups = |node: &TestBroker| node.node.gauges().cluster.groups;
+            healthy && cluster.nodes.iter().all(|node| groups(node) == to as usize + 1)
         });
     }
     for (node, topic) in TOPICS.into_iter().enumerate().take(3) {
         cluster.restart(node);
-        cluster.until("it serves again", |cluster| cluster.nodes[node].ready);
+        cluster.wait_until("the node is ready again", |cluster| cluster.nodes[node].ready);
         assert_eq!(
-            page_of(cluster.ask(node, Request::Fetch(fetch(topic)))).values,
+            page_of(cluster.call(node, Request::Fetch(fetch(topic)))).values,
             ["a", "b", "b", "b", "b"]
         );
     }
 }
 
-/// Whoever holds the lease is cut off or restarted at every moment of a change; whoever comes after goes on.
+/// Isolates or restarts the lease holder at each stage of a ring change. The next holder must finish it.
 #[test]
-fn a_change_is_ended_whoever_began_it() {
-    for moment in 0..12_u64 {
-        let mut cluster = Cluster::of(3);
+fn ring_change_survives_lease_holder_failure() {
+    for step in 0..12_u64 {
+        let mut cluster = Cluster::with_nodes(3);
         for (at, topic) in TOPICS.into_iter().enumerate() {
-            assert_eq!(cluster.ask(at % 3, create(topic)), Reply::Created);
+            assert_eq!(cluster.call(at % 3, create(topic)), Reply::Created);
         }
         let leader = cluster.leader(CLUSTER).unwrap();
-        cluster.ask(leader, reshard(2, false));
-        cluster.pass(Duration::from_millis(20 * moment));
-        if moment % 2 == 0 {
+        cluster.call(leader, reshard(2, false));
+        cluster.advance(Duration::from_millis(20 * step));
+        if step % 2 == 0 {
             cluster.restart(leader);
         } else {
-            cluster.cut_off(leader);
-            cluster.pass(Duration::from_secs(20));
-            cluster.connect_again(leader);
+            cluster.isolate(leader);
+            cluster.advance(Duration::from_secs(20));
+            cluster.reconnect(leader);
         }
         cluster.reshard(2);
-        cluster.all_spread(2);
+        cluster.assert_topics_spread(2);
         cluster.reshard(1);
-        cluster.all_spread(1);
+        cluster.assert_topics_spread(1);
     }
 }
 
-/// A node that starts hears from the others that it is to begin the group of a vnode before it has read what it is a
-/// member of.
+/// A restarting node may be told to bootstrap a new vnode's Raft group before it has read its own Raft log.
 #[test]
-fn a_node_that_starts_during_a_change_reads_its_log_first() {
-    let mut cluster = Cluster::of(3);
+fn node_restarting_during_a_ring_change_recovers_its_log_first() {
+    let mut cluster = Cluster::with_nodes(3);
     let leader = cluster.leader(CLUSTER).unwrap();
     let late = (leader + 1) % 3;
-    let comes = |cluster: &Cluster, node: usize| {
-        let topology = cluster.nodes[node].node.core.meta.cluster().topology();
-        let coming = topology.and_then(|topology| topology.coming());
-        coming.is_some_and(|(_, nodes)| nodes.contains(&id(late)))
+    let is_founder = |cluster: &Cluster, node: usize| {
+        let topology = cluster.nodes[node].node.ctx.meta.cluster().topology();
+        let incoming = topology.and_then(|topology| topology.joining_vnode());
+        incoming.is_some_and(|(_, nodes)| nodes.contains(&id(late)))
     };
-    // Nothing of what it hears of the change becomes durable.
-    cluster.stuck = Some(late);
-    cluster.ask(leader, reshard(2, false));
+    // Stall the node's disks, so that it persists nothing about the change.
+    cluster.stalled_disk = Some(late);
+    cluster.call(leader, reshard(2, false));
     for _ in 0..200 {
-        if comes(&cluster, leader) {
+        if is_founder(&cluster, leader) {
             break;
         }
-        cluster.pass(Duration::from_millis(20));
+        cluster.advance(Duration::from_millis(20));
     }
-    assert!(comes(&cluster, leader), "it is one of those that begin the group");
-    cluster.restart_unread(late);
-    cluster.pump();
-    assert!(comes(&cluster, late), "it is told");
-    assert!(!cluster.nodes[late].node.core.meta.has(CLUSTER), "it has read nothing");
-    cluster.stuck = None;
-    cluster.until("it serves", |cluster| cluster.nodes[late].ready);
+    assert!(is_founder(&cluster, leader), "the node is a founder of the new vnode");
+    cluster.restart_without_recovery(late);
+    cluster.deliver_all();
+    assert!(is_founder(&cluster, late), "the node has learned of the change");
+    assert!(!cluster.nodes[late].node.ctx.meta.hosts_group(CLUSTER), "the node has not read its Raft log");
+    cluster.stalled_disk = None;
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[late].ready);
     cluster.reshard(2);
-    let stopped =
-        |node: &Bench| node.notices.iter().any(|notice| matches!(notice, Notice::MetadataStopped { .. }));
+    let stopped = |node: &TestBroker| {
+        node.log_events.iter().any(|log_event| matches!(log_event, LogEvent::MetadataStopped { .. }))
+    };
     assert!(!cluster.nodes.iter().any(stopped));
-    cluster.until("the groups are whole", |cluster| {
-        let groups = |node: &Bench| node.node.gauges().cluster.groups;
+    cluster.wait_until("all Raft groups are healthy", |cluster| {
+        let groups = |node: &TestBroker| node.node.gauges().cluster.groups;
         (0..2).all(|vnode| cluster.voters(VnodeId(vnode)) == 3)
             && cluster.nodes.iter().all(|node| groups(node) == 3)
     });
 }
 
 #[test]
-fn a_topic_by_its_name_is_where_the_ring_says() {
-    let bench = alone(4);
-    let meta = &bench.node.core.meta;
+fn exactly_the_routed_vnode_owns_a_topic_name() {
+    let broker = single_node(4);
+    let meta = &broker.node.ctx.meta;
     let ring = &meta.cluster().topology().unwrap().ring;
     for topic in TOPICS {
         let name = TopicName::new(topic.as_bytes()).unwrap();
-        let covering: Vec<VnodeId> =
-            ring.iter().map(|(vnode, _)| vnode).filter(|vnode| meta.tables_of(*vnode).owns(&name)).collect();
+        let covering: Vec<VnodeId> = ring
+            .iter()
+            .map(|(vnode, _)| vnode)
+            .filter(|vnode| meta.vnode_state(*vnode).owns(&name))
+            .collect();
         let hash = types::keyspace::KeyHash::Xxh32.of(topic.as_bytes());
         assert_eq!(covering, [ring.route(hash).unwrap()], "{topic}");
     }
 }
 
-/// Whatever is asked while topics move is done: it waits for the topic to arrive.
+/// A request for a moving topic waits until the topic reaches its new vnode.
 #[test]
-fn nobody_is_refused_while_topics_move() {
-    let mut cluster = Cluster::of(3);
+fn requests_succeed_while_topics_move() {
+    let mut cluster = Cluster::with_nodes(3);
     for topic in TOPICS {
-        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
     }
-    cluster.all_spread(1);
+    cluster.assert_topics_spread(1);
     let leader = cluster.leader(CLUSTER).unwrap();
     for to in [4, 1] {
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for round in 0..200_usize {
             if round % 10 == 0 {
                 cluster.nodes[leader].send(reshard(to, false));
             }
             let (at, topic) = (round % 3, TOPICS[round % TOPICS.len()]);
-            let cursor = types::cursor::Cursor::unborn().encode();
+            let cursor = types::cursor::Cursor::for_missing_topic().encode();
             let request = match round % 4 {
-                0 => Request::Admin(Admin::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
-                1 => Request::Admin(Admin::SplitRange { topic: name(topic), range: 0 }),
+                0 => {
+                    Request::Admin(AdminRequest::DescribeTopic { topic: name(topic), from_range: 0, max: 1 })
+                }
+                1 => Request::Admin(AdminRequest::SplitRange { topic: name(topic), range: 0 }),
                 2 => commit(topic, "g", &cursor),
-                _ => Request::Admin(Admin::SeekTime { topic: name(topic), at_ms: 0 }),
+                _ => Request::Admin(AdminRequest::SeekTime { topic: name(topic), at_ms: 0 }),
             };
-            asked.push((at, topic, cluster.nodes[at].send(request)));
-            cluster.pass(Duration::from_millis(20));
+            requests.push((at, topic, cluster.nodes[at].send(request)));
+            cluster.advance(Duration::from_millis(20));
         }
         cluster.reshard(to);
-        cluster.pass(Duration::from_secs(12));
-        for (at, topic, id) in asked {
+        cluster.advance(Duration::from_secs(12));
+        for (at, topic, id) in requests {
             let reply = cluster.nodes[at].reply(id);
-            // A range is split once, and is replaced from then on.
-            let fine = !matches!(&reply, None | Some(Reply::Failed(_)))
+            // Only the first split of range 0 can succeed.
+            let succeeded = !matches!(&reply, None | Some(Reply::Failed(_)))
                 || matches!(&reply, Some(Reply::Failed(Reason::Sealed)));
-            assert!(fine, "{topic} on {at}: {reply:?}");
+            assert!(succeeded, "{topic} on {at}: {reply:?}");
         }
-        let here = cluster.nodes.iter().all(|node| node.node.core.meta.covers_ring());
-        assert!(here, "the ring is covered again");
+        let covered = cluster.nodes.iter().all(|node| node.node.ctx.meta.covers_ring());
+        assert!(covered, "the ring is covered again");
     }
 }
 
-/// Seed 3128 of the world `records`: it took the topics for deleted, and removed its copies.
+/// Regression (`records` world, seed 3128): the node treated the topics as deleted and removed its replicas.
 #[test]
-fn old_tables_of_a_vnode_that_once_had_a_topic_do_not_take_it_back_in_time() {
-    let mut cluster = Cluster::of(3);
+fn stale_vnode_state_does_not_roll_back_a_moved_topic() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.reshard(2);
     let late = cluster.join();
-    cluster.until("it serves", |cluster| cluster.nodes[late].ready);
+    cluster.wait_until("the node is ready", |cluster| cluster.nodes[late].ready);
     for topic in TOPICS {
-        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
     }
-    cluster.all_spread(2);
-    cluster.half_deaf = Some(late);
-    cluster.pass(Duration::from_secs(10));
+    cluster.assert_topics_spread(2);
+    cluster.observes_only_first_vnode = Some(late);
+    cluster.advance(Duration::from_secs(10));
     cluster.reshard(1);
     for topic in TOPICS {
-        let split = Request::Admin(Admin::SplitRange { topic: name(topic), range: 0 });
-        assert_eq!(cluster.ask(0, split), Reply::Split { left: 1, right: 2 });
+        let split = Request::Admin(AdminRequest::SplitRange { topic: name(topic), range: 0 });
+        assert_eq!(cluster.call(0, split), Reply::Split { left: 1, right: 2 });
     }
     let ranges = |cluster: &Cluster| -> usize {
-        let topics = cluster.nodes[late].node.core.meta.all_topics();
-        topics.map(|(tables, topic, _)| tables.ranges_of(topic).count()).sum()
+        let topics = cluster.nodes[late].node.ctx.meta.all_topics();
+        topics.map(|(state, topic, _)| state.ranges_of(topic).count()).sum()
     };
-    cluster.until("it knows of the splits", |cluster| ranges(cluster) == 3 * TOPICS.len());
+    cluster.wait_until("the node applies the splits", |cluster| ranges(cluster) == 3 * TOPICS.len());
     cluster.reshard(2);
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     assert_eq!(ranges(&cluster), 3 * TOPICS.len());
 }
 
-/// Seed 9000524 of the world `records`: a new replica applies its log from the beginning, behind tables that were followed
-/// to the end, and took the topics that were once made there for on their way again.
+/// Regression (`records` world, seed 9000524): a new Raft replica replays its log from the start, while the
+/// state it built as an observer is already current. It mistook topics once created there for topics in
+/// transit.
 #[test]
-fn what_a_new_replica_catches_up_on_brings_no_topic_back() {
-    let mut cluster = Cluster::of(4);
+fn log_replay_on_a_new_raft_replica_resurrects_no_topic() {
+    let mut cluster = Cluster::with_nodes(4);
     for node in 0..4 {
         cluster.nodes[node].config.snapshot_entries = 1_000_000;
         cluster.restart(node);
-        cluster.until("it serves", |cluster| cluster.nodes[node].ready);
+        cluster.wait_until("the node is ready", |cluster| cluster.nodes[node].ready);
     }
     for topic in TOPICS {
-        assert_eq!(cluster.ask(0, create(topic)), Reply::Created);
+        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
     }
     cluster.reshard(4);
     for topic in TOPICS {
-        assert_eq!(cluster.ask(0, Request::Admin(Admin::DeleteTopic { topic: name(topic) })), Reply::Done);
+        assert_eq!(
+            cluster.call(0, Request::Admin(AdminRequest::DeleteTopic { topic: name(topic) })),
+            Reply::Done
+        );
     }
     let is_member =
-        |cluster: &Cluster, node: usize| cluster.nodes[node].node.core.meta.group(VNODE).is_some();
+        |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.group(FIRST_VNODE).is_some();
     let outside = (0..4).find(|node| !is_member(&cluster, *node)).unwrap();
-    let drain = super::operator::change((outside + 1) % 4, wire::request::NodeChange::Drain, false);
-    assert!(matches!(cluster.ask(outside, drain), Reply::NodeChanged(_)));
-    cluster.until("it is a member", |cluster| is_member(cluster, outside));
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(cluster.nodes[outside].node.core.meta.all_topics().count(), 0);
+    let drain = super::operator::change_node((outside + 1) % 4, wire::request::NodeChange::Drain, false);
+    assert!(matches!(cluster.call(outside, drain), Reply::NodeChanged(_)));
+    cluster.wait_until("it is a member", |cluster| is_member(cluster, outside));
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(cluster.nodes[outside].node.ctx.meta.all_topics().count(), 0);
 }

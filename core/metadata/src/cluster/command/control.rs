@@ -1,19 +1,19 @@
-//! The arguments of commands about nodes, the ring, the lease and switches, as bytes.
+//! Encoding of the node, ring, lease and feature flag commands.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
 use types::{FenceToken, Incarnation, NodeId, VnodeId};
 
-use super::wall;
+use super::wall_time;
 use crate::cluster::{
-    AcquireLease, AddNode, ChangeNode, ChangeRing, Command, EnableFlag, NodesRevision, Renewal, RingAct,
-    Seen, SetNode,
+    AcquireLease, AddNode, ChangeNode, ChangeRing, Command, EnableFlag, NodeCapabilities, NodesRevision,
+    Renewal, RingAction, SetNode,
 };
 
 const BEGIN_SPLIT: u8 = 1;
 const BEGIN_MERGE: u8 = 2;
-const ADVANCE: u8 = 3;
-const CLEAR: u8 = 4;
+const COMMIT: u8 = 3;
+const ABORT: u8 = 4;
 const SET_PLACEMENT: u8 = 5;
 
 pub(super) fn put_add_node(out: &mut BytesMut, add: &AddNode) {
@@ -82,19 +82,19 @@ pub(super) fn seed_ring(reader: &mut Reader) -> Result<Command, Error> {
 pub(super) fn put_change_ring(out: &mut BytesMut, change: &ChangeRing) {
     out.put_u64(change.expected);
     out.put_u64(change.fence.0);
-    match &change.act {
-        RingAct::BeginSplit { token, nodes } => {
+    match &change.action {
+        RingAction::BeginSplit { token, nodes } => {
             out.put_u8(BEGIN_SPLIT);
             out.put_u32(*token);
             put_nodes(out, nodes);
         }
-        RingAct::BeginMerge { vnode } => {
+        RingAction::BeginMerge { vnode } => {
             out.put_u8(BEGIN_MERGE);
             out.put_u64(vnode.0);
         }
-        RingAct::Advance => out.put_u8(ADVANCE),
-        RingAct::Clear => out.put_u8(CLEAR),
-        RingAct::SetPlacement { vnode, nodes } => {
+        RingAction::Commit => out.put_u8(COMMIT),
+        RingAction::Abort => out.put_u8(ABORT),
+        RingAction::SetPlacement { vnode, nodes } => {
             out.put_u8(SET_PLACEMENT);
             out.put_u64(vnode.0);
             put_nodes(out, nodes);
@@ -104,35 +104,35 @@ pub(super) fn put_change_ring(out: &mut BytesMut, change: &ChangeRing) {
 
 pub(super) fn change_ring(reader: &mut Reader) -> Result<Command, Error> {
     let (expected, fence) = (reader.u64()?, FenceToken(reader.u64()?));
-    let act = match reader.u8()? {
-        BEGIN_SPLIT => RingAct::BeginSplit { token: reader.u32()?, nodes: nodes(reader)? },
-        BEGIN_MERGE => RingAct::BeginMerge { vnode: VnodeId(reader.u64()?) },
-        ADVANCE => RingAct::Advance,
-        CLEAR => RingAct::Clear,
-        SET_PLACEMENT => RingAct::SetPlacement { vnode: VnodeId(reader.u64()?), nodes: nodes(reader)? },
-        _ => return Err(Error::Invalid("what to do to the ring")),
+    let action = match reader.u8()? {
+        BEGIN_SPLIT => RingAction::BeginSplit { token: reader.u32()?, nodes: nodes(reader)? },
+        BEGIN_MERGE => RingAction::BeginMerge { vnode: VnodeId(reader.u64()?) },
+        COMMIT => RingAction::Commit,
+        ABORT => RingAction::Abort,
+        SET_PLACEMENT => RingAction::SetPlacement { vnode: VnodeId(reader.u64()?), nodes: nodes(reader)? },
+        _ => return Err(Error::Invalid("a ring action")),
     };
-    Ok(Command::ChangeRing(ChangeRing { expected, fence, act }))
+    Ok(Command::ChangeRing(ChangeRing { expected, fence, action }))
 }
 
 pub(super) fn put_acquire_lease(out: &mut BytesMut, acquire: AcquireLease) {
     out.put_u128(acquire.candidate.0);
     out.put_u64(acquire.duration_ms);
     out.put_u64(acquire.at.0);
-    out.put_bool(acquire.over.is_some());
-    if let Some(Renewal { fence, at }) = acquire.over {
+    out.put_bool(acquire.expired.is_some());
+    if let Some(Renewal { fence, at }) = acquire.expired {
         out.put_u64(fence.0);
         out.put_u64(at.0);
     }
 }
 
 pub(super) fn acquire_lease(reader: &mut Reader) -> Result<Command, Error> {
-    let (candidate, duration_ms, at) = (node(reader)?, reader.u64()?, wall(reader)?);
-    let over = match reader.bool()? {
-        true => Some(Renewal { fence: FenceToken(reader.u64()?), at: wall(reader)? }),
+    let (candidate, duration_ms, at) = (node(reader)?, reader.u64()?, wall_time(reader)?);
+    let expired = match reader.bool()? {
+        true => Some(Renewal { fence: FenceToken(reader.u64()?), at: wall_time(reader)? }),
         false => None,
     };
-    Ok(Command::AcquireLease(AcquireLease { candidate, duration_ms, at, over }))
+    Ok(Command::AcquireLease(AcquireLease { candidate, duration_ms, at, expired }))
 }
 
 pub(super) fn release_lease(reader: &mut Reader) -> Result<Command, Error> {
@@ -141,23 +141,23 @@ pub(super) fn release_lease(reader: &mut Reader) -> Result<Command, Error> {
 
 pub(super) fn put_enable_flag(out: &mut BytesMut, enable: &EnableFlag) {
     out.put_blob(&enable.flag);
-    out.put_count(enable.seen.len());
-    for seen in &enable.seen {
-        out.put_u128(seen.node.0);
-        out.put_u64(seen.incarnation.0);
-        put_blobs(out, &seen.flags);
+    out.put_count(enable.capabilities.len());
+    for observed in &enable.capabilities {
+        out.put_u128(observed.node.0);
+        out.put_u64(observed.incarnation.0);
+        put_blobs(out, &observed.flags);
     }
 }
 
 pub(super) fn enable_flag(reader: &mut Reader) -> Result<Command, Error> {
     let flag = reader.blob()?;
     let count = reader.count(16 + 8 + 4)?;
-    let seen = |reader: &mut Reader| {
+    let read_capabilities = |reader: &mut Reader| {
         let (node, incarnation) = (node(reader)?, Incarnation(reader.u64()?));
-        Ok(Seen { node, incarnation, flags: blobs(reader)? })
+        Ok(NodeCapabilities { node, incarnation, flags: blobs(reader)? })
     };
-    let seen = (0..count).map(|_| seen(reader)).collect::<Result<Vec<_>, Error>>()?;
-    Ok(Command::EnableFlag(EnableFlag { flag, seen }))
+    let capabilities = (0..count).map(|_| read_capabilities(reader)).collect::<Result<Vec<_>, Error>>()?;
+    Ok(Command::EnableFlag(EnableFlag { flag, capabilities }))
 }
 
 pub(in crate::cluster) fn node(reader: &mut Reader) -> Result<NodeId, Error> {

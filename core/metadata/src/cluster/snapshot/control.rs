@@ -1,12 +1,12 @@
-//! The sections of nodes, the ring, the lease and the switches.
+//! The node, ring, lease and feature flag sections of the snapshot.
 //!
 //! ```text
-//! nodes    = revision:u64  count:u32 row*  count:u32 removed:u128*    both in the order of ids
-//! ring     = seeded:u8  and, when it is:  version:u64  next vnode:u64
-//!            count:u32 (vnode:u64  token:u32  members)*                in the order of vnodes
-//!            change:u8  begun:u64  its arguments                       0 when none is under way
-//! lease    = held:u8  holder:u128 when it is  fence:u64  renewed at:u64  duration ms:u64
-//! flags    = count:u32 name*                                           in the order of names
+//! nodes = revision:u64  count:u32 row*  count:u32 removed:u128*    both sorted by id
+//! ring  = seeded:u8  then, if seeded:  version:u64  next_vnode:u64
+//!         count:u32 (vnode:u64  token:u32  members)*               sorted by vnode
+//!         change:u8  [start_version:u64  arguments]                change is 0 if none is pending
+//! lease = held:u8  [holder:u128]  fence:u64  renewed_at:u64  duration_ms:u64
+//! flags = count:u32 name*                                          sorted by name
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use bytes::{BufMut, BytesMut};
 use types::codec::{Reader, Writer};
 use types::{FenceToken, Incarnation, NodeId, Ring, VnodeId, limits};
 
-use super::{Ascending, Error, rows};
+use super::{Ascending, Error, row_count};
 use crate::cluster::command::{self, control};
 use crate::cluster::{
     FlagName, Intent, Lease, Node, NodeAddress, NodeName, NodeState, NodesRevision, RingChange, Topology,
@@ -56,21 +56,21 @@ pub(super) fn put_nodes(out: &mut BytesMut, table: &nodes::Nodes) {
 pub(super) fn nodes(reader: &mut Reader) -> Result<nodes::Nodes, Error> {
     let mut table = nodes::Nodes { revision: NodesRevision(reader.u64()?), ..nodes::Nodes::default() };
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, NODE_BYTES_MIN, limits::NODES_MAX)? {
+    for _ in 0..row_count(reader, NODE_BYTES_MIN, limits::NODES_MAX)? {
         let id = control::node(reader)?;
         order.check(id)?;
         let node = node(reader)?;
         if table.by_name(node.name.as_str()).is_some() {
-            return Err(Error::Inconsistent("two nodes have one name"));
+            return Err(Error::Inconsistent("duplicate node name"));
         }
         table.by_id.insert(id, node);
     }
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, 16, limits::NODES_REMOVED_MAX)? {
+    for _ in 0..row_count(reader, 16, limits::NODES_REMOVED_MAX)? {
         let id = control::node(reader)?;
         order.check(id)?;
         if table.by_id.contains_key(&id) {
-            return Err(Error::Inconsistent("a node is listed and removed"));
+            return Err(Error::Inconsistent("node is both present and removed"));
         }
         table.removed.insert(id);
     }
@@ -78,24 +78,25 @@ pub(super) fn nodes(reader: &mut Reader) -> Result<nodes::Nodes, Error> {
 }
 
 fn node(reader: &mut Reader) -> Result<Node, Error> {
-    let address = |bytes: &[u8]| NodeAddress::new(bytes).map_err(|_| Error::Inconsistent("a node's address"));
-    let name = NodeName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("a node's name"))?;
+    let address =
+        |bytes: &[u8]| NodeAddress::new(bytes).map_err(|_| Error::Inconsistent("invalid node address"));
+    let name = NodeName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid node name"))?;
     let peer = address(&reader.blob()?)?;
     let client = reader.opt_blob()?.map(|client| address(&client)).transpose()?;
     let mut order = Ascending(None);
     let mut pairs = Vec::new();
-    for _ in 0..rows(reader, 4 + 1 + 4, limits::NODE_ATTRIBUTES_MAX)? {
+    for _ in 0..row_count(reader, 4 + 1 + 4, limits::NODE_ATTRIBUTES_MAX)? {
         let (key, value) = (reader.blob()?, reader.blob()?);
         order.check(key.clone())?;
         pairs.push((key, value));
     }
-    let attributes = nodes::attributes(&pairs).ok_or(Error::Inconsistent("a node's attributes"))?;
+    let attributes = nodes::parse_attributes(&pairs).ok_or(Error::Inconsistent("invalid node attributes"))?;
     let flags = read_flags(reader)?;
     let state = match reader.u8()? {
         1 => NodeState::Joining,
         2 => NodeState::Active,
         3 => NodeState::Draining,
-        _ => return Err(Error::Inconsistent("a node's state")),
+        _ => return Err(Error::Inconsistent("invalid node state")),
     };
     let incarnation = Incarnation(reader.u64()?);
     Ok(Node { name, peer, client, attributes, flags, state, incarnation })
@@ -114,16 +115,16 @@ pub(super) fn put_ring(out: &mut BytesMut, topology: Option<&Topology>) {
     }
     match &topology.pending {
         None => out.put_u8(0),
-        Some(Intent { begun, change: RingChange::Split { vnode, token, nodes } }) => {
+        Some(Intent { start_version, change: RingChange::Split { vnode, token, nodes } }) => {
             out.put_u8(1);
-            out.put_u64(*begun);
+            out.put_u64(*start_version);
             out.put_u64(vnode.0);
             out.put_u32(*token);
             control::put_nodes(out, nodes);
         }
-        Some(Intent { begun, change: RingChange::Merge { vnode } }) => {
+        Some(Intent { start_version, change: RingChange::Merge { vnode } }) => {
             out.put_u8(2);
-            out.put_u64(*begun);
+            out.put_u64(*start_version);
             out.put_u64(vnode.0);
         }
     }
@@ -136,14 +137,14 @@ pub(super) fn ring(reader: &mut Reader) -> Result<Option<Topology>, Error> {
     let (version, next_vnode) = (reader.u64()?, VnodeId(reader.u64()?));
     let (mut ring, mut placements) = (Ring::default(), BTreeMap::new());
     let mut order = Ascending(None);
-    for _ in 0..rows(reader, VNODE_BYTES_MIN, limits::VNODES_MAX)? {
+    for _ in 0..row_count(reader, VNODE_BYTES_MIN, limits::VNODES_MAX)? {
         let (vnode, token) = (VnodeId(reader.u64()?), reader.u32()?);
         order.check(vnode)?;
-        ring.add(vnode, token).map_err(|_| Error::Inconsistent("two vnodes have one token"))?;
+        ring.add(vnode, token).map_err(|_| Error::Inconsistent("duplicate vnode token"))?;
         placements.insert(vnode, control::nodes(reader)?);
     }
     let kind = reader.u8()?;
-    let begun = if kind == 0 { 0 } else { reader.u64()? };
+    let start_version = if kind == 0 { 0 } else { reader.u64()? };
     let change = match kind {
         0 => None,
         1 => {
@@ -151,11 +152,11 @@ pub(super) fn ring(reader: &mut Reader) -> Result<Option<Topology>, Error> {
             Some(RingChange::Split { vnode, token, nodes: control::nodes(reader)? })
         }
         2 => Some(RingChange::Merge { vnode: VnodeId(reader.u64()?) }),
-        _ => return Err(Error::Inconsistent("a change of the ring")),
+        _ => return Err(Error::Inconsistent("unknown ring change kind")),
     };
-    let pending = change.map(|change| Intent { begun, change });
+    let pending = change.map(|change| Intent { start_version, change });
     let topology = Topology { version, ring, placements, pending, next_vnode };
-    if topology.is_consistent() { Ok(Some(topology)) } else { Err(Error::Inconsistent("a ring")) }
+    if topology.is_consistent() { Ok(Some(topology)) } else { Err(Error::Inconsistent("inconsistent ring")) }
 }
 
 pub(super) fn put_lease(out: &mut BytesMut, lease: &Lease) {
@@ -171,10 +172,10 @@ pub(super) fn put_lease(out: &mut BytesMut, lease: &Lease) {
 pub(super) fn lease(reader: &mut Reader) -> Result<Lease, Error> {
     let holder = if reader.bool()? { Some(control::node(reader)?) } else { None };
     let fence = FenceToken(reader.u64()?);
-    let (renewed_at, duration_ms) = (command::wall(reader)?, reader.u64()?);
-    // The next holder needs a fence above it.
+    let (renewed_at, duration_ms) = (command::wall_time(reader)?, reader.u64()?);
+    // Issued tokens start at 1, and the next holder needs a higher one.
     if (holder.is_some() && fence == FenceToken::ZERO) || fence == FenceToken(u64::MAX) {
-        return Err(Error::Inconsistent("a fence that cannot have been given"));
+        return Err(Error::Inconsistent("invalid fence token"));
     }
     Ok(Lease { holder, fence, renewed_at, duration_ms })
 }
@@ -193,8 +194,8 @@ pub(super) fn flags(reader: &mut Reader) -> Result<flags::Flags, Error> {
 fn read_flags(reader: &mut Reader) -> Result<BTreeSet<FlagName>, Error> {
     let mut order = Ascending(None);
     let mut flags = BTreeSet::new();
-    for _ in 0..rows(reader, FLAG_BYTES_MIN, limits::FLAGS_MAX)? {
-        let flag = FlagName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("a flag's name"))?;
+    for _ in 0..row_count(reader, FLAG_BYTES_MIN, limits::FLAGS_MAX)? {
+        let flag = FlagName::new(&reader.blob()?).map_err(|_| Error::Inconsistent("invalid flag name"))?;
         order.check(flag.clone())?;
         flags.insert(flag);
     }

@@ -1,4 +1,4 @@
-//! When failures lock, for how long, and when they are forgotten.
+//! Tests for when lockouts trigger, how long they last and when they expire.
 
 use super::*;
 
@@ -23,7 +23,8 @@ fn fail_at(cluster: &mut Cluster, at: u64) -> (u32, Option<u64>, bool) {
     (count, locked_until.map(|until| until.0), locked_now)
 }
 
-/// Fails whenever that is possible, `failures` times in all; how long each failure locked for.
+/// Records `failures` failures, each as soon as the previous lock ends, and returns the lock duration of
+/// each.
 fn locks(cluster: &mut Cluster, failures: u32) -> Vec<u64> {
     let mut now = 1000;
     (1..=failures)
@@ -38,19 +39,19 @@ fn locks(cluster: &mut Cluster, failures: u32) -> Vec<u64> {
 }
 
 #[test]
-fn locks_grow_with_every_limit_reached() {
+fn lock_duration_grows_at_each_multiple_of_the_limit() {
     let locks = locks(&mut Cluster::default(), 27);
-    let of = |failure: usize| locks[failure - 1] / MINUTE;
-    assert_eq!([1, 4].map(of), [0, 0]);
-    assert_eq!([5, 9].map(of), [5, 5]);
-    assert_eq!([10, 14].map(of), [15, 15]);
-    assert_eq!([15, 19].map(of), [45, 45]);
-    assert_eq!([20, 24].map(of), [120, 120]);
-    assert_eq!([25, 27].map(of), [360, 360]);
+    let minutes = |failure: usize| locks[failure - 1] / MINUTE;
+    assert_eq!([1, 4].map(minutes), [0, 0]);
+    assert_eq!([5, 9].map(minutes), [5, 5]);
+    assert_eq!([10, 14].map(minutes), [15, 15]);
+    assert_eq!([15, 19].map(minutes), [45, 45]);
+    assert_eq!([20, 24].map(minutes), [120, 120]);
+    assert_eq!([25, 27].map(minutes), [360, 360]);
 }
 
 #[test]
-fn a_lock_is_of_one_length_when_it_does_not_grow() {
+fn non_progressive_locks_have_a_fixed_duration() {
     let mut cluster = Cluster::default();
     let rules = LockoutRules { progressive: false, ..RULES };
     for now in 1..=30 {
@@ -63,7 +64,7 @@ fn a_lock_is_of_one_length_when_it_does_not_grow() {
 }
 
 #[test]
-fn a_failure_that_was_let_through_before_the_lock_does_not_make_it_longer() {
+fn failure_during_a_lock_does_not_extend_it() {
     let mut cluster = Cluster::default();
     for _ in 0..4 {
         fail_at(&mut cluster, 1000);
@@ -73,12 +74,12 @@ fn a_failure_that_was_let_through_before_the_lock_does_not_make_it_longer() {
     assert_eq!(fail_at(&mut cluster, 1000), (5, Some(end), true));
     assert_eq!(fail_at(&mut cluster, 1001), (5, Some(end), false));
     assert_eq!(fail_at(&mut cluster, end - 1), (5, Some(end), false));
-    // At its end it is over, and the count stays.
+    // The lock's end is exclusive, and the count survives it.
     assert_eq!(fail_at(&mut cluster, end), (6, Some(end + 5 * MINUTE), true));
 }
 
 #[test]
-fn a_success_or_an_unlock_clears() {
+fn success_or_unlock_clears_the_count() {
     let mut cluster = Cluster::default();
     let success = Command::RecordSuccess { user: bytes("ann"), address: bytes("10.0.0.1") };
     let cleared = |addresses| Reply::LockoutsCleared { addresses };
@@ -97,13 +98,13 @@ fn a_success_or_an_unlock_clears() {
     locks(&mut cluster, 5);
     assert_eq!(run(&mut cluster, &unlock(None)), cleared(2));
     assert_eq!(cluster.lockout_count(), 1);
-    refused(&mut cluster, &unlock(Some("")), Refusal::InvalidAddress);
-    refused(&mut cluster, &failure("ann", &"x".repeat(65), 1), Refusal::InvalidAddress);
-    refused(&mut cluster, &failure("ann", "10.0.0.1 ", 1), Refusal::InvalidAddress);
+    assert_refused(&mut cluster, &unlock(Some("")), Refusal::InvalidAddress);
+    assert_refused(&mut cluster, &failure("ann", &"x".repeat(65), 1), Refusal::InvalidAddress);
+    assert_refused(&mut cluster, &failure("ann", "10.0.0.1 ", 1), Refusal::InvalidAddress);
 }
 
 #[test]
-fn a_count_is_forgotten_an_hour_after_the_last_failure() {
+fn count_expires_an_hour_after_the_last_failure() {
     let mut cluster = Cluster::default();
     fail_at(&mut cluster, 1000);
     assert_eq!(fail_at(&mut cluster, 1000 + HOUR - 1).0, 2);
@@ -111,32 +112,32 @@ fn a_count_is_forgotten_an_hour_after_the_last_failure() {
 }
 
 #[test]
-fn a_count_is_forgotten_an_hour_after_the_end_of_its_lock() {
+fn count_expires_an_hour_after_the_lock_ends() {
     let mut cluster = Cluster::default();
     for _ in 0..5 {
         fail_at(&mut cluster, 1000);
     }
-    let forget = 1000 + 5 * MINUTE + HOUR;
+    let expiry = 1000 + 5 * MINUTE + HOUR;
     let mut later = cluster.clone();
-    assert_eq!(fail_at(&mut cluster, forget - 1).0, 6);
-    assert_eq!(fail_at(&mut later, forget), (1, None, false));
+    assert_eq!(fail_at(&mut cluster, expiry - 1).0, 6);
+    assert_eq!(fail_at(&mut later, expiry), (1, None, false));
 }
 
 #[test]
-fn what_is_to_be_forgotten_goes_when_it_is_swept() {
+fn sweep_removes_expired_entries() {
     let mut cluster = Cluster::default();
     fail_at(&mut cluster, 1000);
     run(&mut cluster, &failure("bob", "10.0.0.1", 5000));
-    let sweep = |at| Command::ForgetLockouts { at: WallTime(at) };
-    assert!(!cluster.has_forgotten_lockouts(WallTime(999 + HOUR)));
-    assert_eq!(run(&mut cluster, &sweep(999 + HOUR)), Reply::LockoutsForgotten { pairs: 0 });
-    assert!(cluster.has_forgotten_lockouts(WallTime(1000 + HOUR)));
-    assert_eq!(run(&mut cluster, &sweep(1000 + HOUR)), Reply::LockoutsForgotten { pairs: 1 });
+    let sweep = |at| Command::ExpireLockouts { at: WallTime(at) };
+    assert!(!cluster.has_expired_lockouts(WallTime(999 + HOUR)));
+    assert_eq!(run(&mut cluster, &sweep(999 + HOUR)), Reply::LockoutsExpired { entries: 0 });
+    assert!(cluster.has_expired_lockouts(WallTime(1000 + HOUR)));
+    assert_eq!(run(&mut cluster, &sweep(1000 + HOUR)), Reply::LockoutsExpired { entries: 1 });
     assert_eq!((count(&cluster), cluster.lockout_count()), (0, 1));
 }
 
 #[test]
-fn times_at_the_end_of_the_clock_do_not_wrap() {
+fn lock_time_saturates() {
     let mut cluster = Cluster::default();
     for _ in 0..5 {
         fail_at(&mut cluster, u64::MAX - 1);
@@ -145,11 +146,11 @@ fn times_at_the_end_of_the_clock_do_not_wrap() {
 }
 
 #[test]
-fn the_pair_that_failed_longest_ago_makes_room() {
+fn full_table_evicts_the_oldest_failure() {
     let mut cluster = Cluster::default();
     fail_at(&mut cluster, 1000);
     run(&mut cluster, &failure("old", "10.0.0.1", 2000));
-    // Touched again: not the oldest any more, whatever the clock said.
+    // Eviction follows log order, so this refreshes the entry despite its earlier timestamp.
     fail_at(&mut cluster, 500);
     for i in 0..limits::LOCKOUTS_MAX - 2 {
         run(&mut cluster, &failure(&format!("u{i}"), "10.0.0.1", 1));

@@ -1,4 +1,4 @@
-//! Commands one by one, the encodings, and (in `model`) random histories.
+//! Unit tests for the user, ACL and policy commands, and helpers shared by the submodules.
 
 #![allow(clippy::unwrap_used)]
 
@@ -38,27 +38,27 @@ fn delete(user: &str) -> Command {
     Command::DeleteUser { user: bytes(user) }
 }
 
-fn password(user: &str, to: &str, at: u64) -> Command {
+fn change_password(user: &str, to: &str, at: u64) -> Command {
     Command::ChangePassword { user: bytes(user), hash: hash(to), at: WallTime(at) }
 }
 
-fn right(user: &str, operation: Operation, pattern: &str) -> Grant {
+fn acl(user: &str, operation: Operation, pattern: &str) -> Grant {
     Grant { user: bytes(user), operation, pattern: bytes(pattern) }
 }
 
 fn grant(user: &str, operation: Operation, pattern: &str) -> Command {
-    Command::Grant(right(user, operation, pattern))
+    Command::Grant(acl(user, operation, pattern))
 }
 
 fn revoke(user: &str, operation: Operation, pattern: &str) -> Command {
-    Command::Revoke(right(user, operation, pattern))
+    Command::Revoke(acl(user, operation, pattern))
 }
 
 const RULES: LockoutRules = LockoutRules {
     attempts_max: NonZeroU32::new(5).unwrap(),
     duration_ms: 300_000,
     progressive: true,
-    forget_ms: 3_600_000,
+    retention_ms: 3_600_000,
 };
 
 fn failure(user: &str, address: &str, at: u64) -> Command {
@@ -66,31 +66,31 @@ fn failure(user: &str, address: &str, at: u64) -> Command {
     Command::RecordFailure { attempt, rules: RULES }
 }
 
-fn may(cluster: &Cluster, user: &str, operation: Operation, topic: &str) -> bool {
+fn is_granted(cluster: &Cluster, user: &str, operation: Operation, topic: &str) -> bool {
     cluster.is_granted(user, operation, &TopicName::new(topic.as_bytes()).unwrap())
 }
 
-fn rights(cluster: &Cluster, user: &str) -> Vec<(Operation, String)> {
+fn grants(cluster: &Cluster, user: &str) -> Vec<(Operation, String)> {
     cluster.grants_of(user).map(|(operation, pattern)| (operation, pattern.to_string())).collect()
 }
 
 #[track_caller]
-fn refused(cluster: &mut Cluster, command: &Command, refusal: Refusal) {
+fn assert_refused(cluster: &mut Cluster, command: &Command, refusal: Refusal) {
     let mut before = cluster.clone();
     assert_eq!(run(cluster, command), Reply::Refused(refusal));
     before.applied = cluster.applied;
-    assert_eq!(*cluster, before, "a refusal leaves the tables identical");
+    assert_eq!(*cluster, before, "a refusal must not change the state");
 }
 
 #[test]
-fn a_user_is_as_the_command_says() {
+fn create_user_stores_its_fields() {
     let mut cluster = Cluster::default();
     assert_eq!(run(&mut cluster, &create("ann", 7)), Reply::UserCreated { revision: UserRevision(0) });
     let user = cluster.user("ann").unwrap();
     assert_eq!((user.permissions, user.role), (PRODUCER, None));
     assert_eq!((user.created_at, user.updated_at), (WallTime(7), WallTime(7)));
     assert_eq!(user.hash.as_str(), "$fake$first");
-    refused(&mut cluster, &create("ann", 8), Refusal::UserExists);
+    assert_refused(&mut cluster, &create("ann", 8), Refusal::UserExists);
     assert!(cluster.user("Ann").is_none(), "names are compared byte for byte");
 }
 
@@ -101,19 +101,19 @@ fn names_follow_the_allow_list() {
         assert!(matches!(run(&mut cluster, &create(good, 1)), Reply::UserCreated { .. }), "{good}");
     }
     for bad in ["", "a b", "a\n", "\u{e9}", "a;b", &"x".repeat(129)] {
-        refused(&mut cluster, &create(bad, 1), Refusal::InvalidUserName);
-        refused(&mut cluster, &grant(bad, Operation::Produce, "t"), Refusal::InvalidUserName);
-        refused(&mut cluster, &failure(bad, "::1", 1), Refusal::InvalidUserName);
-        refused(&mut cluster, &password(bad, "x", 1), Refusal::NoSuchUser);
+        assert_refused(&mut cluster, &create(bad, 1), Refusal::InvalidUserName);
+        assert_refused(&mut cluster, &grant(bad, Operation::Produce, "t"), Refusal::InvalidUserName);
+        assert_refused(&mut cluster, &failure(bad, "::1", 1), Refusal::InvalidUserName);
+        assert_refused(&mut cluster, &change_password(bad, "x", 1), Refusal::NoSuchUser);
     }
 }
 
 #[test]
-fn a_revision_names_one_password_of_one_life() {
+fn revisions_increase_across_password_changes_and_recreation() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &create("ann", 1));
     run(&mut cluster, &create("bob", 1));
-    let changed = run(&mut cluster, &password("ann", "second", 2));
+    let changed = run(&mut cluster, &change_password("ann", "second", 2));
     let user = cluster.user("ann").unwrap();
     assert_eq!(
         (user.revision, user.updated_at, user.created_at),
@@ -121,16 +121,16 @@ fn a_revision_names_one_password_of_one_life() {
     );
     let Reply::PasswordChanged { user: name, revision } = changed else { panic!("{changed:?}") };
     assert_eq!((name.as_str(), revision), ("ann", UserRevision(2)));
-    let gone = run(&mut cluster, &delete("ann"));
-    let Reply::UserDeleted { revision, .. } = gone else { panic!("{gone:?}") };
+    let deleted = run(&mut cluster, &delete("ann"));
+    let Reply::UserDeleted { revision, .. } = deleted else { panic!("{deleted:?}") };
     assert_eq!(revision, UserRevision(3));
-    // Of the new life none is lower, so ending what is lower ends the old one only.
+    // The recreated user starts at this revision, so closing lower revisions affects only old sessions.
     assert_eq!(run(&mut cluster, &create("ann", 3)), Reply::UserCreated { revision });
     assert_eq!(cluster.user("bob").unwrap().revision, UserRevision(1));
 }
 
 #[test]
-fn permissions_and_roles_change_without_another_revision() {
+fn permission_and_role_changes_keep_the_revision() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &create("ann", 1));
     let permissions = Permissions { admin: true, ..Permissions::default() };
@@ -143,13 +143,17 @@ fn permissions_and_roles_change_without_another_revision() {
     assert_eq!((user.permissions, user.role), (permissions, Some(Role::Operator)));
     assert_eq!((user.revision, user.updated_at), (UserRevision(0), WallTime(5)));
     let set = Command::SetPermissions { user: bytes("bob"), permissions, at };
-    refused(&mut cluster, &set, Refusal::NoSuchUser);
-    refused(&mut cluster, &Command::SetRole { user: bytes("bob"), role: None, at }, Refusal::NoSuchUser);
-    refused(&mut cluster, &password("bob", "x", 1), Refusal::NoSuchUser);
+    assert_refused(&mut cluster, &set, Refusal::NoSuchUser);
+    assert_refused(
+        &mut cluster,
+        &Command::SetRole { user: bytes("bob"), role: None, at },
+        Refusal::NoSuchUser,
+    );
+    assert_refused(&mut cluster, &change_password("bob", "x", 1), Refusal::NoSuchUser);
 }
 
 #[test]
-fn a_deleted_user_leaves_nothing_behind() {
+fn delete_user_removes_grants_and_lockouts() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &create("ann", 1));
     run(&mut cluster, &grant("ann", Operation::Produce, "t*"));
@@ -161,7 +165,7 @@ fn a_deleted_user_leaves_nothing_behind() {
         assert!(cluster.user("ann").is_none());
         assert_eq!((cluster.grant_count(), cluster.lockout_count()), (0, 1));
     }
-    // Rights and lockouts do not need a user, and go as well.
+    // Grants and lockouts are removed even if the user does not exist.
     run(&mut cluster, &grant("ann", Operation::Produce, "t*"));
     run(&mut cluster, &delete("ann"));
     assert_eq!(cluster.grant_count(), 0);
@@ -169,7 +173,7 @@ fn a_deleted_user_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_hash_is_not_printed() {
+fn password_hash_is_validated_and_redacted() {
     let shown = format!("{:?} {:?}", create("ann", 1), hash("secret"));
     assert!(!shown.contains("$fake$"), "{shown}");
     for bad in [&b""[..], b"plain", b"$a b", b"$\xff", &[b'$'; limits::PASSWORD_HASH_BYTES_MAX + 1]] {
@@ -178,71 +182,75 @@ fn a_hash_is_not_printed() {
 }
 
 #[test]
-fn a_right_is_for_one_operation_on_what_its_pattern_names() {
+fn grant_matches_only_its_operation_and_pattern() {
     let mut cluster = Cluster::default();
     for _ in 0..2 {
         assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, "orders")), Reply::Granted);
         assert_eq!(run(&mut cluster, &grant("ann", Operation::Consume, "logs.*")), Reply::Granted);
     }
     assert_eq!(cluster.grant_count(), 2);
-    assert!(may(&cluster, "ann", Operation::Produce, "orders"));
-    assert!(!may(&cluster, "ann", Operation::Consume, "orders"));
-    assert!(!may(&cluster, "ann", Operation::Produce, "orders2"));
-    assert!(!may(&cluster, "ann", Operation::Produce, "order"));
-    assert!(!may(&cluster, "bob", Operation::Produce, "orders"));
-    assert!(may(&cluster, "ann", Operation::Consume, "logs.a"));
-    assert!(may(&cluster, "ann", Operation::Consume, "logs."));
-    assert!(!may(&cluster, "ann", Operation::Consume, "logs"));
+    assert!(is_granted(&cluster, "ann", Operation::Produce, "orders"));
+    assert!(!is_granted(&cluster, "ann", Operation::Consume, "orders"));
+    assert!(!is_granted(&cluster, "ann", Operation::Produce, "orders2"));
+    assert!(!is_granted(&cluster, "ann", Operation::Produce, "order"));
+    assert!(!is_granted(&cluster, "bob", Operation::Produce, "orders"));
+    assert!(is_granted(&cluster, "ann", Operation::Consume, "logs.a"));
+    assert!(is_granted(&cluster, "ann", Operation::Consume, "logs."));
+    assert!(!is_granted(&cluster, "ann", Operation::Consume, "logs"));
     assert_eq!(
-        rights(&cluster, "ann"),
+        grants(&cluster, "ann"),
         [(Operation::Produce, "orders".into()), (Operation::Consume, "logs.*".into())]
     );
     for _ in 0..2 {
         assert_eq!(run(&mut cluster, &revoke("ann", Operation::Consume, "logs.*")), Reply::Revoked);
     }
-    assert!(!may(&cluster, "ann", Operation::Consume, "logs.a"));
+    assert!(!is_granted(&cluster, "ann", Operation::Consume, "logs.a"));
     run(&mut cluster, &revoke("ann", Operation::Produce, "orders"));
     assert_eq!(cluster, Cluster { applied: cluster.applied, ..Cluster::default() });
 }
 
 #[test]
-fn a_star_is_every_topic_and_neighbours_hide_no_prefix() {
+fn prefix_lookup_handles_wildcard_and_adjacent_prefixes() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &grant("ann", Operation::Produce, "*"));
-    assert!(may(&cluster, "ann", Operation::Produce, "x"));
+    assert!(is_granted(&cluster, "ann", Operation::Produce, "x"));
     run(&mut cluster, &revoke("ann", Operation::Produce, "*"));
     for pattern in ["a*", "ab.c*", "ab.cx*", "abba*"] {
         run(&mut cluster, &grant("bob", Operation::Consume, pattern));
     }
     // "ab.cx" and "abba" sort between the name and the prefix that matches it.
-    assert!(may(&cluster, "bob", Operation::Consume, "ab.cz"));
-    assert!(may(&cluster, "bob", Operation::Consume, "abc"));
-    assert!(!may(&cluster, "bob", Operation::Consume, "b"));
-    assert!(!may(&cluster, "bob", Operation::Consume, "A"));
+    assert!(is_granted(&cluster, "bob", Operation::Consume, "ab.cz"));
+    assert!(is_granted(&cluster, "bob", Operation::Consume, "abc"));
+    assert!(!is_granted(&cluster, "bob", Operation::Consume, "b"));
+    assert!(!is_granted(&cluster, "bob", Operation::Consume, "A"));
 }
 
 #[test]
 fn a_pattern_that_matches_nothing_is_refused() {
     let mut cluster = Cluster::default();
     for bad in ["", "a*b", "**", "a b", "a/*", ".", "..", "\u{e9}*", &"x".repeat(201)] {
-        refused(&mut cluster, &grant("ann", Operation::Produce, bad), Refusal::InvalidPattern);
-        refused(&mut cluster, &revoke("ann", Operation::Produce, bad), Refusal::InvalidPattern);
+        assert_refused(&mut cluster, &grant("ann", Operation::Produce, bad), Refusal::InvalidPattern);
+        assert_refused(&mut cluster, &revoke("ann", Operation::Produce, bad), Refusal::InvalidPattern);
     }
     let long = "x".repeat(200);
     for good in [".*", "..*", "...", &long, &format!("{long}*")] {
         assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, good)), Reply::Granted, "{good}");
     }
-    assert!(may(&cluster, "ann", Operation::Produce, &long));
-    refused(&mut cluster, &grant("ann", Operation::Produce, &format!("x{long}*")), Refusal::InvalidPattern);
+    assert!(is_granted(&cluster, "ann", Operation::Produce, &long));
+    assert_refused(
+        &mut cluster,
+        &grant("ann", Operation::Produce, &format!("x{long}*")),
+        Refusal::InvalidPattern,
+    );
 }
 
 #[test]
-fn rights_of_a_user_are_bounded() {
+fn grants_per_user_are_bounded() {
     let mut cluster = Cluster::default();
     for i in 0..limits::GRANTS_PER_USER_MAX {
         run(&mut cluster, &grant("ann", Operation::Produce, &format!("t{i}")));
     }
-    refused(&mut cluster, &grant("ann", Operation::Consume, "more"), Refusal::TooManyGrants);
+    assert_refused(&mut cluster, &grant("ann", Operation::Consume, "more"), Refusal::TooManyGrants);
     assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, "t0")), Reply::Granted);
     assert_eq!(run(&mut cluster, &grant("bob", Operation::Produce, "t0")), Reply::Granted);
     run(&mut cluster, &revoke("ann", Operation::Produce, "t0"));
@@ -255,7 +263,7 @@ fn users_are_bounded() {
     for i in 0..limits::USERS_MAX {
         run(&mut cluster, &create(&format!("u{i}"), 1));
     }
-    refused(&mut cluster, &create("one-more", 1), Refusal::TooManyUsers);
+    assert_refused(&mut cluster, &create("one-more", 1), Refusal::TooManyUsers);
     run(&mut cluster, &delete("u7"));
     assert!(matches!(run(&mut cluster, &create("one-more", 1)), Reply::UserCreated { .. }));
     let snapshot = cluster.encode_snapshot();
@@ -263,7 +271,7 @@ fn users_are_bounded() {
 }
 
 #[test]
-fn a_policy_is_what_was_said_last() {
+fn policies_are_validated_replaced_and_deleted() {
     let mut cluster = Cluster::default();
     let name = bytes("short lived");
     let define =
@@ -278,10 +286,14 @@ fn a_policy_is_what_was_said_last() {
     for bad in ["", "a\tb", &"x".repeat(129)] {
         let policy = Policy::default();
         let unnamed = Command::DefinePolicy { name: bytes(bad), policy: policy.clone() };
-        refused(&mut cluster, &unnamed, Refusal::InvalidPolicy);
-        refused(&mut cluster, &define(&Policy { spread_by: key(bad), ..policy }), Refusal::InvalidPolicy);
+        assert_refused(&mut cluster, &unnamed, Refusal::InvalidPolicy);
+        assert_refused(
+            &mut cluster,
+            &define(&Policy { spread_by: key(bad), ..policy }),
+            Refusal::InvalidPolicy,
+        );
     }
-    // What goes once it is read has a bound for what nobody reads.
+    // Consumption-based retention requires an age limit for unread data.
     for (unread_age_ms_max, is_valid) in
         [(Setting::Inherit, false), (Setting::Off, false), (Setting::Value(0), true)]
     {
@@ -289,7 +301,7 @@ fn a_policy_is_what_was_said_last() {
         assert_eq!(run(&mut cluster, &define(&policy)) == Reply::PolicyDefined, is_valid);
     }
     assert_eq!(run(&mut cluster, &Command::DeletePolicy { name: name.clone() }), Reply::PolicyDeleted);
-    refused(&mut cluster, &Command::DeletePolicy { name }, Refusal::NoSuchPolicy);
+    assert_refused(&mut cluster, &Command::DeletePolicy { name }, Refusal::NoSuchPolicy);
 }
 
 #[test]
@@ -299,23 +311,23 @@ fn policies_are_bounded() {
     for i in 0..limits::POLICIES_MAX {
         run(&mut cluster, &define(format!("p{i}")));
     }
-    refused(&mut cluster, &define("more".into()), Refusal::TooManyPolicies);
+    assert_refused(&mut cluster, &define("more".into()), Refusal::TooManyPolicies);
     assert_eq!(run(&mut cluster, &define("p0".into())), Reply::PolicyDefined);
 }
 
 #[test]
-fn what_is_no_command_is_refused() {
+fn malformed_entries_are_refused() {
     let mut cluster = Cluster::default();
     let good = create("ann", 1).encode();
-    let later = [&[0, 2], &good[2..]].concat();
-    let kind = [&good[..2], &[0, 99], &good[4..]].concat();
-    let longer = [&good[..], &[0]].concat();
+    let newer_version = [&[0, 2], &good[2..]].concat();
+    let unknown_kind = [&good[..2], &[0, 99], &good[4..]].concat();
+    let trailing_byte = [&good[..], &[0]].concat();
     for (bytes, refusal) in [
         (Vec::new(), Refusal::UnknownCommand),
         (good[..3].to_vec(), Refusal::UnknownCommand),
-        (later, Refusal::UnknownCommand),
-        (kind, Refusal::UnknownCommand),
-        (longer, Refusal::InvalidCommand),
+        (newer_version, Refusal::UnknownCommand),
+        (unknown_kind, Refusal::UnknownCommand),
+        (trailing_byte, Refusal::InvalidCommand),
         (good[..good.len() - 1].to_vec(), Refusal::InvalidCommand),
     ] {
         assert_eq!(cluster.apply(cluster.applied().next(), &bytes.into()), Reply::Refused(refusal));
@@ -339,7 +351,7 @@ fn an_entry_is_applied_once() {
 #[test]
 fn a_command_above_the_effective_version_is_gated() {
     let mut cluster = Cluster::new(crate::machine::Version(0));
-    refused(&mut cluster, &create("ann", 1), Refusal::UnknownCommand);
+    assert_refused(&mut cluster, &create("ann", 1), Refusal::UnknownCommand);
 }
 
 #[test]
@@ -349,8 +361,8 @@ fn the_effective_version_only_grows() {
     assert_eq!(run(&mut cluster, &to(0)), Reply::Upgraded(crate::machine::Version(1)));
     let before = cluster.clone();
     for command in [to(3), create("ann", 1)] {
-        assert_eq!(run(&mut cluster, &command), Reply::Refused(Refusal::LaterVersion));
+        assert_eq!(run(&mut cluster, &command), Reply::Refused(Refusal::UnsupportedVersion));
     }
-    assert_eq!(cluster.beyond_build(), Some(crate::machine::Version(3)));
-    assert_eq!(cluster.encode_snapshot(), before.encode_snapshot(), "not even the applied index");
+    assert_eq!(cluster.unsupported_version(), Some(crate::machine::Version(3)));
+    assert_eq!(cluster.encode_snapshot(), before.encode_snapshot(), "the applied index must not advance");
 }

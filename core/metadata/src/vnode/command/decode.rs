@@ -1,4 +1,4 @@
-//! An entry of the log as a command.
+//! Decodes Raft log entries into vnode commands.
 
 use bytes::Bytes;
 use types::codec::{self, Reader};
@@ -6,25 +6,25 @@ use types::{FenceToken, Offset, RangeId, WallTime};
 
 use super::{Command, kind};
 use crate::machine::{Envelope, Version};
-use crate::vnode::fields::{arc, migration_id, nodes, range_id, segment_id, tiles, topic_id};
+use crate::vnode::fields::{migration_id, nodes, ownership, positions, range_id, segment_id, topic_id};
 use crate::vnode::{
     Commit, CreateTopic, ExpireGroup, Export, Migration, PrepareSegment, Refusal, RegisterSegment,
-    SealSegment, SetArc, SetSegmentReplicas,
+    SealSegment, SetOwnership, SetSegmentReplicas,
 };
 
-/// Bytes of the smallest commit: topic, empty group, no tiles, time.
+/// Minimum encoded commit: topic, empty group name, no positions, time.
 const COMMIT_BYTES_MIN: usize = 16 + 4 + 4 + 8;
 
 type Decoded<T> = Result<T, codec::Error>;
 
 impl Command {
-    /// The command in an entry, whatever version the group runs at; `None` for what is none of this build's.
+    /// Decodes an entry without applying the version gate. Returns `None` if this build cannot decode it.
     #[must_use]
     pub fn read(entry: &Bytes) -> Option<Self> {
         Self::decode(Envelope::decode(entry).ok()?).ok()
     }
 
-    /// The command in an envelope that passed the version gate.
+    /// Decodes the command in an envelope that passed the version gate.
     pub(in crate::vnode) fn decode(envelope: Envelope) -> Result<Self, Refusal> {
         let mut reader = Reader::new(envelope.body);
         let command = match envelope.version.0 {
@@ -37,7 +37,7 @@ impl Command {
     }
 }
 
-/// The layouts version 1 introduced; `None` for a kind it has not.
+/// Decodes the layouts introduced in version 1. Returns `None` for an unknown kind.
 fn version_1(kind: u16, reader: &mut Reader) -> Option<Decoded<Command>> {
     Some(match kind {
         kind::CREATE_TOPIC => create_topic(reader),
@@ -59,7 +59,7 @@ fn version_1(kind: u16, reader: &mut Reader) -> Option<Decoded<Command>> {
         kind::END_MIGRATION => migration(reader).map(Command::EndMigration),
         kind::EXTRACT_TOPIC => migration(reader).map(Command::ExtractTopic),
         kind::INSERT_TOPIC => insert_topic(reader),
-        kind::SET_ARC => set_arc(reader),
+        kind::SET_OWNERSHIP => set_ownership(reader),
         kind::UPGRADE => reader.u16().map(|to| Command::Upgrade { to: Version(to) }),
         _ => return None,
     })
@@ -100,9 +100,9 @@ fn seal_segment(reader: &mut Reader) -> Decoded<Command> {
     let length = reader.u64()?;
     let byte_size = reader.u64()?;
     let sealed_at = WallTime(reader.u64()?);
-    let goes_over = reader.bool()?;
+    let activate_prepared = reader.bool()?;
     let lost = if reader.remaining() > 0 { reader.u64()? } else { 0 };
-    Ok(Command::SealSegment(SealSegment { segment, length, byte_size, lost, sealed_at, goes_over }))
+    Ok(Command::SealSegment(SealSegment { segment, length, byte_size, lost, sealed_at, activate_prepared }))
 }
 
 fn set_segment_replicas(reader: &mut Reader) -> Decoded<Command> {
@@ -118,9 +118,9 @@ fn commit_positions(reader: &mut Reader) -> Decoded<Command> {
     for _ in 0..count {
         let topic = topic_id(reader)?;
         let group = reader.blob()?;
-        let tiles = tiles(reader)?;
+        let positions = positions(reader)?;
         let at = WallTime(reader.u64()?);
-        commits.push(Commit { topic, group, tiles, at });
+        commits.push(Commit { topic, group, positions, at });
     }
     Ok(Command::CommitPositions { commits })
 }
@@ -145,9 +145,9 @@ fn insert_topic(reader: &mut Reader) -> Decoded<Command> {
     Ok(Command::InsertTopic { export: Box::new(export), lease })
 }
 
-fn set_arc(reader: &mut Reader) -> Decoded<Command> {
+fn set_ownership(reader: &mut Reader) -> Decoded<Command> {
     let ring_version = reader.u64()?;
-    let (expected, arc) = (arc(reader)?, arc(reader)?);
+    let (expected, ownership) = (ownership(reader)?, ownership(reader)?);
     let lease = FenceToken(reader.u64()?);
-    Ok(Command::SetArc(SetArc { ring_version, expected, arc, lease }))
+    Ok(Command::SetOwnership(SetOwnership { ring_version, expected, ownership, lease }))
 }

@@ -1,22 +1,22 @@
-//! A command as an entry of the log.
+//! Encodes vnode commands as Raft log entries.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::Writer;
 
 use super::{Command, kind};
 use crate::machine::{Envelope, Version};
-use crate::vnode::fields::{put_arc, put_nodes, put_range_id, put_segment_id, put_tiles};
+use crate::vnode::fields::{put_nodes, put_ownership, put_positions, put_range_id, put_segment_id};
 use crate::vnode::{
-    Commit, CreateTopic, ExpireGroup, Migration, PrepareSegment, RegisterSegment, SealSegment, SetArc,
+    Commit, CreateTopic, ExpireGroup, Migration, PrepareSegment, RegisterSegment, SealSegment, SetOwnership,
     SetSegmentReplicas,
 };
 
 impl Command {
-    /// The entry to propose.
+    /// Encodes the command as a Raft log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        Envelope::open(self.introduced(), self.kind(), &mut out);
+        Envelope::write_header(self.layout_version(), self.kind(), &mut out);
         match self {
             Self::CreateTopic(create) => create.put(&mut out),
             Self::SealTopic { topic } | Self::DeleteTopic { topic } => out.put_u128(topic.0),
@@ -48,14 +48,14 @@ impl Command {
                 out.put_u64(lease.0);
                 out.put_blob(&export.encode());
             }
-            Self::SetArc(set) => set.put(&mut out),
+            Self::SetOwnership(set) => set.put(&mut out),
             Self::Upgrade { to } => out.put_u16(to.0),
         }
         out.freeze()
     }
 
-    /// The version whose members have the layout written here.
-    fn introduced(&self) -> Version {
+    /// The state machine version that introduced this command's layout.
+    fn layout_version(&self) -> Version {
         Version(1)
     }
 
@@ -78,7 +78,7 @@ impl Command {
             Self::EndMigration(_) => kind::END_MIGRATION,
             Self::ExtractTopic(_) => kind::EXTRACT_TOPIC,
             Self::InsertTopic { .. } => kind::INSERT_TOPIC,
-            Self::SetArc(_) => kind::SET_ARC,
+            Self::SetOwnership(_) => kind::SET_OWNERSHIP,
             Self::Upgrade { .. } => kind::UPGRADE,
             Self::SplitByLoad { .. } => kind::SPLIT_BY_LOAD,
             Self::MergeByLoad { .. } => kind::MERGE_BY_LOAD,
@@ -117,8 +117,8 @@ impl SealSegment {
         out.put_u64(self.length);
         out.put_u64(self.byte_size);
         out.put_u64(self.sealed_at.0);
-        out.put_bool(self.goes_over);
-        // Hardly ever there.
+        out.put_bool(self.activate_prepared);
+        // An optional trailing field, omitted in the usual case of no loss.
         if self.lost > 0 {
             out.put_u64(self.lost);
         }
@@ -137,7 +137,7 @@ impl Commit {
     fn put(&self, out: &mut BytesMut) {
         out.put_u128(self.topic.0);
         out.put_blob(&self.group);
-        put_tiles(out, &self.tiles);
+        put_positions(out, &self.positions);
         out.put_u64(self.at.0);
     }
 }
@@ -158,11 +158,11 @@ impl Migration {
     }
 }
 
-impl SetArc {
+impl SetOwnership {
     fn put(&self, out: &mut BytesMut) {
         out.put_u64(self.ring_version);
-        put_arc(out, self.expected);
-        put_arc(out, self.arc);
+        put_ownership(out, self.expected);
+        put_ownership(out, self.ownership);
         out.put_u64(self.lease.0);
     }
 }

@@ -1,7 +1,7 @@
-//! The commands of the machine.
+//! Commands of the vnode state machine.
 //!
-//! Arguments that the machine judges (a name, a width, a hash, a replica set) are carried as the proposer
-//! gave them: a bad one is a refusal of `apply`, the same on every member, not a decoding error.
+//! Names, keyspace widths, hash ids and replica sets are carried unvalidated. An invalid one is not a
+//! decoding error: `apply` refuses it identically on every member.
 
 mod decode;
 mod encode;
@@ -11,11 +11,11 @@ use types::{FenceToken, RangeId, SegmentId, TopicId};
 
 use super::{
     Commit, CreateTopic, ExpireGroup, Export, Migration, PrepareSegment, RegisterSegment, SealSegment,
-    SetArc, SetSegmentReplicas,
+    SetOwnership, SetSegmentReplicas,
 };
 use crate::machine::Version;
 
-/// Numbers of the kinds; never reused.
+/// Command numbers. Never reused.
 mod kind {
     pub(super) const CREATE_TOPIC: u16 = 1;
     pub(super) const SEAL_TOPIC: u16 = 2;
@@ -33,97 +33,67 @@ mod kind {
     pub(super) const END_MIGRATION: u16 = 14;
     pub(super) const EXTRACT_TOPIC: u16 = 15;
     pub(super) const INSERT_TOPIC: u16 = 16;
-    pub(super) const SET_ARC: u16 = 17;
+    pub(super) const SET_OWNERSHIP: u16 = 17;
     pub(super) const UPGRADE: u16 = 18;
     pub(super) const SPLIT_BY_LOAD: u16 = 19;
     pub(super) const MERGE_BY_LOAD: u16 = 20;
     pub(super) const PREPARE_SEGMENT: u16 = 21;
 }
 
-/// Something to agree on.
+/// A command in a vnode's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Adds a topic with one range over its whole keyspace.
     CreateTopic(CreateTopic),
-    /// Ends every range of a topic for appends, for good. Repeating it changes nothing.
-    SealTopic {
-        /// Which topic.
-        topic: TopicId,
-    },
+    /// Makes every range of a topic permanently read-only. Idempotent.
+    SealTopic { topic: TopicId },
     /// Removes a topic, its ranges, segments and positions.
-    DeleteTopic {
-        /// Which topic.
-        topic: TopicId,
-    },
-    /// Points a topic at a storage policy by name, or at none. The policy may be defined later, or never.
-    BindTopicPolicy {
-        /// Which topic.
-        topic: TopicId,
-        /// As the client gave it.
-        policy: Option<Bytes>,
-    },
-    /// Replaces an active range by the two halves of its slice.
-    SplitRange {
-        /// Which range.
-        range: RangeId,
-    },
-    /// Replaces two active ranges, the halves of one block, by one range over both.
-    MergeRanges {
-        /// One half.
-        a: RangeId,
-        /// The other.
-        b: RangeId,
-    },
-    /// The same as a split that nobody asked for: what comes of it may be merged the same way.
-    SplitByLoad {
-        /// Which range.
-        range: RangeId,
-    },
-    /// Replaces two active ranges that came of such splits by one range over both.
-    MergeByLoad {
-        /// One half.
-        a: RangeId,
-        /// The other.
-        b: RangeId,
-    },
+    DeleteTopic { topic: TopicId },
+    /// Sets or clears a topic's storage policy binding. The policy need not be defined.
+    BindTopicPolicy { topic: TopicId, policy: Option<Bytes> },
+    /// Splits an active range into two halves.
+    SplitRange { range: RangeId },
+    /// Merges two active buddy ranges into one.
+    MergeRanges { a: RangeId, b: RangeId },
+    /// An automatic split. Its children are eligible for `MergeByLoad`.
+    SplitByLoad { range: RangeId },
+    /// An automatic merge. Both ranges must result from automatic splits.
+    MergeByLoad { a: RangeId, b: RangeId },
     /// Opens the next segment of a range.
     RegisterSegment(RegisterSegment),
-    /// Registers the segment that is to follow the active one.
+    /// Registers the active segment's successor in advance.
     PrepareSegment(PrepareSegment),
-    /// Records where a segment ended.
+    /// Seals a segment and records its length.
     SealSegment(SealSegment),
-    /// Says who holds a sealed segment from now on.
+    /// Replaces a sealed segment's replica set.
     SetSegmentReplicas(SetSegmentReplicas),
-    /// Forgets the oldest segment of a range, which must be sealed; its bytes may go after the ok.
-    DeleteSegment {
-        /// Which segment.
-        segment: SegmentId,
-    },
-    /// Moves groups' positions; each commit is judged on its own.
+    /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
+    /// this succeeds.
+    DeleteSegment { segment: SegmentId },
+    /// Commits consumer group positions. Each commit succeeds or fails independently.
     CommitPositions {
         /// Applied in this order.
         commits: Vec<Commit>,
     },
-    /// Forgets the position of a group that has not committed for long.
+    /// Deletes the positions of an idle consumer group.
     ExpireGroup(ExpireGroup),
-    /// Fences a topic for a move. Repeating it changes nothing.
+    /// Fences a topic for migration. Idempotent.
     BeginMigration(Migration),
-    /// Lifts the fence of a move; fine when there is none.
+    /// Removes a migration fence. Idempotent.
     EndMigration(Migration),
-    /// Removes a fenced topic and gives what it was; fine when it is not there.
+    /// Removes a fenced topic and returns its export. Succeeds if the topic is absent.
     ExtractTopic(Migration),
-    /// Adds a topic as another vnode exported it. Repeating it changes nothing.
+    /// Adds a topic exported by another vnode. Idempotent.
     InsertTopic {
-        /// Everything of the topic.
         export: Box<Export>,
-        /// Token of the lease under which it is proposed.
+        /// The proposer's lease token.
         lease: FenceToken,
     },
-    /// Says which topics belong to this vnode.
-    SetArc(SetArc),
+    /// Sets the token range that the vnode owns.
+    SetOwnership(SetOwnership),
     /// Raises the effective version; a lower one changes nothing.
     Upgrade {
-        /// What every member of the group supports.
+        /// A version that every member of the Raft group supports.
         to: Version,
     },
 }

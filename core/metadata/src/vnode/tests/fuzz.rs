@@ -1,15 +1,15 @@
-//! Bytes from anywhere: they never stop a machine, and never leave it with a table that stops it later.
+//! Fuzz tests: arbitrary input never panics the state machine, or leaves state that panics it later.
 
 use proptest::prelude::*;
 
-use super::steps::{Aside, a_history, entry_of};
+use super::steps::{HistoryContext, any_history, entry_of};
 use super::*;
 
-/// What a history left, and its entries.
-fn lived(steps: &[super::steps::Step]) -> (Vnode, Vec<Bytes>) {
-    let (mut vnode, mut aside, mut entries) = (Vnode::default(), Aside::default(), Vec::new());
+/// Runs a history and returns the final state and the log entries.
+fn run_history(steps: &[super::steps::Step]) -> (Vnode, Vec<Bytes>) {
+    let (mut vnode, mut context, mut entries) = (Vnode::default(), HistoryContext::default(), Vec::new());
     for step in steps {
-        if let Some(entry) = entry_of(step, &vnode, &mut aside) {
+        if let Some(entry) = entry_of(step, &vnode, &mut context) {
             vnode.apply(vnode.applied().next(), &entry);
             entries.push(entry);
         }
@@ -17,12 +17,12 @@ fn lived(steps: &[super::steps::Step]) -> (Vnode, Vec<Bytes>) {
     (vnode, entries)
 }
 
-/// A few bytes of something good replaced, removed or added.
-fn damage(bytes: &[u8], changes: &[(prop::sample::Index, u8, u8)]) -> Bytes {
+/// Replaces, removes or inserts a few bytes.
+fn mutate(bytes: &[u8], changes: &[(prop::sample::Index, u8, u8)]) -> Bytes {
     let mut bytes = bytes.to_vec();
-    for (at, what, byte) in changes {
+    for (at, operation, byte) in changes {
         let at = at.index(bytes.len() + 1);
-        match what % 4 {
+        match operation % 4 {
             0 => bytes.truncate(at.max(bytes.len().saturating_sub(3))),
             1 => bytes.insert(at, *byte),
             _ if at < bytes.len() => bytes[at] = *byte,
@@ -37,7 +37,7 @@ fn changes() -> impl Strategy<Value = Vec<(prop::sample::Index, u8, u8)>> {
     prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), byte), 1..4)
 }
 
-/// Everything that can be read or done without knowing what is there.
+/// Runs queries and commands on every topic and range, to expose inconsistent state.
 fn exercise(mut vnode: Vnode) {
     assert_eq!(vnode.overview().len(), vnode.topic_count());
     let topics: Vec<TopicId> = vnode.topics().map(|(id, _)| id).collect();
@@ -61,7 +61,7 @@ fn exercise(mut vnode: Vnode) {
                         byte_size,
                         lost: 0,
                         sealed_at,
-                        goes_over: false,
+                        activate_prepared: false,
                     }),
                 );
             }
@@ -84,21 +84,21 @@ fn exercise(mut vnode: Vnode) {
 
 proptest! {
     #[test]
-    fn no_entry_stops_the_machine(
-        steps in a_history(5..40),
+    fn arbitrary_entries_never_panic(
+        steps in any_history(5..40),
         bytes in prop::collection::vec(any::<u8>(), 0..60),
         kind in 0..20_u8,
         at in any::<prop::sample::Index>(),
         changes in changes(),
     ) {
-        let (vnode, entries) = lived(&steps);
+        let (vnode, entries) = run_history(&steps);
         let known_kind = [&[0, 1, 0, kind], &bytes[..]].concat();
-        let damaged = damage(&entries[at.index(entries.len())], &changes);
-        for entry in [bytes.into(), known_kind.into(), damaged] {
+        let mutated = mutate(&entries[at.index(entries.len())], &changes);
+        for entry in [bytes.into(), known_kind.into(), mutated] {
             let (mut before, mut after) = (vnode.clone(), vnode.clone());
             let reply = after.apply(after.applied().next(), &entry);
             if matches!(reply, Reply::Refused(_)) {
-                before.beyond = after.beyond;
+                before.unsupported_version = after.unsupported_version;
                 before.applied = after.applied;
                 prop_assert_eq!(&after, &before);
             }
@@ -107,15 +107,15 @@ proptest! {
     }
 
     #[test]
-    fn no_snapshot_stops_the_machine(
-        steps in a_history(5..40),
+    fn arbitrary_snapshots_never_panic(
+        steps in any_history(5..40),
         bytes in prop::collection::vec(any::<u8>(), 0..200),
         changes in changes(),
     ) {
-        let (vnode, _) = lived(&steps);
-        let headed = [b"MVN\x01\x00\x01", &bytes[..]].concat();
-        let damaged = damage(&vnode.encode_snapshot(), &changes);
-        for snapshot in [bytes.into(), headed.into(), damaged] {
+        let (vnode, _) = run_history(&steps);
+        let with_header = [b"MVN\x01\x00\x01", &bytes[..]].concat();
+        let mutated = mutate(&vnode.encode_snapshot(), &changes);
+        for snapshot in [bytes.into(), with_header.into(), mutated] {
             if let Ok(state) = Vnode::decode_snapshot(snapshot.clone()) {
                 prop_assert_eq!(state.encode_snapshot(), snapshot);
                 exercise(state);
@@ -124,14 +124,14 @@ proptest! {
     }
 
     #[test]
-    fn no_export_stops_the_machine(steps in a_history(5..40), at in any::<prop::sample::Index>(), changes in changes()) {
-        let (vnode, _) = lived(&steps);
+    fn mutated_exports_never_panic(steps in any_history(5..40), at in any::<prop::sample::Index>(), changes in changes()) {
+        let (vnode, _) = run_history(&steps);
         let topics: Vec<TopicId> = vnode.topics().map(|(id, _)| id).collect();
         prop_assume!(!topics.is_empty());
         let export = vnode.export(topics[at.index(topics.len())]).unwrap();
-        let damaged = damage(&export.encode(), &changes);
-        if let Ok(export) = Export::decode(damaged.clone()) {
-            prop_assert_eq!(export.encode(), damaged);
+        let mutated = mutate(&export.encode(), &changes);
+        if let Ok(export) = Export::decode(mutated.clone()) {
+            prop_assert_eq!(export.encode(), mutated);
             let mut vnode = Vnode::default();
             run(&mut vnode, &Command::InsertTopic { export: Box::new(export), lease: FenceToken(1) });
             exercise(vnode);

@@ -1,4 +1,4 @@
-//! Bytes that must not change: the snapshot and every command, as hexadecimal text beside this file.
+//! Golden tests that pin the encoding of the snapshot and every command. The hex files are in `../golden`.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn sample() -> Vnode {
     vnode
 }
 
-/// One of each kind at least.
+/// At least one command of each kind.
 fn commands() -> Vec<Command> {
     let lease = FenceToken(1);
     let migration = |topic, id| Migration { topic, id: MigrationId(id), lease };
@@ -29,13 +29,13 @@ fn commands() -> Vec<Command> {
         seal(1, 2),
         register(2, 7),
         prepare(3, &[1, 3]),
-        seal_over(2, 4),
+        seal_and_activate(2, 4),
         prepare(4, &[1, 2, 3]),
         Command::DeleteSegment { segment: segment(0) },
         create("sealed", TopicId(0x99), 1),
         Command::SealTopic { topic: TopicId(0x99) },
-        commit("readers", vec![tile(0, 8, 3), tile(8, 12, 4)]),
-        commit("leavers", vec![tile(0, 16, 1)]),
+        commit("readers", vec![span_position(0, 8, 3), span_position(8, 12, 4)]),
+        commit("leavers", vec![span_position(0, 16, 1)]),
         Command::ExpireGroup(ExpireGroup {
             topic: TOPIC,
             group: Bytes::from_static(b"leavers"),
@@ -47,7 +47,7 @@ fn commands() -> Vec<Command> {
         Command::SplitByLoad { range: range(5) },
         Command::SplitByLoad { range: range(6) },
         Command::MergeByLoad { a: range(8), b: range(9) },
-        commit("readers", vec![Tile { range: RangeSeq(5), ..tile(12, 16, 9) }]),
+        commit("readers", vec![SpanPosition { range: RangeSeq(5), ..span_position(12, 16, 9) }]),
         Command::SetSegmentReplicas(SetSegmentReplicas {
             segment: segment(1),
             expected: vec![NodeId(1), NodeId(2)],
@@ -55,26 +55,31 @@ fn commands() -> Vec<Command> {
         }),
         Command::BindTopicPolicy { topic: TOPIC, policy: Some(Bytes::from_static(b"archive")) },
         Command::BindTopicPolicy { topic: TopicId(0x99), policy: None },
-        Command::InsertTopic { export: Box::new(moved()), lease },
+        Command::InsertTopic { export: Box::new(sample_export()), lease },
         Command::BeginMigration(migration(TopicId(0x99), 8)),
         Command::EndMigration(migration(TopicId(0x99), 8)),
         Command::BeginMigration(migration(TOPIC, 8)),
         Command::BeginMigration(migration(TopicId(0x77), 9)),
         Command::ExtractTopic(migration(TopicId(0x77), 9)),
-        Command::InsertTopic { export: Box::new(moved()), lease },
-        Command::SetArc(SetArc { ring_version: 1, expected: Share::Whole, arc: Share::Whole, lease }),
-        Command::SetArc(SetArc {
+        Command::InsertTopic { export: Box::new(sample_export()), lease },
+        Command::SetOwnership(SetOwnership {
+            ring_version: 1,
+            expected: Ownership::All,
+            ownership: Ownership::All,
+            lease,
+        }),
+        Command::SetOwnership(SetOwnership {
             ring_version: 2,
-            expected: Share::Whole,
-            arc: Share::Arc(RingArc { after: 5, upto: 3 }),
+            expected: Ownership::All,
+            ownership: Ownership::Tokens(TokenRange { after: 5, upto: 3 }),
             lease,
         }),
         Command::Upgrade { to: Version(1) },
     ]
 }
 
-/// A topic that comes from another vnode.
-fn moved() -> Export {
+/// A topic exported from another vnode.
+fn sample_export() -> Export {
     let topic = TopicId(0x77);
     let mut from = Vnode::default();
     run(&mut from, &create("moved", topic, 2));
@@ -88,21 +93,21 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_snapshot_is_the_golden_one() {
+fn snapshot_matches_golden_file() {
     let bytes = sample().encode_snapshot();
     assert_eq!(hex(&bytes), include_str!("../golden/snapshot-1.hex").trim());
     assert_eq!(Vnode::decode_snapshot(bytes).unwrap(), sample());
 }
 
 #[test]
-fn a_snapshot_from_before_ranges_kept_the_time_of_what_was_removed_is_read() {
+fn snapshot_without_removed_until_still_decodes() {
     let text = include_str!("../golden/snapshot-1-early.hex").trim();
     let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap());
     assert_eq!(hex(&Vnode::decode_snapshot(bytes.collect()).unwrap().encode_snapshot()), text);
 }
 
 #[test]
-fn the_commands_are_the_golden_ones() {
+fn commands_match_golden_file() {
     let kinds: BTreeSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
     assert_eq!(kinds, (1..=21).collect(), "every kind has a golden entry");
     let lines: Vec<String> = commands().iter().map(|command| hex(&command.encode())).collect();
@@ -110,22 +115,22 @@ fn the_commands_are_the_golden_ones() {
 }
 
 #[test]
-fn a_snapshot_that_is_cut_changed_or_of_a_later_build_is_refused() {
+fn truncated_mutated_or_newer_snapshot_is_rejected() {
     let good = sample().encode_snapshot();
     for len in 0..good.len() {
         assert!(Vnode::decode_snapshot(good.slice(..len)).is_err(), "{len}");
     }
-    let changed = |at: usize, value: u8| {
+    let decode_mutated = |at: usize, value: u8| {
         let mut bytes = good.to_vec();
         bytes[at] = value;
         Vnode::decode_snapshot(bytes.into())
     };
-    assert_eq!(changed(3, 2), Err(Error::LaterFormat(2)));
-    assert_eq!(changed(5, 9), Err(Error::LaterVersion(crate::machine::Version(9))));
-    // Whatever one byte becomes: an error, or a state that encodes to exactly these bytes.
+    assert_eq!(decode_mutated(3, 2), Err(Error::UnsupportedFormat(2)));
+    assert_eq!(decode_mutated(5, 9), Err(Error::UnsupportedVersion(crate::machine::Version(9))));
+    // Any single-byte change must fail to decode, or survive a round trip.
     for at in 0..good.len() {
         for flip in [0x01, 0x80, 0xff] {
-            if let Ok(state) = changed(at, good[at] ^ flip) {
+            if let Ok(state) = decode_mutated(at, good[at] ^ flip) {
                 assert_ne!(state.encode_snapshot(), good);
                 assert_eq!(state.encode_snapshot()[at], good[at] ^ flip);
             }

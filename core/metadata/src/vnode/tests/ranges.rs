@@ -1,4 +1,4 @@
-//! Splits and merges: who takes whose place, what is refused, what stays closed and for how long.
+//! Tests for range splits and merges: ancestry, refusals, limits, and when a child may open a segment.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn close(seq: u64, length: u64) -> Command {
         byte_size: length,
         lost: 0,
         sealed_at: WallTime(2),
-        goes_over: false,
+        activate_prepared: false,
     })
 }
 
@@ -49,7 +49,7 @@ fn parents(vnode: &Vnode, seq: u64) -> Vec<u64> {
 }
 
 #[test]
-fn a_split_puts_the_two_halves_in_a_ranges_place() {
+fn split_replaces_a_range_with_its_halves() {
     let mut vnode = vnode();
     assert_eq!(split(&mut vnode, 0), (1, 2));
     assert_eq!(vnode.range(range(1)).unwrap().span, KeySpan::new(0, 8).unwrap());
@@ -63,7 +63,7 @@ fn a_split_puts_the_two_halves_in_a_ranges_place() {
 }
 
 #[test]
-fn a_merge_puts_the_whole_in_the_halves_place_whichever_is_named_first() {
+fn merge_replaces_buddies_in_either_argument_order() {
     for swap in [false, true] {
         let mut vnode = vnode();
         split(&mut vnode, 0);
@@ -77,86 +77,86 @@ fn a_merge_puts_the_whole_in_the_halves_place_whichever_is_named_first() {
 }
 
 #[test]
-fn what_cannot_be_split_or_merged_is_refused() {
+fn invalid_splits_and_merges_are_refused() {
     let mut vnode = vnode();
-    let elsewhere = RangeId { topic: OTHER, seq: RangeSeq(0) };
+    let other_root = RangeId { topic: OTHER, seq: RangeSeq(0) };
     let split_of = |range| Command::SplitRange { range };
     let merge_of = |a, b| Command::MergeRanges { a, b };
-    refused(&mut vnode, &split_of(range(9)), Refusal::NoSuchRange);
-    refused(&mut vnode, &split_of(elsewhere), Refusal::NoSuchRange);
-    refused(&mut vnode, &merge_of(ROOT, elsewhere), Refusal::NoSuchRange);
-    refused(&mut vnode, &merge_of(ROOT, ROOT), Refusal::NotBuddies);
+    assert_refused(&mut vnode, &split_of(range(9)), Refusal::NoSuchRange);
+    assert_refused(&mut vnode, &split_of(other_root), Refusal::NoSuchRange);
+    assert_refused(&mut vnode, &merge_of(ROOT, other_root), Refusal::NoSuchRange);
+    assert_refused(&mut vnode, &merge_of(ROOT, ROOT), Refusal::NotBuddies);
     run(&mut vnode, &create("other", OTHER, 4));
-    refused(&mut vnode, &merge_of(ROOT, elsewhere), Refusal::DifferentTopic);
+    assert_refused(&mut vnode, &merge_of(ROOT, other_root), Refusal::DifferentTopic);
     split(&mut vnode, 0);
-    refused(&mut vnode, &split_of(ROOT), Refusal::Sealed);
-    refused(&mut vnode, &merge_of(range(1), ROOT), Refusal::Sealed);
-    refused(&mut vnode, &merge_of(ROOT, range(9)), Refusal::Sealed);
-    // Neighbours of one size that are not the halves of one block, and neighbours of two sizes.
+    assert_refused(&mut vnode, &split_of(ROOT), Refusal::Sealed);
+    assert_refused(&mut vnode, &merge_of(range(1), ROOT), Refusal::Sealed);
+    assert_refused(&mut vnode, &merge_of(ROOT, range(9)), Refusal::Sealed);
+    // Adjacent ranges of equal size that are not buddies, then adjacent ranges of different sizes.
     split(&mut vnode, 1);
     split(&mut vnode, 2);
-    refused(&mut vnode, &merge_of(range(4), range(5)), Refusal::NotBuddies);
+    assert_refused(&mut vnode, &merge_of(range(4), range(5)), Refusal::NotBuddies);
     split(&mut vnode, 3);
-    refused(&mut vnode, &merge_of(range(8), range(4)), Refusal::NotBuddies);
+    assert_refused(&mut vnode, &merge_of(range(8), range(4)), Refusal::NotBuddies);
     split(&mut vnode, 7);
-    refused(&mut vnode, &split_of(range(9)), Refusal::CannotSplit);
+    assert_refused(&mut vnode, &split_of(range(9)), Refusal::CannotSplit);
     run(&mut vnode, &Command::SealTopic { topic: TOPIC });
-    refused(&mut vnode, &split_of(range(4)), Refusal::Sealed);
+    assert_refused(&mut vnode, &split_of(range(4)), Refusal::Sealed);
 }
 
 #[test]
-fn a_child_opens_once_its_ancestors_have_ended_even_past_those_never_written() {
+fn child_opens_only_after_all_ancestor_segments_are_sealed() {
     let mut vnode = vnode();
     run(&mut vnode, &open(0));
     split(&mut vnode, 0);
-    // 1 and 3 never had a segment: what keeps 3 closed is its grandparent.
+    // Ranges 1 and 3 never had a segment, so range 3 is blocked by its grandparent.
     split(&mut vnode, 1);
-    refused(&mut vnode, &open(3), Refusal::RangeHasActiveSegment);
+    assert_refused(&mut vnode, &open(3), Refusal::RangeHasActiveSegment);
     assert_eq!(vnode.open_ancestors_of(range(3)), [ROOT]);
-    refused(&mut vnode, &open(2), Refusal::RangeHasActiveSegment);
+    assert_refused(&mut vnode, &open(2), Refusal::RangeHasActiveSegment);
     run(&mut vnode, &close(0, 5));
     assert_eq!(run(&mut vnode, &open(3)), Reply::SegmentRegistered);
-    // Its sibling has nothing to wait for; what both are merged into waits for both.
+    // The sibling is not blocked. The merged range waits for both parents.
     assert_eq!(run(&mut vnode, &open(4)), Reply::SegmentRegistered);
     merge(&mut vnode, 3, 4);
-    refused(&mut vnode, &open(5), Refusal::RangeHasActiveSegment);
+    assert_refused(&mut vnode, &open(5), Refusal::RangeHasActiveSegment);
     assert_eq!(vnode.open_ancestors_of(range(5)).len(), 2);
     run(&mut vnode, &close(3, 1));
-    refused(&mut vnode, &open(5), Refusal::RangeHasActiveSegment);
+    assert_refused(&mut vnode, &open(5), Refusal::RangeHasActiveSegment);
     run(&mut vnode, &close(4, 0));
     assert_eq!(run(&mut vnode, &open(5)), Reply::SegmentRegistered);
-    refused(&mut vnode, &open(1), Refusal::Sealed);
+    assert_refused(&mut vnode, &open(1), Refusal::Sealed);
 }
 
 #[test]
-fn positions_stay_where_they_are_when_ranges_change() {
+fn split_and_merge_preserve_positions() {
     let mut vnode = vnode();
-    run(&mut vnode, &commit("g", vec![tile(0, 16, 7)]));
+    run(&mut vnode, &commit("g", vec![span_position(0, 16, 7)]));
     split(&mut vnode, 0);
-    assert_eq!(positions(&vnode, "g"), [tile(0, 16, 7)]);
-    // One half has gone on in its own range, the other is still in the root.
-    let in_child = Tile { range: RangeSeq(2), ..tile(8, 16, 2) };
+    assert_eq!(positions(&vnode, "g"), [span_position(0, 16, 7)]);
+    // One half has advanced into its child range, while the other is still in the root.
+    let in_child = SpanPosition { range: RangeSeq(2), ..span_position(8, 16, 2) };
     run(&mut vnode, &commit("g", vec![in_child]));
-    assert_eq!(positions(&vnode, "g"), [tile(0, 8, 7), in_child]);
+    assert_eq!(positions(&vnode, "g"), [span_position(0, 8, 7), in_child]);
     merge(&mut vnode, 1, 2);
-    assert_eq!(positions(&vnode, "g"), [tile(0, 8, 7), in_child]);
-    let in_merged = Tile { range: RangeSeq(3), ..tile(0, 16, 1) };
+    assert_eq!(positions(&vnode, "g"), [span_position(0, 8, 7), in_child]);
+    let in_merged = SpanPosition { range: RangeSeq(3), ..span_position(0, 16, 1) };
     run(&mut vnode, &commit("g", vec![in_merged]));
     assert_eq!(positions(&vnode, "g"), [in_merged]);
-    // A tile of a range that never had the slice is nobody's position.
-    let lost = Command::CommitPositions {
+    // A position's span must be within the range it names.
+    let invalid = Command::CommitPositions {
         commits: vec![Commit {
             topic: TOPIC,
             group: Bytes::from_static(b"g"),
-            tiles: vec![Tile { range: RangeSeq(1), ..tile(8, 16, 1) }],
+            positions: vec![SpanPosition { range: RangeSeq(1), ..span_position(8, 16, 1) }],
             at: WallTime(1),
         }],
     };
-    assert_eq!(run(&mut vnode, &lost), Reply::PositionsCommitted(vec![Err(Refusal::InvalidPosition)]));
+    assert_eq!(run(&mut vnode, &invalid), Reply::PositionsCommitted(vec![Err(Refusal::InvalidPosition)]));
 }
 
 #[test]
-fn a_topic_has_a_bounded_number_of_ranges_in_its_life() {
+fn total_ranges_per_topic_are_bounded() {
     let mut vnode = vnode();
     split(&mut vnode, 0);
     split(&mut vnode, 1);
@@ -166,13 +166,13 @@ fn a_topic_has_a_bounded_number_of_ranges_in_its_life() {
         last = merge(&mut vnode, left, right);
         count += 3;
     }
-    // The last two there are numbers for.
+    // Exactly two range numbers remain.
     assert_eq!(limits::RANGES_PER_TOPIC_MAX - count, 2);
     let (left, right) = split(&mut vnode, last);
-    refused_by(&mut vnode, &Command::SplitRange { range: range(left) }, Refusal::TooManyRanges);
+    assert_refusal_reply(&mut vnode, &Command::SplitRange { range: range(left) }, Refusal::TooManyRanges);
     let merge = Command::MergeRanges { a: range(left), b: range(right) };
-    refused_by(&mut vnode, &merge, Refusal::TooManyRanges);
-    // All but itself, its sibling, the other half and the quarters of that.
+    assert_refusal_reply(&mut vnode, &merge, Refusal::TooManyRanges);
+    // All ranges except itself, its sibling, range 1 and that range's two children.
     assert_eq!(vnode.ancestor_count(range(right)), limits::RANGES_PER_TOPIC_MAX - 5);
     let detail = vnode.topic_detail(TOPIC).unwrap();
     assert_eq!(detail.ranges.last().unwrap().ancestor_count, limits::RANGES_PER_TOPIC_MAX - 5);
@@ -182,33 +182,33 @@ fn a_topic_has_a_bounded_number_of_ranges_in_its_life() {
 fn a_topic_has_a_bounded_number_of_active_ranges() {
     let mut vnode = Vnode::default();
     run(&mut vnode, &create("wide", TOPIC, 16));
-    let most = limits::ACTIVE_RANGES_PER_TOPIC_MAX as u64;
-    for seq in 0..most - 1 {
+    let limit = limits::ACTIVE_RANGES_PER_TOPIC_MAX as u64;
+    for seq in 0..limit - 1 {
         split(&mut vnode, seq);
     }
     let last = vnode.active_ranges_of(TOPIC).last().unwrap().0;
-    refused_by(&mut vnode, &Command::SplitRange { range: last }, Refusal::TooManyRanges);
-    // Room comes back with a merge.
+    assert_refusal_reply(&mut vnode, &Command::SplitRange { range: last }, Refusal::TooManyRanges);
+    // A merge frees capacity.
     let pair: Vec<u64> = active(&vnode)[..2].to_vec();
     let child = merge(&mut vnode, pair[0], pair[1]);
     split(&mut vnode, child);
-    assert_eq!(vnode.active_ranges_of(TOPIC).count() as u64, most);
+    assert_eq!(vnode.active_ranges_of(TOPIC).count() as u64, limit);
     let overview = vnode.overview();
-    assert_eq!(overview[0].active_range_count as u64, most);
+    assert_eq!(overview[0].active_range_count as u64, limit);
 }
 
-/// As [`refused`], without copying a state that is large.
+/// Like [`assert_refused`], but without cloning the state, which may be large.
 #[track_caller]
-fn refused_by(vnode: &mut Vnode, command: &Command, refusal: Refusal) {
+fn assert_refusal_reply(vnode: &mut Vnode, command: &Command, refusal: Refusal) {
     assert_eq!(run(vnode, command), Reply::Refused(refusal));
 }
 
-/// What a person asked for stays: only what came of splits by load is merged by load, as many levels as were split.
+/// Automatic merges undo only automatic splits, level by level. Manual splits are kept.
 #[test]
 fn a_merge_by_load_undoes_splits_by_load_only() {
     let mut vnode = vnode();
     split(&mut vnode, 0);
-    refused_by(&mut vnode, &Command::MergeByLoad { a: range(1), b: range(2) }, Refusal::NotBuddies);
+    assert_refusal_reply(&mut vnode, &Command::MergeByLoad { a: range(1), b: range(2) }, Refusal::NotBuddies);
     run(&mut vnode, &Command::SplitByLoad { range: range(1) });
     run(&mut vnode, &Command::SplitByLoad { range: range(3) });
     assert_eq!([1, 3, 5].map(|seq| vnode.range(range(seq)).unwrap().load_splits), [0, 1, 2]);
@@ -216,6 +216,6 @@ fn a_merge_by_load_undoes_splits_by_load_only() {
     run(&mut vnode, &Command::MergeByLoad { a: range(7), b: range(4) });
     assert_eq!(active(&vnode), [8, 2]);
     assert_eq!(vnode.range(range(8)).unwrap().load_splits, 0);
-    refused_by(&mut vnode, &Command::MergeByLoad { a: range(8), b: range(2) }, Refusal::NotBuddies);
-    assert_eq!(merge(&mut vnode, 8, 2), 9, "a person may");
+    assert_refusal_reply(&mut vnode, &Command::MergeByLoad { a: range(8), b: range(2) }, Refusal::NotBuddies);
+    assert_eq!(merge(&mut vnode, 8, 2), 9, "a manual merge is allowed");
 }

@@ -1,4 +1,4 @@
-//! Snapshots whose rows are each fine and make no sense together: refused, so that no later command meets them.
+//! Tests that the decoder rejects snapshots whose rows are individually valid but mutually inconsistent.
 
 use super::*;
 use crate::vnode::snapshot::Error;
@@ -7,7 +7,8 @@ fn range(seq: u64) -> RangeId {
     RangeId { seq: RangeSeq(seq), ..ROOT }
 }
 
-/// A topic of five ranges (root split, one half split again, the quarters merged), segments and a position.
+/// A topic with segments, a committed position and six ranges: the root, its halves, two quarters and their
+/// merge.
 fn sample() -> Vnode {
     let mut vnode = vnode();
     for command in [
@@ -20,7 +21,10 @@ fn sample() -> Vnode {
         Command::SplitRange { range: ROOT },
         Command::SplitRange { range: range(1) },
         Command::MergeRanges { a: range(3), b: range(4) },
-        commit("g", vec![tile(0, 8, 3), Tile { range: RangeSeq(2), ..tile(8, 16, 1) }]),
+        commit(
+            "g",
+            vec![span_position(0, 8, 3), SpanPosition { range: RangeSeq(2), ..span_position(8, 16, 1) }],
+        ),
     ] {
         assert!(!matches!(run(&mut vnode, &command), Reply::Refused(_)));
     }
@@ -29,43 +33,45 @@ fn sample() -> Vnode {
 }
 
 #[track_caller]
-fn contradicts(what: &'static str, change: impl FnOnce(&mut Vnode)) {
+fn assert_inconsistent(message: &'static str, change: impl FnOnce(&mut Vnode)) {
     let mut vnode = sample();
     change(&mut vnode);
-    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Err(Error::Inconsistent(what)));
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Err(Error::Inconsistent(message)));
 }
 
 #[track_caller]
-fn contradicts_in_range(what: &'static str, seq: u64, change: impl FnOnce(&mut Range)) {
-    contradicts(what, |vnode| change(vnode.tables.ranges.get_mut(range(seq)).unwrap()));
+fn assert_range_inconsistent(message: &'static str, seq: u64, change: impl FnOnce(&mut Range)) {
+    assert_inconsistent(message, |vnode| change(vnode.tables.ranges.get_mut(range(seq)).unwrap()));
 }
 
-const UNFIT: &str = "a range does not fit its topic";
-const REPLACED: &str = "a range was not replaced by what covers it";
+const BAD_RANGE: &str = "a range does not fit its topic";
+const BAD_CHILDREN: &str = "a range's children do not cover it";
 
 #[test]
-fn ranges_that_do_not_tile_are_refused() {
+fn invalid_spans_are_rejected() {
     let span = |start, end| KeySpan::new(start, end).unwrap();
-    contradicts_in_range(UNFIT, 0, |root| root.span = span(0, 8));
-    contradicts_in_range(UNFIT, 2, |half| half.span = span(12, 16));
-    contradicts_in_range(UNFIT, 2, |half| half.span = span(0, 16));
-    contradicts_in_range(UNFIT, 5, |merged| merged.span = span(8, 16));
-    contradicts_in_range(UNFIT, 5, |merged| merged.span = span(0, 4));
+    assert_range_inconsistent(BAD_RANGE, 0, |root| root.span = span(0, 8));
+    assert_range_inconsistent(BAD_RANGE, 2, |half| half.span = span(12, 16));
+    assert_range_inconsistent(BAD_RANGE, 2, |half| half.span = span(0, 16));
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| merged.span = span(8, 16));
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| merged.span = span(0, 4));
     // The same half twice.
-    contradicts_in_range(REPLACED, 2, |half| half.span = span(0, 8));
+    assert_range_inconsistent(BAD_CHILDREN, 2, |half| half.span = span(0, 8));
 }
 
 #[test]
-fn ranges_of_an_impossible_family_are_refused() {
-    contradicts_in_range(UNFIT, 5, |merged| merged.parents = vec![RangeSeq(4), RangeSeq(3)]);
-    contradicts_in_range(UNFIT, 5, |merged| merged.parents = vec![RangeSeq(3), RangeSeq(3)]);
-    contradicts_in_range(UNFIT, 5, |merged| merged.parents = vec![RangeSeq(3), RangeSeq(4), RangeSeq(0)]);
-    contradicts_in_range(UNFIT, 5, |merged| merged.parents = vec![]);
-    contradicts_in_range(UNFIT, 2, |half| half.parents = vec![RangeSeq(2)]);
-    contradicts_in_range(UNFIT, 2, |half| half.parents = vec![RangeSeq(9)]);
-    contradicts_in_range(UNFIT, 0, |root| root.parents = vec![RangeSeq(0)]);
+fn invalid_ancestry_is_rejected() {
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| merged.parents = vec![RangeSeq(4), RangeSeq(3)]);
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| merged.parents = vec![RangeSeq(3), RangeSeq(3)]);
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| {
+        merged.parents = vec![RangeSeq(3), RangeSeq(4), RangeSeq(0)]
+    });
+    assert_range_inconsistent(BAD_RANGE, 5, |merged| merged.parents = vec![]);
+    assert_range_inconsistent(BAD_RANGE, 2, |half| half.parents = vec![RangeSeq(2)]);
+    assert_range_inconsistent(BAD_RANGE, 2, |half| half.parents = vec![RangeSeq(9)]);
+    assert_range_inconsistent(BAD_RANGE, 0, |root| root.parents = vec![RangeSeq(0)]);
     // Half of a range that was replaced by a merge.
-    contradicts_in_range(REPLACED, 5, |merged| {
+    assert_range_inconsistent(BAD_CHILDREN, 5, |merged| {
         merged.parents = vec![RangeSeq(3)];
         merged.span = KeySpan::new(0, 2).unwrap();
     });
@@ -75,52 +81,56 @@ fn ranges_of_an_impossible_family_are_refused() {
     let (low, high) = (swapped.range(range(1)).unwrap().clone(), swapped.range(range(2)).unwrap().clone());
     *swapped.tables.ranges.get_mut(range(1)).unwrap() = high;
     *swapped.tables.ranges.get_mut(range(2)).unwrap() = low;
-    assert_eq!(Vnode::decode_snapshot(swapped.encode_snapshot()), Err(Error::Inconsistent(REPLACED)));
+    assert_eq!(Vnode::decode_snapshot(swapped.encode_snapshot()), Err(Error::Inconsistent(BAD_CHILDREN)));
 }
 
 #[test]
 fn ranges_in_an_impossible_state_are_refused() {
-    contradicts_in_range(REPLACED, 2, |leaf| leaf.state = RangeState::Replaced);
-    contradicts_in_range(UNFIT, 2, |leaf| leaf.state = RangeState::Sealed);
-    contradicts_in_range(UNFIT, 0, |root| root.state = RangeState::Active);
-    contradicts_in_range(UNFIT, 3, |quarter| quarter.state = RangeState::Active);
-    contradicts(UNFIT, |vnode| vnode.tables.topics.get_mut(TOPIC).unwrap().state = TopicState::Sealed);
+    assert_range_inconsistent(BAD_CHILDREN, 2, |leaf| leaf.state = RangeState::Replaced);
+    assert_range_inconsistent(BAD_RANGE, 2, |leaf| leaf.state = RangeState::Sealed);
+    assert_range_inconsistent(BAD_RANGE, 0, |root| root.state = RangeState::Active);
+    assert_range_inconsistent(BAD_RANGE, 3, |quarter| quarter.state = RangeState::Active);
+    assert_inconsistent(BAD_RANGE, |vnode| {
+        vnode.tables.topics.get_mut(TOPIC).unwrap().state = TopicState::Sealed
+    });
     for next in [RangeSeq(5), RangeSeq(7), RangeSeq(u64::MAX)] {
-        contradicts("ranges of a topic are missing", |vnode| {
+        assert_inconsistent("ranges of a topic are missing", |vnode| {
             vnode.tables.topics.get_mut(TOPIC).unwrap().next_range_seq = next;
         });
     }
 }
 
 #[test]
-fn segments_that_do_not_follow_one_another_are_refused() {
+fn non_contiguous_segments_are_rejected() {
     let end = "a range does not end where its last segment does";
-    let unfit = "a segment does not fit its range";
-    contradicts_in_range(end, 0, |root| root.sealed_end = Offset(10));
-    contradicts_in_range(end, 0, |root| root.sealed_end = Offset(8));
-    contradicts_in_range(unfit, 0, |root| root.next_segment_seq = SegmentSeq(2));
+    let mismatch = "a segment does not fit its range";
+    assert_range_inconsistent(end, 0, |root| root.sealed_end = Offset(10));
+    assert_range_inconsistent(end, 0, |root| root.sealed_end = Offset(8));
+    assert_range_inconsistent(mismatch, 0, |root| root.next_segment_seq = SegmentSeq(2));
     let put = |vnode: &mut Vnode, range, seq, start, state| {
         let id = SegmentId { range, seq: SegmentSeq(seq) };
         let (start, replicas, opened_at) = (Offset(start), vec![NodeId(1)], WallTime(1));
         vnode.tables.segments.insert(id, Segment { start, replicas, opened_at, state });
     };
     let sealed = |length| SegmentState::Sealed(Sealed { length, byte_size: 1, lost: 0, at: WallTime(1) });
-    contradicts(unfit, |vnode| put(vnode, ROOT, 1, 5, sealed(1)));
-    contradicts(unfit, |vnode| put(vnode, ROOT, 0, 0, sealed(4)));
-    contradicts(unfit, |vnode| put(vnode, ROOT, 0, 0, sealed(6)));
-    contradicts(unfit, |vnode| put(vnode, ROOT, 2, 6, sealed(3)));
-    contradicts(unfit, |vnode| put(vnode, ROOT, 2, 4, SegmentState::Active));
-    // What is active is the last one, and starts where the range ends.
-    contradicts("an active segment does not start where its range ends", |vnode| {
+    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 1, 5, sealed(1)));
+    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(4)));
+    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 0, 0, sealed(6)));
+    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 2, 6, sealed(3)));
+    assert_inconsistent(mismatch, |vnode| put(vnode, ROOT, 2, 4, SegmentState::Active));
+    // An active segment must be last and start at the range's `sealed_end`.
+    assert_inconsistent("an active segment does not start where its range ends", |vnode| {
         put(vnode, ROOT, 1, 5, SegmentState::Active);
     });
-    contradicts("an active segment does not start where its range ends", |vnode| {
+    assert_inconsistent("an active segment does not start where its range ends", |vnode| {
         put(vnode, ROOT, 2, 5, SegmentState::Active);
     });
-    contradicts("a segment's extent or replicas", |vnode| put(vnode, ROOT, 2, 5, sealed(u64::MAX)));
-    contradicts("a segment has no range", |vnode| put(vnode, range(9), 0, 0, sealed(1)));
-    // A range that ends wrongly is noticed also when another one follows.
-    contradicts(unfit, |vnode| {
+    assert_inconsistent("invalid segment extent or replica set", |vnode| {
+        put(vnode, ROOT, 2, 5, sealed(u64::MAX))
+    });
+    assert_inconsistent("a segment has no range", |vnode| put(vnode, range(9), 0, 0, sealed(1)));
+    // A wrong `sealed_end` is also detected when another range's segments follow.
+    assert_inconsistent(mismatch, |vnode| {
         vnode.tables.ranges.get_mut(ROOT).unwrap().sealed_end = Offset(8);
         let leaf = vnode.tables.ranges.get_mut(range(5)).unwrap();
         (leaf.next_segment_seq, leaf.sealed_end) = (SegmentSeq(1), Offset(1));
@@ -129,34 +139,34 @@ fn segments_that_do_not_follow_one_another_are_refused() {
 }
 
 #[test]
-fn positions_that_have_another_form_or_place_are_refused() {
-    let set = |what, tiles: Vec<Tile>| {
-        contradicts(what, |vnode| {
-            let standing = crate::vnode::position::Standing { tiles, committed_at: WallTime(1) };
-            vnode.tables.positions.set(TOPIC, GroupName::new(b"g").unwrap(), standing);
+fn non_canonical_or_out_of_range_positions_are_rejected() {
+    let set = |message, positions: Vec<SpanPosition>| {
+        assert_inconsistent(message, |vnode| {
+            let committed = crate::vnode::position::GroupPositions { positions, committed_at: WallTime(1) };
+            vnode.tables.positions.set(TOPIC, GroupName::new(b"g").unwrap(), committed);
         });
     };
-    let unfit = "a position does not fit its topic";
-    set("a position without tiles, or with too many", vec![]);
-    set(unfit, vec![tile(0, 8, 3), tile(8, 16, 3)]);
-    set(unfit, vec![tile(8, 16, 3), tile(0, 8, 4)]);
-    set(unfit, vec![tile(0, 16, 3), tile(8, 16, 4)]);
-    set(unfit, vec![Tile { range: RangeSeq(1), ..tile(0, 16, 3) }]);
-    set(unfit, vec![Tile { range: RangeSeq(9), ..tile(0, 16, 3) }]);
+    let mismatch = "a position does not fit its topic";
+    set("group has no positions or too many", vec![]);
+    set(mismatch, vec![span_position(0, 8, 3), span_position(8, 16, 3)]);
+    set(mismatch, vec![span_position(8, 16, 3), span_position(0, 8, 4)]);
+    set(mismatch, vec![span_position(0, 16, 3), span_position(8, 16, 4)]);
+    set(mismatch, vec![SpanPosition { range: RangeSeq(1), ..span_position(0, 16, 3) }]);
+    set(mismatch, vec![SpanPosition { range: RangeSeq(9), ..span_position(0, 16, 3) }]);
 }
 
 #[test]
-fn a_fence_on_nothing_is_refused() {
-    contradicts("a topic that is not there is fenced", |vnode| {
+fn fence_on_an_unknown_topic_is_rejected() {
+    assert_inconsistent("fence on an unknown topic", |vnode| {
         vnode.migrating.insert(OTHER, MigrationId(1));
     });
 }
 
 #[test]
-fn the_same_goes_for_what_is_inserted() {
+fn inconsistent_export_is_rejected() {
     let mut export = sample().export(TOPIC).unwrap();
     export.tables.ranges.get_mut(range(2)).unwrap().state = RangeState::Replaced;
     assert!(Export::decode(export.encode()).is_err());
     let command = Command::InsertTopic { export: Box::new(export), lease: FenceToken(1) };
-    refused(&mut Vnode::default(), &command, Refusal::InvalidCommand);
+    assert_refused(&mut Vnode::default(), &command, Refusal::InvalidCommand);
 }

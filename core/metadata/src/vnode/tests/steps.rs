@@ -1,9 +1,9 @@
-//! Steps of random histories. A step names its target by a number that picks among what is there when its turn
-//! comes, so that histories get somewhere; some steps are wild instead, and most of those are refused.
+//! Generators for random histories. A step selects its target by index from what exists when it runs, so most
+//! steps succeed. Some steps are deliberately invalid.
 
 use proptest::prelude::*;
 
-use super::view::{BITS, PLACES};
+use super::view::{BITS, SLOTS};
 use super::*;
 
 #[derive(Clone, Debug)]
@@ -20,51 +20,50 @@ pub(super) enum Step {
         policy: Option<&'static str>,
     },
     Split(usize),
-    /// Any range at all, replaced or sealed ones too.
+    /// Splits any range, including replaced and sealed ones.
     SplitAny(usize),
     Merge(usize),
     MergeAny(usize, usize),
-    OnSegment(OnSegment),
-    Commit(Vec<WildCommit>),
+    Segment(SegmentStep),
+    Commit(Vec<CommitSpec>),
     Expire {
         topic: usize,
         group: u8,
         idle_since: u64,
     },
-    Begin(WildMove),
-    End(WildMove),
-    Extract(WildMove),
-    /// Puts what a topic is now aside, to be inserted later. Not an entry.
+    Begin(MigrationSpec),
+    End(MigrationSpec),
+    Extract(MigrationSpec),
+    /// Saves a topic's export for a later insert. Produces no log entry.
     Export(usize),
     Insert {
         export: usize,
         lease: u8,
     },
-    Arc {
+    SetOwnership {
         ring_version: u64,
-        arc: Share,
+        ownership: Ownership,
         lease: u8,
     },
     Upgrade(u16),
-    /// A command in an envelope of a version that nobody has yet.
+    /// A command whose envelope has a future version.
     Gated(usize),
     Garbage(Vec<u8>),
 }
 
-/// A step about segments.
 #[derive(Clone, Debug)]
-pub(super) enum OnSegment {
-    Open { range: usize, wrong: Wrong },
-    Prepare { range: usize, wrong: Wrong },
+pub(super) enum SegmentStep {
+    Open { range: usize, defect: Defect },
+    Prepare { range: usize, defect: Defect },
     SealActive { segment: usize, length: u64 },
     SealAny { segment: usize, length: u64 },
     DeleteAny(usize),
     Replicas { segment: usize, stale: bool, nodes: u8 },
 }
 
-/// What a registration has wrong.
+/// The field to make invalid in a segment registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wrong {
+pub(super) enum Defect {
     Nothing,
     Start,
     Number,
@@ -72,16 +71,16 @@ pub(super) enum Wrong {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct WildCommit {
+pub(super) struct CommitSpec {
     topic: usize,
     group: u8,
     at: u64,
-    tiles: Vec<(usize, u8, u64, u64)>,
-    tidy: bool,
+    positions: Vec<(usize, u8, u64, u64)>,
+    well_formed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WildMove {
+pub(super) struct MigrationSpec {
     topic: usize,
     id: u8,
     lease: u8,
@@ -91,43 +90,45 @@ fn pick() -> impl Strategy<Value = usize> {
     0..1000_usize
 }
 
-fn a_move() -> impl Strategy<Value = WildMove> {
-    (pick(), 0..2_u8, a_lease()).prop_map(|(topic, id, lease)| WildMove { topic, id, lease })
+fn any_migration() -> impl Strategy<Value = MigrationSpec> {
+    (pick(), 0..2_u8, any_lease()).prop_map(|(topic, id, lease)| MigrationSpec { topic, id, lease })
 }
 
-/// Mostly the highest, so that most steps are taken.
-fn a_lease() -> impl Strategy<Value = u8> {
+/// Usually the highest token, so that most steps are accepted.
+fn any_lease() -> impl Strategy<Value = u8> {
     prop_oneof![1 => 0..3_u8, 9 => Just(3)]
 }
 
-fn a_commit() -> impl Strategy<Value = WildCommit> {
-    let tile = (pick(), 0..=BITS, 0..PLACES as u64, 0..3_u64);
-    let tiles = prop::collection::vec(tile, 0..6);
-    (pick(), 0..3_u8, 0..9_u64, tiles, prop::bool::weighted(0.9))
-        .prop_map(|(topic, group, at, tiles, tidy)| WildCommit { topic, group, at, tiles, tidy })
+fn any_commit() -> impl Strategy<Value = CommitSpec> {
+    let position = (pick(), 0..=BITS, 0..SLOTS as u64, 0..3_u64);
+    let positions = prop::collection::vec(position, 0..6);
+    (pick(), 0..3_u8, 0..9_u64, positions, prop::bool::weighted(0.9)).prop_map(
+        |(topic, group, at, positions, well_formed)| CommitSpec { topic, group, at, positions, well_formed },
+    )
 }
 
-fn an_arc() -> impl Strategy<Value = Share> {
-    let arc = (any::<u32>(), any::<u32>()).prop_map(|(after, upto)| Share::Arc(RingArc { after, upto }));
-    prop_oneof![6 => Just(Share::Whole), 2 => arc, 1 => Just(Share::Nothing)]
+fn any_ownership() -> impl Strategy<Value = Ownership> {
+    let tokens =
+        (any::<u32>(), any::<u32>()).prop_map(|(after, upto)| Ownership::Tokens(TokenRange { after, upto }));
+    prop_oneof![6 => Just(Ownership::All), 2 => tokens, 1 => Just(Ownership::Nothing)]
 }
 
-fn a_step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     let policy = prop_oneof![Just(None), Just(Some("")), Just(Some("archive")), Just(Some("hot"))];
-    let wrong = prop_oneof![
-        8 => Just(Wrong::Nothing), 1 => Just(Wrong::Start), 1 => Just(Wrong::Number), 1 => Just(Wrong::Replicas)
+    let defect = prop_oneof![
+        8 => Just(Defect::Nothing), 1 => Just(Defect::Start), 1 => Just(Defect::Number), 1 => Just(Defect::Replicas)
     ];
-    let also = wrong.clone();
+    let prepare_defect = defect.clone();
     let known = prop::option::weighted(0.1, pick());
     let bits = prop_oneof![9 => Just(BITS), 1 => prop_oneof![Just(0_u8), Just(33)]];
-    let on_segments = prop_oneof![
-        8 => (pick(), wrong).prop_map(|(range, wrong)| OnSegment::Open { range, wrong }),
-        4 => (pick(), also).prop_map(|(range, wrong)| OnSegment::Prepare { range, wrong }),
-        5 => (pick(), 0..5_u64).prop_map(|(segment, length)| OnSegment::SealActive { segment, length }),
-        1 => (pick(), 0..3_u64).prop_map(|(segment, length)| OnSegment::SealAny { segment, length }),
-        5 => pick().prop_map(OnSegment::DeleteAny),
+    let segment_steps = prop_oneof![
+        8 => (pick(), defect).prop_map(|(range, defect)| SegmentStep::Open { range, defect }),
+        4 => (pick(), prepare_defect).prop_map(|(range, defect)| SegmentStep::Prepare { range, defect }),
+        5 => (pick(), 0..5_u64).prop_map(|(segment, length)| SegmentStep::SealActive { segment, length }),
+        1 => (pick(), 0..3_u64).prop_map(|(segment, length)| SegmentStep::SealAny { segment, length }),
+        5 => pick().prop_map(SegmentStep::DeleteAny),
         2 => (pick(), any::<bool>(), 0..4_u8)
-            .prop_map(|(segment, stale, nodes)| OnSegment::Replicas { segment, stale, nodes }),
+            .prop_map(|(segment, stale, nodes)| SegmentStep::Replicas { segment, stale, nodes }),
     ];
     let tables = prop_oneof![
         4 => (0..4_u8, bits, known).prop_map(|(name, bits, known_id)| Step::Create { name, bits, known_id }),
@@ -138,51 +139,51 @@ fn a_step() -> impl Strategy<Value = Step> {
         2 => pick().prop_map(Step::SplitAny),
         6 => pick().prop_map(Step::Merge),
         1 => (pick(), pick()).prop_map(|(a, b)| Step::MergeAny(a, b)),
-        23 => on_segments.prop_map(Step::OnSegment),
-        9 => prop::collection::vec(a_commit(), 0..4).prop_map(Step::Commit),
+        23 => segment_steps.prop_map(Step::Segment),
+        9 => prop::collection::vec(any_commit(), 0..4).prop_map(Step::Commit),
         2 => (pick(), 0..3_u8, 0..12_u64)
             .prop_map(|(topic, group, idle_since)| Step::Expire { topic, group, idle_since }),
     ];
-    let moves = prop_oneof![
-        2 => a_move().prop_map(Step::Begin),
-        3 => a_move().prop_map(Step::End),
-        2 => a_move().prop_map(Step::Extract),
+    let migrations = prop_oneof![
+        2 => any_migration().prop_map(Step::Begin),
+        3 => any_migration().prop_map(Step::End),
+        2 => any_migration().prop_map(Step::Extract),
         4 => pick().prop_map(Step::Export),
-        4 => (pick(), a_lease()).prop_map(|(export, lease)| Step::Insert { export, lease }),
-        1 => (0..3_u64, an_arc(), a_lease())
-            .prop_map(|(ring_version, arc, lease)| Step::Arc { ring_version, arc, lease }),
+        4 => (pick(), any_lease()).prop_map(|(export, lease)| Step::Insert { export, lease }),
+        1 => (0..3_u64, any_ownership(), any_lease())
+            .prop_map(|(ring_version, ownership, lease)| Step::SetOwnership { ring_version, ownership, lease }),
     ];
     let others = prop_oneof![
         (0..2_u16).prop_map(Step::Upgrade),
         pick().prop_map(Step::Gated),
         prop::collection::vec(any::<u8>(), 0..40).prop_map(Step::Garbage),
     ];
-    prop_oneof![12 => tables, 2 => moves, 1 => others]
+    prop_oneof![12 => tables, 2 => migrations, 1 => others]
 }
 
-/// A few topics, and what becomes of them.
-pub(super) fn a_history(steps: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec(a_step(), steps).prop_map(|steps| {
+/// Creates three topics and then runs random steps.
+pub(super) fn any_history(steps: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Step>> {
+    prop::collection::vec(any_step(), steps).prop_map(|steps| {
         let create = |name| Step::Create { name, bits: BITS, known_id: None };
         (0..3).map(create).chain(steps).collect()
     })
 }
 
-/// What a history keeps beside the machine.
+/// Generator state kept outside the state machine.
 #[derive(Debug, Default)]
-pub(super) struct Aside {
+pub(super) struct HistoryContext {
     exports: Vec<Export>,
-    topics_drawn: u128,
+    last_topic_id: u128,
 }
 
-fn picked<T>(from: impl Iterator<Item = T>, pick: usize) -> Option<T> {
+fn choose<T>(from: impl Iterator<Item = T>, pick: usize) -> Option<T> {
     let mut all: Vec<T> = from.collect();
     (!all.is_empty()).then(|| all.swap_remove(pick % all.len()))
 }
 
-/// Mostly one that is there.
-fn a_topic(vnode: &Vnode, at: usize) -> TopicId {
-    let known = picked(vnode.topics().map(|(id, _)| id), at / 16);
+/// Usually an existing topic.
+fn choose_topic(vnode: &Vnode, at: usize) -> TopicId {
+    let known = choose(vnode.topics().map(|(id, _)| id), at / 16);
     known.filter(|_| !at.is_multiple_of(16)).unwrap_or(TopicId(0))
 }
 
@@ -204,78 +205,78 @@ fn buddies(vnode: &Vnode) -> impl Iterator<Item = (RangeId, RangeId)> {
     pairs.into_iter()
 }
 
-/// The entry a step proposes; `None` when it proposes nothing or there is nothing to pick from.
-pub(super) fn entry_of(step: &Step, vnode: &Vnode, aside: &mut Aside) -> Option<Bytes> {
+/// The log entry for a step. `None` if the step produces no entry or has no target.
+pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext) -> Option<Bytes> {
     let command = match step {
         Step::Gated(at) => {
-            let mut entry = Command::SealTopic { topic: a_topic(vnode, *at) }.encode().to_vec();
+            let mut entry = Command::SealTopic { topic: choose_topic(vnode, *at) }.encode().to_vec();
             entry[1] = 2;
             return Some(entry.into());
         }
         Step::Garbage(bytes) => return Some(bytes.clone().into()),
         Step::Export(at) => {
-            let fenced = picked(vnode.migrating().map(|(id, _)| id), at / 4);
-            let topic = fenced.filter(|_| !at.is_multiple_of(4)).unwrap_or_else(|| a_topic(vnode, *at));
-            aside.exports.extend(vnode.export(topic));
+            let fenced = choose(vnode.migrating().map(|(id, _)| id), at / 4);
+            let topic = fenced.filter(|_| !at.is_multiple_of(4)).unwrap_or_else(|| choose_topic(vnode, *at));
+            context.exports.extend(vnode.export(topic));
             return None;
         }
         Step::Create { name, bits, known_id } => {
-            aside.topics_drawn += 1;
-            let drawn = TopicId(aside.topics_drawn);
-            let id = known_id.map_or(drawn, |at| a_topic(vnode, at));
+            context.last_topic_id += 1;
+            let fresh_id = TopicId(context.last_topic_id);
+            let id = known_id.map_or(fresh_id, |at| choose_topic(vnode, at));
             Some(create(["a", "b", "c", "no name"][usize::from(*name)], id, *bits))
         }
-        Step::SealTopic(at) => Some(Command::SealTopic { topic: a_topic(vnode, *at) }),
-        Step::DeleteTopic(at) => Some(Command::DeleteTopic { topic: a_topic(vnode, *at) }),
+        Step::SealTopic(at) => Some(Command::SealTopic { topic: choose_topic(vnode, *at) }),
+        Step::DeleteTopic(at) => Some(Command::DeleteTopic { topic: choose_topic(vnode, *at) }),
         Step::Bind { topic, policy } => {
             let policy = policy.map(|name| Bytes::from_static(name.as_bytes()));
-            Some(Command::BindTopicPolicy { topic: a_topic(vnode, *topic), policy })
+            Some(Command::BindTopicPolicy { topic: choose_topic(vnode, *topic), policy })
         }
         Step::Split(at) if at % 2 == 0 => {
-            picked(active_ranges(vnode), at / 2).map(|(range, _)| Command::SplitByLoad { range })
+            choose(active_ranges(vnode), at / 2).map(|(range, _)| Command::SplitByLoad { range })
         }
-        Step::Split(at) => picked(active_ranges(vnode), *at).map(|(range, _)| Command::SplitRange { range }),
-        Step::SplitAny(at) => picked(all_ranges(vnode), *at).map(|(range, _)| Command::SplitRange { range }),
+        Step::Split(at) => choose(active_ranges(vnode), *at).map(|(range, _)| Command::SplitRange { range }),
+        Step::SplitAny(at) => choose(all_ranges(vnode), *at).map(|(range, _)| Command::SplitRange { range }),
         Step::Merge(at) if at % 2 == 0 => {
-            picked(buddies(vnode), at / 2).map(|(a, b)| Command::MergeByLoad { a, b })
+            choose(buddies(vnode), at / 2).map(|(a, b)| Command::MergeByLoad { a, b })
         }
-        Step::Merge(at) => picked(buddies(vnode), *at).map(|(a, b)| Command::MergeRanges { a, b }),
-        Step::MergeAny(a, b) => picked(all_ranges(vnode), *a)
-            .zip(picked(all_ranges(vnode), *b))
+        Step::Merge(at) => choose(buddies(vnode), *at).map(|(a, b)| Command::MergeRanges { a, b }),
+        Step::MergeAny(a, b) => choose(all_ranges(vnode), *a)
+            .zip(choose(all_ranges(vnode), *b))
             .map(|((a, _), (b, _))| Command::MergeRanges { a, b }),
         Step::Upgrade(to) => Some(Command::Upgrade { to: Version(*to) }),
-        Step::OnSegment(step) => about_segments(step, vnode),
+        Step::Segment(step) => segment_command(step, vnode),
         Step::Commit(commits) => {
-            Some(Command::CommitPositions { commits: commits.iter().map(|c| c.made(vnode)).collect() })
+            Some(Command::CommitPositions { commits: commits.iter().map(|c| c.resolve(vnode)).collect() })
         }
         Step::Expire { topic, group, idle_since } => Some(Command::ExpireGroup(ExpireGroup {
-            topic: a_topic(vnode, *topic),
+            topic: choose_topic(vnode, *topic),
             group: vec![b'g', *group].into(),
             idle_since: WallTime(*idle_since),
         })),
-        Step::Begin(wild) => Some(Command::BeginMigration(wild.made(vnode))),
-        Step::End(wild) => Some(Command::EndMigration(wild.under_way(vnode))),
-        Step::Extract(wild) => {
-            let migration = wild.under_way(vnode);
-            aside.exports.extend(vnode.export(migration.topic));
+        Step::Begin(spec) => Some(Command::BeginMigration(spec.resolve(vnode))),
+        Step::End(spec) => Some(Command::EndMigration(spec.resolve_in_progress(vnode))),
+        Step::Extract(spec) => {
+            let migration = spec.resolve_in_progress(vnode);
+            context.exports.extend(vnode.export(migration.topic));
             Some(Command::ExtractTopic(migration))
         }
         Step::Insert { export, lease } => {
-            let gone = aside.exports.iter().filter(|export| vnode.topic(export.topic().0).is_none());
-            let gone = picked(gone, *export).filter(|_| !export.is_multiple_of(4));
-            gone.or_else(|| picked(aside.exports.iter(), *export)).map(|export| {
+            let absent = context.exports.iter().filter(|export| vnode.topic(export.topic().0).is_none());
+            let absent = choose(absent, *export).filter(|_| !export.is_multiple_of(4));
+            absent.or_else(|| choose(context.exports.iter(), *export)).map(|export| {
                 let lease = FenceToken(u64::from(*lease));
                 Command::InsertTopic { export: Box::new(export.clone()), lease }
             })
         }
-        Step::Arc { ring_version, arc, lease } => {
-            let (ring_version, arc) = (*ring_version, *arc);
-            // Sometimes worked out from what is not so, or not any more.
-            let expected = if ring_version == 1 { Share::Nothing } else { vnode.arc() };
-            Some(Command::SetArc(SetArc {
+        Step::SetOwnership { ring_version, ownership, lease } => {
+            let (ring_version, ownership) = (*ring_version, *ownership);
+            // Sometimes use a wrong or stale expected value.
+            let expected = if ring_version == 1 { Ownership::Nothing } else { vnode.ownership() };
+            Some(Command::SetOwnership(SetOwnership {
                 ring_version,
                 expected,
-                arc,
+                ownership,
                 lease: FenceToken(u64::from(*lease)),
             }))
         }
@@ -283,42 +284,42 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, aside: &mut Aside) -> Option<
     command.map(|command| command.encode())
 }
 
-fn about_segments(step: &OnSegment, vnode: &Vnode) -> Option<Command> {
-    let any = |at: usize| picked(vnode.segments(), at);
+fn segment_command(step: &SegmentStep, vnode: &Vnode) -> Option<Command> {
+    let any = |at: usize| choose(vnode.segments(), at);
     let seal = |(segment, _): (SegmentId, &Segment), length: u64| {
-        // Some with a loss behind them.
+        // Some seals record lost offsets.
         let (byte_size, lost, sealed_at) = (length * 10, length.saturating_sub(2), WallTime(length));
-        let goes_over = length % 2 == 1;
-        Command::SealSegment(SealSegment { segment, length, byte_size, lost, sealed_at, goes_over })
+        let activate_prepared = length % 2 == 1;
+        Command::SealSegment(SealSegment { segment, length, byte_size, lost, sealed_at, activate_prepared })
     };
     match step {
-        OnSegment::Open { range, wrong } => picked(active_ranges(vnode), *range).map(|(id, range)| {
-            let off = |which| u64::from(*wrong == which);
-            let seq = SegmentSeq(range.next_segment_seq.0 + off(Wrong::Number));
-            let start = Offset(range.sealed_end.0 + off(Wrong::Start));
-            let replicas = vec![NodeId(1), NodeId(if *wrong == Wrong::Replicas { 1 } else { 2 })];
+        SegmentStep::Open { range, defect } => choose(active_ranges(vnode), *range).map(|(id, range)| {
+            let skew = |which| u64::from(*defect == which);
+            let seq = SegmentSeq(range.next_segment_seq.0 + skew(Defect::Number));
+            let start = Offset(range.sealed_end.0 + skew(Defect::Start));
+            let replicas = vec![NodeId(1), NodeId(if *defect == Defect::Replicas { 1 } else { 2 })];
             let (segment, opened_at) = (SegmentId { range: id, seq }, WallTime(start.0));
             Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at })
         }),
-        // Any range at all: some have no active segment, some have one prepared.
-        OnSegment::Prepare { range, wrong } => picked(all_ranges(vnode), *range).map(|(id, range)| {
-            let off = u64::from(*wrong == Wrong::Number);
-            let segment = SegmentId { range: id, seq: SegmentSeq(range.next_segment_seq.0 + off) };
-            let (primary, other) = match wrong {
-                Wrong::Nothing | Wrong::Number => (1, 3),
-                Wrong::Start => (3, 1),
-                Wrong::Replicas => (1, 1),
+        // Choose from all ranges, including those with no active segment or with one already prepared.
+        SegmentStep::Prepare { range, defect } => choose(all_ranges(vnode), *range).map(|(id, range)| {
+            let skew = u64::from(*defect == Defect::Number);
+            let segment = SegmentId { range: id, seq: SegmentSeq(range.next_segment_seq.0 + skew) };
+            let (primary, other) = match defect {
+                Defect::Nothing | Defect::Number => (1, 3),
+                Defect::Start => (3, 1),
+                Defect::Replicas => (1, 1),
             };
             let replicas = vec![NodeId(primary), NodeId(other)];
             Command::PrepareSegment(PrepareSegment { segment, replicas })
         }),
-        OnSegment::SealActive { segment, length } => {
+        SegmentStep::SealActive { segment, length } => {
             let active = vnode.segments().filter(|(_, segment)| segment.is_active());
-            picked(active, *segment).map(|found| seal(found, *length))
+            choose(active, *segment).map(|found| seal(found, *length))
         }
-        OnSegment::SealAny { segment, length } => any(*segment).map(|found| seal(found, *length)),
-        OnSegment::DeleteAny(at) => any(*at).map(|(segment, _)| Command::DeleteSegment { segment }),
-        OnSegment::Replicas { segment, stale, nodes } => any(*segment).map(|(segment, found)| {
+        SegmentStep::SealAny { segment, length } => any(*segment).map(|found| seal(found, *length)),
+        SegmentStep::DeleteAny(at) => any(*at).map(|(segment, _)| Command::DeleteSegment { segment }),
+        SegmentStep::Replicas { segment, stale, nodes } => any(*segment).map(|(segment, found)| {
             let mut expected = found.replicas.clone();
             if *stale {
                 expected.push(NodeId(9));
@@ -329,41 +330,41 @@ fn about_segments(step: &OnSegment, vnode: &Vnode) -> Option<Command> {
     }
 }
 
-impl WildMove {
-    /// Mostly what some topic is fenced for.
-    fn under_way(&self, vnode: &Vnode) -> Migration {
-        let made = self.made(vnode);
-        let fenced = picked(vnode.migrating(), self.topic).filter(|_| !self.topic.is_multiple_of(4));
-        fenced.map_or(made, |(topic, id)| Migration { topic, id, ..made })
+impl MigrationSpec {
+    /// Usually a migration that a topic is currently fenced for.
+    fn resolve_in_progress(&self, vnode: &Vnode) -> Migration {
+        let fallback = self.resolve(vnode);
+        let fenced = choose(vnode.migrating(), self.topic).filter(|_| !self.topic.is_multiple_of(4));
+        fenced.map_or(fallback, |(topic, id)| Migration { topic, id, ..fallback })
     }
 
-    fn made(&self, vnode: &Vnode) -> Migration {
+    fn resolve(&self, vnode: &Vnode) -> Migration {
         let id = MigrationId(u128::from(self.id) + 1);
-        Migration { topic: a_topic(vnode, self.topic), id, lease: FenceToken(u64::from(self.lease)) }
+        Migration { topic: choose_topic(vnode, self.topic), id, lease: FenceToken(u64::from(self.lease)) }
     }
 }
 
-impl WildCommit {
-    /// Tiles inside ranges of the topic, whichever they are; mostly sorted and disjoint, sometimes not.
-    fn made(&self, vnode: &Vnode) -> Commit {
-        let topic = a_topic(vnode, self.topic);
-        let tile = |&(range, bits, place, next): &(usize, u8, u64, u64)| {
-            let (id, range) = picked(vnode.ranges_of(topic), range)?;
-            let size = (1_u64 << bits).min(if self.tidy { range.span.size() } else { PLACES as u64 });
-            let start = (range.span.start() + place % range.span.size()) / size * size;
+impl CommitSpec {
+    /// Builds positions in arbitrary ranges of the topic. They are usually sorted and disjoint.
+    fn resolve(&self, vnode: &Vnode) -> Commit {
+        let topic = choose_topic(vnode, self.topic);
+        let position = |&(range, bits, slot, next): &(usize, u8, u64, u64)| {
+            let (id, range) = choose(vnode.ranges_of(topic), range)?;
+            let size = (1_u64 << bits).min(if self.well_formed { range.span.size() } else { SLOTS as u64 });
+            let start = (range.span.start() + slot % range.span.size()) / size * size;
             let span = KeySpan::new(start, start + size).unwrap();
-            Some(Tile { range: id.seq, span, next: Offset(next) })
+            Some(SpanPosition { range: id.seq, span, next: Offset(next) })
         };
-        let mut tiles: Vec<Tile> = self.tiles.iter().filter_map(tile).collect();
-        if self.tidy {
-            tiles.sort_by_key(|tile| (tile.span.start(), tile.span.end()));
+        let mut positions: Vec<SpanPosition> = self.positions.iter().filter_map(position).collect();
+        if self.well_formed {
+            positions.sort_by_key(|position| (position.span.start(), position.span.end()));
             let mut end = 0;
-            tiles.retain(|tile| {
-                let keep = tile.span.start() >= end;
-                end = if keep { tile.span.end() } else { end };
+            positions.retain(|position| {
+                let keep = position.span.start() >= end;
+                end = if keep { position.span.end() } else { end };
                 keep
             });
         }
-        Commit { topic, group: vec![b'g', self.group].into(), tiles, at: WallTime(self.at) }
+        Commit { topic, group: vec![b'g', self.group].into(), positions, at: WallTime(self.at) }
     }
 }

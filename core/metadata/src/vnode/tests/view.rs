@@ -1,38 +1,37 @@
-//! What there is to know of a vnode, as plain lists: what the naive machine holds, and what can be read from
-//! the real one.
+//! The reference model's state, and functions that build the same representation from a real vnode.
 
 use super::*;
 
-/// Width of every topic's keyspace here.
+/// The keyspace width of every topic in the model.
 pub(super) const BITS: u8 = 4;
-/// Its number of places.
-pub(super) const PLACES: usize = 1 << BITS;
+/// The number of key positions.
+pub(super) const SLOTS: usize = 1 << BITS;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Naive {
-    /// In the order of ids.
-    pub(super) topics: Vec<NaiveTopic>,
+pub(super) struct Model {
+    /// Sorted by id.
+    pub(super) topics: Vec<ModelTopic>,
     pub(super) fences: BTreeMap<TopicId, MigrationId>,
-    pub(super) arc: Share,
+    pub(super) ownership: Ownership,
     pub(super) ring_version: u64,
     pub(super) lease: FenceToken,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NaiveTopic {
+pub(super) struct ModelTopic {
     pub(super) id: TopicId,
     pub(super) name: Vec<u8>,
     pub(super) sealed: bool,
     pub(super) policy: Option<Vec<u8>>,
-    pub(super) arrived_by: Option<MigrationId>,
-    /// By number.
-    pub(super) ranges: Vec<NaiveRange>,
-    /// In the order of names.
-    pub(super) groups: Vec<NaiveGroup>,
+    pub(super) last_migration: Option<MigrationId>,
+    /// Indexed by range number.
+    pub(super) ranges: Vec<ModelRange>,
+    /// Sorted by name.
+    pub(super) groups: Vec<ModelGroup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NaiveRange {
+pub(super) struct ModelRange {
     pub(super) start: u64,
     pub(super) end: u64,
     pub(super) state: RangeState,
@@ -41,27 +40,27 @@ pub(super) struct NaiveRange {
     pub(super) sealed_end: u64,
     pub(super) load_splits: u8,
     pub(super) prepared: Option<(u64, Vec<NodeId>)>,
-    /// By number.
+    /// Sorted by segment number.
     pub(super) segments: Vec<(u64, Segment)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NaiveGroup {
+pub(super) struct ModelGroup {
     pub(super) name: Vec<u8>,
     pub(super) at: u64,
-    /// Range and next offset.
-    pub(super) places: [Option<(u64, u64)>; PLACES],
+    /// The committed range and next offset for each key position.
+    pub(super) slots: [Option<(u64, u64)>; SLOTS],
 }
 
-/// What the machine must answer; an extracted topic as what it was.
+/// The expected reply. An extracted topic is given in the model's representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ModelReply {
     Reply(Reply),
-    Extracted(Option<NaiveTopic>),
+    Extracted(Option<ModelTopic>),
 }
 
-impl NaiveTopic {
-    /// Everything a range came from, itself not included.
+impl ModelTopic {
+    /// All ancestors of a range, excluding itself.
     pub(super) fn ancestors(&self, seq: u64) -> Vec<u64> {
         let mut found: Vec<u64> = Vec::new();
         let mut todo = self.ranges[usize::try_from(seq).unwrap()].parents.clone();
@@ -74,14 +73,14 @@ impl NaiveTopic {
         found
     }
 
-    pub(super) fn range_mut(&mut self, seq: RangeSeq) -> Option<&mut NaiveRange> {
+    pub(super) fn range_mut(&mut self, seq: RangeSeq) -> Option<&mut ModelRange> {
         self.ranges.get_mut(usize::try_from(seq.0).ok()?)
     }
 
     pub(super) fn add(&mut self, (start, end): (u64, u64), parents: Vec<u64>, load_splits: u8) -> RangeId {
         let (next_segment, sealed_end, segments) = (0, 0, Vec::new());
         let state = RangeState::Active;
-        self.ranges.push(NaiveRange {
+        self.ranges.push(ModelRange {
             start,
             end,
             state,
@@ -96,48 +95,48 @@ impl NaiveTopic {
     }
 }
 
-impl NaiveRange {
+impl ModelRange {
     pub(super) fn has_active_segment(&self) -> bool {
         self.segments.iter().any(|(_, segment)| segment.state == SegmentState::Active)
     }
 }
 
-/// Everything the reads of a vnode tell, asked for one by one.
-pub(super) fn observe(vnode: &Vnode) -> Naive {
-    let mut topics: Vec<NaiveTopic> = vnode.topics().map(|(id, _)| observe_topic(vnode, id)).collect();
+/// Builds the model representation of a vnode through its public queries.
+pub(super) fn observe(vnode: &Vnode) -> Model {
+    let mut topics: Vec<ModelTopic> = vnode.topics().map(|(id, _)| observe_topic(vnode, id)).collect();
     topics.sort_by_key(|topic| topic.id);
-    Naive {
+    Model {
         topics,
         fences: vnode.migrating().collect(),
-        arc: vnode.arc(),
+        ownership: vnode.ownership(),
         ring_version: vnode.ring_version(),
         lease: vnode.lease(),
     }
 }
 
-pub(super) fn observe_topic(vnode: &Vnode, id: TopicId) -> NaiveTopic {
+pub(super) fn observe_topic(vnode: &Vnode, id: TopicId) -> ModelTopic {
     let topic = vnode.topic(id).unwrap();
-    NaiveTopic {
+    ModelTopic {
         id,
         name: topic.name.as_str().as_bytes().to_vec(),
         sealed: topic.state == TopicState::Sealed,
         policy: topic.policy.as_ref().map(|name| name.as_str().as_bytes().to_vec()),
-        arrived_by: topic.arrived_by,
+        last_migration: topic.last_migration,
         ranges: vnode.ranges_of(id).map(|(id, _)| observe_range(vnode, id)).collect(),
         groups: vnode.groups_of(id).map(|group| observe_group(vnode, id, group)).collect(),
     }
 }
 
-/// What an export says, read from a vnode that has nothing else.
-pub(super) fn observe_export(export: &Export) -> NaiveTopic {
+/// Builds the model representation of an export by loading it into an empty vnode.
+pub(super) fn observe_export(export: &Export) -> ModelTopic {
     let mut vnode = Vnode::default();
-    vnode.tables.absorb(export.tables.clone());
+    vnode.tables.extend(export.tables.clone());
     observe_topic(&vnode, export.topic().0)
 }
 
-fn observe_range(vnode: &Vnode, id: RangeId) -> NaiveRange {
+fn observe_range(vnode: &Vnode, id: RangeId) -> ModelRange {
     let range = vnode.range(id).unwrap();
-    NaiveRange {
+    ModelRange {
         start: range.span.start(),
         end: range.span.end(),
         state: range.state,
@@ -150,14 +149,14 @@ fn observe_range(vnode: &Vnode, id: RangeId) -> NaiveRange {
     }
 }
 
-fn observe_group(vnode: &Vnode, topic: TopicId, group: &GroupName) -> NaiveGroup {
-    let mut places = [None; PLACES];
-    for tile in vnode.positions(topic, group) {
-        for place in tile.span.start()..tile.span.end() {
-            let before = places[usize::try_from(place).unwrap()].replace((tile.range.0, tile.next.0));
-            assert_eq!(before, None, "tiles overlap");
+fn observe_group(vnode: &Vnode, topic: TopicId, group: &GroupName) -> ModelGroup {
+    let mut slots = [None; SLOTS];
+    for position in vnode.positions(topic, group) {
+        for slot in position.span.start()..position.span.end() {
+            let before = slots[usize::try_from(slot).unwrap()].replace((position.range.0, position.next.0));
+            assert_eq!(before, None, "spans overlap");
         }
     }
     let at = vnode.committed_at(topic, group).unwrap().0;
-    NaiveGroup { name: group.as_bytes().to_vec(), at, places }
+    ModelGroup { name: group.as_bytes().to_vec(), at, slots }
 }

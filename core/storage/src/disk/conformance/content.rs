@@ -1,105 +1,106 @@
-//! What is written, zeroed, cut and read; open ids, and files that failed.
+//! Cases for writing, zeroing, truncating and reading, and for closed and poisoned handles.
 
 use bytes::Bytes;
 
 use super::super::{Disk, ErrorKind, FileId, Output, Step};
-use super::{Lab, top, write};
+use super::{Fixture, root_path, write};
 
-/// Reads give what was asked for, less only where the file ends.
-pub fn reads_are_short_only_at_the_end<D: Disk>(lab: &mut Lab<D>) {
+/// A read returns the requested length unless it reaches the end of the file.
+pub fn reads_are_short_only_at_the_end<D: Disk>(fixture: &mut Fixture<D>) {
     let content: Vec<u8> = (0..100_000u32).map(|at| (at % 251).to_le_bytes()[0]).collect();
-    let file = lab.create(&top("f"), &content);
-    assert_eq!(lab.read(file, 0, 100_000), content[..]);
-    assert_eq!(lab.read(file, 4095, 8194), content[4095..4095 + 8194]);
-    assert_eq!(lab.read(file, 99_990, 100), content[99_990..]);
-    assert_eq!(lab.read(file, 5, 0), b""[..]);
-    assert_eq!(lab.read(file, 100_000, 1), b""[..]);
-    assert_eq!(lab.read(file, 1 << 40, 10), b""[..]);
-    // A length from a damaged header must not become an allocation.
-    assert_eq!(lab.read(file, 1, usize::MAX / 4), content[1..]);
+    let file = fixture.create(&root_path("f"), &content);
+    assert_eq!(fixture.read(file, 0, 100_000), content[..]);
+    assert_eq!(fixture.read(file, 4095, 8194), content[4095..4095 + 8194]);
+    assert_eq!(fixture.read(file, 99_990, 100), content[99_990..]);
+    assert_eq!(fixture.read(file, 5, 0), b""[..]);
+    assert_eq!(fixture.read(file, 100_000, 1), b""[..]);
+    assert_eq!(fixture.read(file, 1 << 40, 10), b""[..]);
+    // A length from a corrupt header must not cause a huge allocation.
+    assert_eq!(fixture.read(file, 1, usize::MAX / 4), content[1..]);
 }
 
-/// `Write` extends a file, over a gap of zeros if need be, and writes in place inside it.
-pub fn writes_extend_and_gaps_are_zero<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), b"abc");
-    lab.done(vec![write(file, 1, b"X")]);
-    assert_eq!(lab.read(file, 0, 99)[..], *b"aXc");
-    lab.done(vec![write(file, 2, b"YZ")]);
-    assert_eq!(lab.read(file, 0, 99)[..], *b"aXYZ");
-    lab.done(vec![write(file, 6, b"end"), Step::Sync(file)]);
-    assert_eq!(lab.read_all(&top("f"))[..], *b"aXYZ\0\0end");
+/// `Write` overwrites in place and extends the file, zero-filling any gap.
+pub fn writes_extend_and_gaps_are_zero<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"abc");
+    fixture.assert_done(vec![write(file, 1, b"X")]);
+    assert_eq!(fixture.read(file, 0, 99)[..], *b"aXc");
+    fixture.assert_done(vec![write(file, 2, b"YZ")]);
+    assert_eq!(fixture.read(file, 0, 99)[..], *b"aXYZ");
+    fixture.assert_done(vec![write(file, 6, b"end"), Step::Sync(file)]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"aXYZ\0\0end");
 }
 
-/// The slices of one write lie back to back, empty ones take no room.
-pub fn slices_are_written_back_to_back<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), b"");
+/// The slices of one write are contiguous, and empty slices are ignored.
+pub fn slices_are_written_back_to_back<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"");
     let slices = ["one", "", "two", "3", ""].map(|slice| Bytes::from_static(slice.as_bytes())).to_vec();
     let next = vec![Bytes::from_static(b"four")];
-    lab.done(vec![
+    fixture.assert_done(vec![
         Step::Write { file, at: 2, data: slices },
         Step::Write { file, at: 9, data: next },
         Step::Write { file, at: 4, data: vec![] },
         Step::Sync(file),
     ]);
-    assert_eq!(lab.read(file, 0, 99)[..], *b"\0\0onetwo3four");
+    assert_eq!(fixture.read(file, 0, 99)[..], *b"\0\0onetwo3four");
 }
 
-/// More slices than one system call takes, over several jobs, and more bytes than one call writes at once.
-pub fn many_slices_and_many_bytes<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), b"");
+/// Writes more slices (across several jobs) and more bytes than one system call accepts.
+pub fn many_slices_and_many_bytes<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"");
     let (mut model, mut ids) = (Vec::new(), Vec::new());
     for job in 0..3u8 {
         let at = u64::try_from(model.len()).expect("small");
         let slices: Vec<_> =
             (0..1500u16).map(|slice| Bytes::from(vec![job ^ slice.to_be_bytes()[1]; 5])).collect();
         model.extend_from_slice(&slices.concat());
-        ids.push(lab.submit(vec![Step::Write { file, at, data: slices }, Step::Sync(file)]));
+        ids.push(fixture.submit(vec![Step::Write { file, at, data: slices }, Step::Sync(file)]));
     }
     let at = u64::try_from(model.len()).expect("small");
     let large: Vec<u8> = (0..5_000_000u32).map(|at| (at % 241).to_le_bytes()[0]).collect();
     model.extend_from_slice(&large);
-    ids.push(lab.submit(vec![Step::Write { file, at, data: vec![large.into()] }, Step::Sync(file)]));
-    for result in lab.expect(&ids) {
+    ids.push(fixture.submit(vec![Step::Write { file, at, data: vec![large.into()] }, Step::Sync(file)]));
+    for result in fixture.await_jobs(&ids) {
         assert_eq!(result, Ok(Output::Done));
     }
-    assert!(lab.read_all(&top("f")) == model, "the content differs");
+    assert!(fixture.read_all(&root_path("f")) == model, "the content differs");
 }
 
 /// `Zero` writes zeros over content and past the end.
-pub fn zeroing_overwrites_and_extends<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), &[9; 100]);
-    lab.done(vec![Step::Zero { file, at: 10, len: 20 }, Step::Zero { file, at: 90, len: 3_000_000 }]);
-    lab.done(vec![Step::Zero { file, at: 5, len: 0 }, Step::Sync(file)]);
-    let content = lab.read_all(&top("f"));
+pub fn zeroing_overwrites_and_extends<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), &[9; 100]);
+    fixture
+        .assert_done(vec![Step::Zero { file, at: 10, len: 20 }, Step::Zero { file, at: 90, len: 3_000_000 }]);
+    fixture.assert_done(vec![Step::Zero { file, at: 5, len: 0 }, Step::Sync(file)]);
+    let content = fixture.read_all(&root_path("f"));
     let mut model = vec![9; 90];
     model[10..30].fill(0);
     model.resize(3_000_090, 0);
     assert!(content == model, "the content differs");
 }
 
-/// `Truncate` sets the length, and what it grows by is zero even where bytes were before.
-pub fn truncating_cuts_and_grows<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), b"0123456789");
-    lab.done(vec![Step::Truncate { file, len: 4 }]);
-    assert_eq!(lab.read(file, 0, 99)[..], *b"0123");
-    lab.done(vec![Step::Truncate { file, len: 7 }, Step::Sync(file)]);
-    assert_eq!(lab.read_all(&top("f"))[..], *b"0123\0\0\0");
-    lab.done(vec![Step::Truncate { file, len: 0 }, write(file, 0, b"x"), Step::Sync(file)]);
-    assert_eq!(lab.read_all(&top("f"))[..], *b"x");
+/// `Truncate` sets the length. A regrown region reads as zeros, not as its previous content.
+pub fn truncate_shrinks_and_grows<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"0123456789");
+    fixture.assert_done(vec![Step::Truncate { file, len: 4 }]);
+    assert_eq!(fixture.read(file, 0, 99)[..], *b"0123");
+    fixture.assert_done(vec![Step::Truncate { file, len: 7 }, Step::Sync(file)]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"0123\0\0\0");
+    fixture.assert_done(vec![Step::Truncate { file, len: 0 }, write(file, 0, b"x"), Step::Sync(file)]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"x");
 }
 
-/// `Close` ends an id, and does nothing to one that is not open.
-pub fn closing_never_fails<D: Disk>(lab: &mut Lab<D>) {
-    let file = lab.create(&top("f"), b"kept");
-    lab.done(vec![Step::Close(FileId(999)), Step::Close(file), Step::Close(file)]);
-    lab.fails(ErrorKind::NotOpen, 0, vec![Step::Read { file, at: 0, len: 1 }]);
-    lab.fails(ErrorKind::NotOpen, 0, vec![write(file, 0, b"x")]);
-    assert_eq!(lab.read_all(&top("f"))[..], *b"kept");
+/// `Close` invalidates a handle and ignores one that is not open.
+pub fn closing_never_fails<D: Disk>(fixture: &mut Fixture<D>) {
+    let file = fixture.create(&root_path("f"), b"kept");
+    fixture.assert_done(vec![Step::Close(FileId(999)), Step::Close(file), Step::Close(file)]);
+    fixture.assert_fails(ErrorKind::NotOpen, 0, vec![Step::Read { file, at: 0, len: 1 }]);
+    fixture.assert_fails(ErrorKind::NotOpen, 0, vec![write(file, 0, b"x")]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"kept");
 }
 
-/// Every step on a file needs it open, and the error says which step that was.
-pub fn what_is_not_open_fails<D: Disk>(lab: &mut Lab<D>) {
-    let (file, good) = (FileId(999), lab.create(&top("f"), b""));
+/// Every file operation requires an open handle, and the error identifies the failed step.
+pub fn unopened_handles_fail<D: Disk>(fixture: &mut Fixture<D>) {
+    let (file, good) = (FileId(999), fixture.create(&root_path("f"), b""));
     for step in [
         write(file, 0, b"x"),
         Step::Zero { file, at: 0, len: 1 },
@@ -107,15 +108,19 @@ pub fn what_is_not_open_fails<D: Disk>(lab: &mut Lab<D>) {
         Step::Truncate { file, len: 1 },
         Step::Read { file, at: 0, len: 1 },
     ] {
-        lab.fails(ErrorKind::NotOpen, 0, vec![step.clone()]);
-        lab.fails(ErrorKind::NotOpen, 2, vec![write(good, 0, b"a"), Step::Sync(good), step.clone()]);
-        lab.fails(ErrorKind::NotOpen, 1, vec![Step::List(None), step]);
+        fixture.assert_fails(ErrorKind::NotOpen, 0, vec![step.clone()]);
+        fixture.assert_fails(
+            ErrorKind::NotOpen,
+            2,
+            vec![write(good, 0, b"a"), Step::Sync(good), step.clone()],
+        );
+        fixture.assert_fails(ErrorKind::NotOpen, 1, vec![Step::List(None), step]);
     }
-    assert_eq!(lab.read(good, 0, 9)[..], *b"a");
+    assert_eq!(fixture.read(good, 0, 9)[..], *b"a");
 }
 
-/// No disk has a place there, so these fail everywhere, without any injected fault.
-fn impossible(file: FileId) -> [Step; 4] {
+/// Steps at positions beyond any file size limit. They fail on every disk without fault injection.
+fn out_of_range_steps(file: FileId) -> [Step; 4] {
     let last = u64::MAX - 8;
     [
         write(file, last, b"far"),
@@ -125,16 +130,16 @@ fn impossible(file: FileId) -> [Step; 4] {
     ]
 }
 
-/// After one failure a file takes only reads and its closing; opened anew, it works.
-pub fn a_failed_file_takes_nothing_more<D: Disk>(lab: &mut Lab<D>) {
-    for at in 0..impossible(FileId(0)).len() {
-        let path = top(&format!("f{at}"));
-        let file = lab.create(&path, b"content");
-        lab.done(vec![Step::Sync(file)]);
-        lab.fails(
+/// After a failure, a handle accepts only `Read` and `Close`. Reopening the file makes it writable again.
+pub fn failed_file_is_poisoned<D: Disk>(fixture: &mut Fixture<D>) {
+    for at in 0..out_of_range_steps(FileId(0)).len() {
+        let path = root_path(&format!("f{at}"));
+        let file = fixture.create(&path, b"content");
+        fixture.assert_done(vec![Step::Sync(file)]);
+        fixture.assert_fails(
             ErrorKind::Other,
             1,
-            vec![write(file, 0, b"C"), impossible(file)[at].clone(), write(file, 1, b"x")],
+            vec![write(file, 0, b"C"), out_of_range_steps(file)[at].clone(), write(file, 1, b"x")],
         );
         for step in [
             write(file, 0, b"x"),
@@ -142,36 +147,38 @@ pub fn a_failed_file_takes_nothing_more<D: Disk>(lab: &mut Lab<D>) {
             Step::Truncate { file, len: 1 },
             Step::Sync(file),
         ] {
-            lab.fails(ErrorKind::Poisoned, 0, vec![step.clone()]);
-            lab.fails(ErrorKind::Poisoned, 0, vec![step, Step::Sync(file)]);
+            fixture.assert_fails(ErrorKind::Poisoned, 0, vec![step.clone()]);
+            fixture.assert_fails(ErrorKind::Poisoned, 0, vec![step, Step::Sync(file)]);
         }
-        assert_eq!(lab.read(file, 1, 99)[..], *b"ontent");
-        lab.done(vec![Step::Close(file)]);
-        lab.fails(ErrorKind::NotOpen, 0, vec![Step::Sync(file)]);
-        let (file, length) = lab.open(&path);
+        assert_eq!(fixture.read(file, 1, 99)[..], *b"ontent");
+        fixture.assert_done(vec![Step::Close(file)]);
+        fixture.assert_fails(ErrorKind::NotOpen, 0, vec![Step::Sync(file)]);
+        let (file, length) = fixture.open(&path);
         assert_eq!(length, 7);
-        lab.done(vec![write(file, 0, b"again!!"), Step::Sync(file)]);
-        assert_eq!(lab.read_all(&path)[..], *b"again!!");
+        fixture.assert_done(vec![write(file, 0, b"again!!"), Step::Sync(file)]);
+        assert_eq!(fixture.read_all(&path)[..], *b"again!!");
     }
 }
 
-/// Where several jobs share a sync, those before the failure hold, those on that file after it do not, and
-/// other files are not concerned.
-pub fn a_failed_file_in_shared_syncs<D: Disk>(lab: &mut Lab<D>) {
+/// When jobs share an fsync, those before a failure succeed, later ones on the same file fail, and other
+/// files are unaffected.
+pub fn failure_in_group_commit_is_isolated<D: Disk>(fixture: &mut Fixture<D>) {
     for at in 0..2 {
-        let bad = lab.create(&top(&format!("bad{at}")), b"");
-        let good = lab.create(&top(&format!("good{at}")), b"");
+        let bad = fixture.create(&root_path(&format!("bad{at}")), b"");
+        let good = fixture.create(&root_path(&format!("good{at}")), b"");
         let ids = [
-            lab.submit(vec![write(bad, 0, b"a"), Step::Sync(bad)]),
-            lab.submit(vec![write(good, 0, b"b"), Step::Sync(good)]),
-            lab.submit(vec![write(good, 1, b"c"), impossible(bad)[at].clone(), Step::Sync(good)]),
-            lab.submit(vec![write(good, 2, b"d"), Step::Sync(good), Step::Sync(bad)]),
-            lab.submit(vec![write(bad, 1, b"e"), Step::Sync(bad)]),
-            lab.submit(vec![Step::Sync(bad)]),
-            lab.submit(vec![write(good, 3, b"f"), Step::Sync(good)]),
+            fixture.submit(vec![write(bad, 0, b"a"), Step::Sync(bad)]),
+            fixture.submit(vec![write(good, 0, b"b"), Step::Sync(good)]),
+            fixture.submit(vec![write(good, 1, b"c"), out_of_range_steps(bad)[at].clone(), Step::Sync(good)]),
+            fixture.submit(vec![write(good, 2, b"d"), Step::Sync(good), Step::Sync(bad)]),
+            fixture.submit(vec![write(bad, 1, b"e"), Step::Sync(bad)]),
+            fixture.submit(vec![Step::Sync(bad)]),
+            fixture.submit(vec![write(good, 3, b"f"), Step::Sync(good)]),
         ];
-        let results =
-            lab.expect(&ids).into_iter().map(|result| result.map_err(|error| (error.kind, error.step)));
+        let results = fixture
+            .await_jobs(&ids)
+            .into_iter()
+            .map(|result| result.map_err(|error| (error.kind, error.step)));
         let done = Ok(Output::Done);
         let expected = [
             done.clone(),
@@ -183,7 +190,7 @@ pub fn a_failed_file_in_shared_syncs<D: Disk>(lab: &mut Lab<D>) {
             done,
         ];
         assert_eq!(results.collect::<Vec<_>>(), expected);
-        assert_eq!(lab.read(bad, 0, 9)[..], *b"a");
-        assert_eq!(lab.read(good, 0, 9)[..], *b"bcdf");
+        assert_eq!(fixture.read(bad, 0, 9)[..], *b"a");
+        assert_eq!(fixture.read(good, 0, 9)[..], *b"bcdf");
     }
 }

@@ -1,9 +1,8 @@
-//! One suite for every disk: each sentence of the contract in [`super`] that can be checked without cutting
-//! the power.
+//! Conformance suite for `Disk` implementations. It covers every rule in [`super`] that can be checked
+//! without a power loss.
 //!
-//! Each case is a public function over a [`Lab`]; [`crate::disk_conformance`] makes a test of every one. The
-//! cases know nothing about the disk under test beyond the trait. What power loss leaves is checked where
-//! power can be cut: in the tests of the simulated disk.
+//! Each case is a public function over a [`Fixture`], and [`crate::disk_conformance`] generates a test for
+//! each. The cases use only the trait. The simulated disk's own tests cover power loss.
 
 mod content;
 mod names;
@@ -19,40 +18,40 @@ pub use order::*;
 
 use super::{Completion, Dir, Disk, Entry, Error, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
 
-/// Makes one test for each case of the suite.
+/// Generates one test per conformance case.
 ///
-/// `$fresh` gives an empty disk each time it is evaluated; `$reopen` is a closure that ends the process's
-/// use of a disk (nothing is outstanding) and opens the same directory again.
+/// `$fresh` must evaluate to a new empty disk. `$reopen` is a closure that closes a disk with no outstanding
+/// jobs and reopens the same directory.
 #[macro_export]
 macro_rules! disk_conformance {
     ($fresh:expr, $reopen:expr) => {
         $crate::disk_conformance! { @each $fresh, $reopen;
-            nothing_outstanding_gives_nothing
+            wait_returns_none_when_idle
             jobs_complete_in_order
-            only_chores_are_overtaken
+            only_metadata_jobs_are_bypassed
             later_writes_win
             a_failure_stops_its_job_and_no_other
             the_output_is_that_of_the_last_step
-            creating_takes_only_free_names
-            opening_takes_only_files
-            directories_go_when_empty
-            removing_takes_only_files
+            create_rejects_existing_names
+            open_requires_a_file
+            remove_dir_requires_an_empty_directory
+            remove_requires_a_file
             renaming_replaces_and_keeps_ids
             renaming_between_directories
-            renaming_what_is_not_there
+            rename_rejects_invalid_paths
             reads_are_short_only_at_the_end
             writes_extend_and_gaps_are_zero
             slices_are_written_back_to_back
             many_slices_and_many_bytes
             zeroing_overwrites_and_extends
-            truncating_cuts_and_grows
+            truncate_shrinks_and_grows
             closing_never_fails
-            what_is_not_open_fails
-            a_failed_file_takes_nothing_more
-            a_failed_file_in_shared_syncs
+            unopened_handles_fail
+            failed_file_is_poisoned
+            failure_in_group_commit_is_isolated
             shared_syncs_over_several_files
             reading_jobs_see_completed_jobs
-            reading_jobs_beside_writing_jobs
+            reads_run_concurrently_with_writes
             mixed_jobs_keep_their_order
             listing_shows_names_and_kinds
             syncing_directories
@@ -63,28 +62,28 @@ macro_rules! disk_conformance {
         $(
             #[test]
             fn $case() {
-                $crate::disk::conformance::$case(&mut $crate::disk::conformance::Lab::new($fresh, $reopen));
+                $crate::disk::conformance::$case(&mut $crate::disk::conformance::Fixture::new($fresh, $reopen));
             }
         )*
     };
 }
 
-/// A disk under test, and the numbers given out so far.
-pub struct Lab<D> {
+/// The disk under test, with the job and file ids allocated so far.
+pub struct Fixture<D> {
     disk: Option<D>,
     reopen: Box<dyn FnMut(D) -> D>,
     submitted: BTreeMap<JobId, Job>,
     files: u64,
 }
 
-impl<D: Disk> Lab<D> {
-    /// An empty disk, and how to open it again.
+impl<D: Disk> Fixture<D> {
+    /// Takes an empty disk and a function that reopens it.
     pub fn new(fresh: D, reopen: impl FnMut(D) -> D + 'static) -> Self {
         Self { disk: Some(fresh), reopen: Box::new(reopen), submitted: BTreeMap::new(), files: 0 }
     }
 
     fn disk(&mut self) -> &mut D {
-        self.disk.as_mut().expect("only reopening takes the disk, and gives it back")
+        self.disk.as_mut().expect("the disk is absent only during reopen")
     }
 
     fn submit(&mut self, steps: Vec<Step>) -> JobId {
@@ -95,69 +94,69 @@ impl<D: Disk> Lab<D> {
     }
 
     #[track_caller]
-    fn next(&mut self) -> Completion {
+    fn next_completion(&mut self) -> Completion {
         self.disk().wait().expect("a job is outstanding")
     }
 
-    /// The results of jobs outstanding, which must be exactly these; they complete in this order, but for what may be
-    /// overtaken.
+    /// Waits for `ids`, which must be all the outstanding jobs. Asserts that they complete in order, except
+    /// for permitted bypasses.
     #[track_caller]
-    fn expect(&mut self, ids: &[JobId]) -> Vec<Result<Output, Error>> {
+    fn await_jobs(&mut self, ids: &[JobId]) -> Vec<Result<Output, Error>> {
         let mut results = BTreeMap::new();
         for _ in ids {
-            let Completion { job, result } = self.next();
-            let places = self.submitted[&job].overtakes();
+            let Completion { job, result } = self.next_completion();
+            let bypass_set = self.submitted[&job].bypass_set();
             for earlier in ids.iter().take_while(|id| **id != job).filter(|id| !results.contains_key(*id)) {
-                let both = self.submitted[earlier].chore().zip(places.as_ref());
+                let both = self.submitted[earlier].metadata_set().zip(bypass_set.as_ref());
                 assert!(
-                    both.is_some_and(|(reach, places)| reach.is_disjoint(places)),
-                    "{job:?} overtook {earlier:?}"
+                    both.is_some_and(|(metadata_set, bypass_set)| metadata_set.is_disjoint(bypass_set)),
+                    "{job:?} bypassed {earlier:?}"
                 );
             }
             results.insert(job, result);
         }
         assert!(self.disk().wait().is_none(), "a job completed twice");
-        ids.iter().map(|id| results.remove(id).expect("each completes")).collect()
+        ids.iter().map(|id| results.remove(id).expect("every job completes")).collect()
     }
 
     #[track_caller]
     fn run(&mut self, steps: Vec<Step>) -> Result<Output, Error> {
         let id = self.submit(steps);
-        self.expect(&[id]).pop().expect("one job, one result")
+        self.await_jobs(&[id]).pop().expect("one job, one result")
     }
 
     #[track_caller]
-    fn done(&mut self, steps: Vec<Step>) {
+    fn assert_done(&mut self, steps: Vec<Step>) {
         assert_eq!(self.run(steps), Ok(Output::Done));
     }
 
-    /// Asserts that a job fails so, in that step.
+    /// Asserts that the job fails with `kind` at index `step`.
     #[track_caller]
-    fn fails(&mut self, kind: ErrorKind, step: usize, steps: Vec<Step>) {
+    fn assert_fails(&mut self, kind: ErrorKind, step: usize, steps: Vec<Step>) {
         let error = self.run(steps).expect_err("the job cannot succeed");
         assert_eq!((error.kind, error.step), (kind, step), "{error}");
-        assert!(!error.detail.is_empty(), "an error says where");
+        assert!(!error.detail.is_empty(), "the error has a detail message");
     }
 
-    fn file(&mut self) -> FileId {
+    fn next_file_id(&mut self) -> FileId {
         self.files += 1;
         FileId(self.files)
     }
 
-    /// A new file with that content.
+    /// Creates a file with the given content.
     #[track_caller]
     fn create(&mut self, path: &Path, content: &[u8]) -> FileId {
-        let file = self.file();
-        self.done(vec![Step::Create { file, path: path.clone() }, write(file, 0, content)]);
+        let file = self.next_file_id();
+        self.assert_done(vec![Step::Create { file, path: path.clone() }, write(file, 0, content)]);
         file
     }
 
     #[track_caller]
     fn open(&mut self, path: &Path) -> (FileId, u64) {
-        let file = self.file();
+        let file = self.next_file_id();
         match self.run(vec![Step::Open { file, path: path.clone() }]) {
             Ok(Output::Length(length)) => (file, length),
-            other => panic!("opening {path} gave {other:?}"),
+            other => panic!("opening {path} returned {other:?}"),
         }
     }
 
@@ -170,8 +169,8 @@ impl<D: Disk> Lab<D> {
     fn read_all(&mut self, path: &Path) -> Bytes {
         let (file, length) = self.open(path);
         let content = self.read(file, 0, 1 << 26);
-        assert_eq!(u64::try_from(content.len()), Ok(length), "length against content");
-        self.done(vec![Step::Close(file)]);
+        assert_eq!(u64::try_from(content.len()), Ok(length), "the reported length matches the content");
+        self.assert_done(vec![Step::Close(file)]);
         content
     }
 
@@ -182,7 +181,7 @@ impl<D: Disk> Lab<D> {
                 entries.sort();
                 entries
             }
-            other => panic!("listing gave {other:?}"),
+            other => panic!("listing returned {other:?}"),
         }
     }
 
@@ -192,20 +191,20 @@ impl<D: Disk> Lab<D> {
     }
 
     fn reopen(&mut self) {
-        let disk = self.disk.take().expect("only reopening takes the disk, and gives it back");
+        let disk = self.disk.take().expect("the disk is absent only during reopen");
         self.disk = Some((self.reopen)(disk));
     }
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text).expect("test names are names")
+    Name::new(text).expect("test names are valid")
 }
 
-fn top(text: &str) -> Path {
+fn root_path(text: &str) -> Path {
     Path { dir: None, name: name(text) }
 }
 
-fn below(dir: &str, text: &str) -> Path {
+fn sub_path(dir: &str, text: &str) -> Path {
     Path { dir: Some(name(dir)), name: name(text) }
 }
 
@@ -217,6 +216,6 @@ fn write(file: FileId, at: u64, content: &[u8]) -> Step {
 fn data(result: Result<Output, Error>) -> Bytes {
     match result {
         Ok(Output::Data(data)) => data,
-        other => panic!("a read gave {other:?}"),
+        other => panic!("a read returned {other:?}"),
     }
 }

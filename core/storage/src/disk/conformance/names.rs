@@ -1,171 +1,179 @@
-//! Names: made, found, renamed, removed, listed and synced.
+//! Cases for creating, opening, renaming, removing, listing and fsyncing directory entries.
 
 use super::super::{Disk, Entry, ErrorKind, Step};
-use super::{Lab, below, name, top, write};
+use super::{Fixture, name, root_path, sub_path, write};
 
-/// `Create` and `CreateDir` make names, and never take one that exists.
-pub fn creating_takes_only_free_names<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    lab.create(&top("f"), b"kept");
-    lab.create(&below("d", "f"), b"");
-    let create = |lab: &mut Lab<D>, path| vec![Step::Create { file: lab.file(), path }];
+/// `Create` and `CreateDir` never replace an existing entry.
+pub fn create_rejects_existing_names<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    fixture.create(&root_path("f"), b"kept");
+    fixture.create(&sub_path("d", "f"), b"");
+    let create = |fixture: &mut Fixture<D>, path| vec![Step::Create { file: fixture.next_file_id(), path }];
     for (path, kind) in [
-        (top("f"), ErrorKind::Exists),
-        (top("d"), ErrorKind::Exists),
-        (below("d", "f"), ErrorKind::Exists),
-        (below("missing", "f"), ErrorKind::NotFound),
-        (below("f", "f"), ErrorKind::Other),
+        (root_path("f"), ErrorKind::Exists),
+        (root_path("d"), ErrorKind::Exists),
+        (sub_path("d", "f"), ErrorKind::Exists),
+        (sub_path("missing", "f"), ErrorKind::NotFound),
+        (sub_path("f", "f"), ErrorKind::Other),
     ] {
-        let steps = create(lab, path);
-        lab.fails(kind, 0, steps);
+        let steps = create(fixture, path);
+        fixture.assert_fails(kind, 0, steps);
     }
-    lab.fails(ErrorKind::Exists, 0, vec![Step::CreateDir(name("d"))]);
-    lab.fails(ErrorKind::Exists, 0, vec![Step::CreateDir(name("f"))]);
-    assert_eq!(lab.read_all(&top("f"))[..], *b"kept");
+    fixture.assert_fails(ErrorKind::Exists, 0, vec![Step::CreateDir(name("d"))]);
+    fixture.assert_fails(ErrorKind::Exists, 0, vec![Step::CreateDir(name("f"))]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"kept");
 }
 
-/// `Open` finds files, and only files.
-pub fn opening_takes_only_files<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    lab.create(&top("f"), b"12345");
-    assert_eq!(lab.open(&top("f")).1, 5);
-    let open = |lab: &mut Lab<D>, path| vec![Step::Open { file: lab.file(), path }];
+/// `Open` succeeds only on existing regular files.
+pub fn open_requires_a_file<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    fixture.create(&root_path("f"), b"12345");
+    assert_eq!(fixture.open(&root_path("f")).1, 5);
+    let open = |fixture: &mut Fixture<D>, path| vec![Step::Open { file: fixture.next_file_id(), path }];
     for (path, kind) in [
-        (top("missing"), ErrorKind::NotFound),
-        (below("d", "f"), ErrorKind::NotFound),
-        (below("missing", "f"), ErrorKind::NotFound),
-        (below("f", "f"), ErrorKind::Other),
-        (top("d"), ErrorKind::Other),
+        (root_path("missing"), ErrorKind::NotFound),
+        (sub_path("d", "f"), ErrorKind::NotFound),
+        (sub_path("missing", "f"), ErrorKind::NotFound),
+        (sub_path("f", "f"), ErrorKind::Other),
+        (root_path("d"), ErrorKind::Other),
     ] {
-        let steps = open(lab, path);
-        lab.fails(kind, 0, steps);
+        let steps = open(fixture, path);
+        fixture.assert_fails(kind, 0, steps);
     }
 }
 
 /// `RemoveDir` removes empty directories only.
-pub fn directories_go_when_empty<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    lab.create(&below("d", "f"), b"");
-    lab.create(&top("f"), b"");
-    lab.fails(ErrorKind::NotEmpty, 0, vec![Step::RemoveDir(name("d"))]);
-    lab.fails(ErrorKind::NotFound, 0, vec![Step::RemoveDir(name("missing"))]);
-    lab.fails(ErrorKind::Other, 0, vec![Step::RemoveDir(name("f"))]);
-    lab.done(vec![Step::Remove(below("d", "f")), Step::RemoveDir(name("d")), Step::SyncDir(None)]);
-    assert_eq!(lab.names(&None), ["f"]);
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    assert_eq!(lab.names(&Some(name("d"))), [""; 0]);
+pub fn remove_dir_requires_an_empty_directory<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    fixture.create(&sub_path("d", "f"), b"");
+    fixture.create(&root_path("f"), b"");
+    fixture.assert_fails(ErrorKind::NotEmpty, 0, vec![Step::RemoveDir(name("d"))]);
+    fixture.assert_fails(ErrorKind::NotFound, 0, vec![Step::RemoveDir(name("missing"))]);
+    fixture.assert_fails(ErrorKind::Other, 0, vec![Step::RemoveDir(name("f"))]);
+    fixture.assert_done(vec![
+        Step::Remove(sub_path("d", "f")),
+        Step::RemoveDir(name("d")),
+        Step::SyncDir(None),
+    ]);
+    assert_eq!(fixture.names(&None), ["f"]);
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    assert_eq!(fixture.names(&Some(name("d"))), [""; 0]);
 }
 
 /// `Remove` removes files only.
-pub fn removing_takes_only_files<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    lab.create(&top("f"), b"");
-    lab.fails(ErrorKind::NotFound, 0, vec![Step::Remove(top("missing"))]);
-    lab.fails(ErrorKind::NotFound, 0, vec![Step::Remove(below("missing", "f"))]);
-    lab.fails(ErrorKind::Other, 0, vec![Step::Remove(top("d"))]);
-    lab.done(vec![Step::Remove(top("f"))]);
-    lab.fails(ErrorKind::NotFound, 0, vec![Step::Remove(top("f"))]);
-    assert_eq!(lab.names(&None), ["d"]);
+pub fn remove_requires_a_file<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    fixture.create(&root_path("f"), b"");
+    fixture.assert_fails(ErrorKind::NotFound, 0, vec![Step::Remove(root_path("missing"))]);
+    fixture.assert_fails(ErrorKind::NotFound, 0, vec![Step::Remove(sub_path("missing", "f"))]);
+    fixture.assert_fails(ErrorKind::Other, 0, vec![Step::Remove(root_path("d"))]);
+    fixture.assert_done(vec![Step::Remove(root_path("f"))]);
+    fixture.assert_fails(ErrorKind::NotFound, 0, vec![Step::Remove(root_path("f"))]);
+    assert_eq!(fixture.names(&None), ["d"]);
 }
 
-/// `Rename` puts a file in another's place; ids opened before stay with the bytes they had.
-pub fn renaming_replaces_and_keeps_ids<D: Disk>(lab: &mut Lab<D>) {
-    let old = lab.create(&top("meta"), b"old");
-    let new = lab.create(&top("meta.new"), b"new");
-    lab.done(vec![
+/// `Rename` replaces the target. Open handles keep referring to their original files.
+pub fn renaming_replaces_and_keeps_ids<D: Disk>(fixture: &mut Fixture<D>) {
+    let old = fixture.create(&root_path("meta"), b"old");
+    let new = fixture.create(&root_path("meta.new"), b"new");
+    fixture.assert_done(vec![
         Step::Sync(new),
-        Step::Rename { from: top("meta.new"), to: top("meta") },
+        Step::Rename { from: root_path("meta.new"), to: root_path("meta") },
         Step::SyncDir(None),
     ]);
-    assert_eq!(lab.names(&None), ["meta"]);
-    lab.done(vec![write(new, 3, b"er"), Step::Sync(new)]);
-    assert_eq!(lab.read_all(&top("meta"))[..], *b"newer");
-    assert_eq!(lab.read(new, 0, 9)[..], *b"newer");
-    assert_eq!(lab.read(old, 0, 9)[..], *b"old", "the file replaced stays under the id that holds it");
-    lab.done(vec![Step::Rename { from: top("meta"), to: top("meta") }]);
-    assert_eq!(lab.read_all(&top("meta"))[..], *b"newer", "a file renamed to itself stays");
+    assert_eq!(fixture.names(&None), ["meta"]);
+    fixture.assert_done(vec![write(new, 3, b"er"), Step::Sync(new)]);
+    assert_eq!(fixture.read_all(&root_path("meta"))[..], *b"newer");
+    assert_eq!(fixture.read(new, 0, 9)[..], *b"newer");
+    assert_eq!(fixture.read(old, 0, 9)[..], *b"old", "the replaced file stays readable through its handle");
+    fixture.assert_done(vec![Step::Rename { from: root_path("meta"), to: root_path("meta") }]);
+    assert_eq!(fixture.read_all(&root_path("meta"))[..], *b"newer", "a file renamed to itself stays");
 }
 
-/// Files move between the data directory and one below it.
-pub fn renaming_between_directories<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d")), Step::CreateDir(name("e"))]);
-    let file = lab.create(&top("f"), b"moved");
-    lab.create(&below("e", "g"), b"replaced");
-    lab.done(vec![Step::Rename { from: top("f"), to: below("d", "f") }]);
-    lab.done(vec![Step::Rename { from: below("d", "f"), to: below("e", "g") }]);
-    lab.done(vec![Step::SyncDir(None), Step::SyncDir(Some(name("d"))), Step::SyncDir(Some(name("e")))]);
-    assert_eq!(lab.names(&None), ["d", "e"]);
-    assert_eq!(lab.names(&Some(name("d"))), [""; 0]);
-    assert_eq!(lab.read_all(&below("e", "g"))[..], *b"moved");
-    assert_eq!(lab.read(file, 0, 9)[..], *b"moved");
+/// Files can move between the data directory and its subdirectories.
+pub fn renaming_between_directories<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d")), Step::CreateDir(name("e"))]);
+    let file = fixture.create(&root_path("f"), b"moved");
+    fixture.create(&sub_path("e", "g"), b"replaced");
+    fixture.assert_done(vec![Step::Rename { from: root_path("f"), to: sub_path("d", "f") }]);
+    fixture.assert_done(vec![Step::Rename { from: sub_path("d", "f"), to: sub_path("e", "g") }]);
+    fixture.assert_done(vec![
+        Step::SyncDir(None),
+        Step::SyncDir(Some(name("d"))),
+        Step::SyncDir(Some(name("e"))),
+    ]);
+    assert_eq!(fixture.names(&None), ["d", "e"]);
+    assert_eq!(fixture.names(&Some(name("d"))), [""; 0]);
+    assert_eq!(fixture.read_all(&sub_path("e", "g"))[..], *b"moved");
+    assert_eq!(fixture.read(file, 0, 9)[..], *b"moved");
 }
 
-/// `Rename` needs a file and a place.
-pub fn renaming_what_is_not_there<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d"))]);
-    lab.create(&top("f"), b"kept");
+/// `Rename` requires an existing source and a valid target.
+pub fn rename_rejects_invalid_paths<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d"))]);
+    fixture.create(&root_path("f"), b"kept");
     for (from, to, kind) in [
-        (top("missing"), top("f"), ErrorKind::NotFound),
-        (below("missing", "f"), top("f"), ErrorKind::NotFound),
-        (top("f"), below("missing", "f"), ErrorKind::NotFound),
-        (top("f"), top("d"), ErrorKind::Other),
-        (top("f"), below("f", "f"), ErrorKind::Other),
+        (root_path("missing"), root_path("f"), ErrorKind::NotFound),
+        (sub_path("missing", "f"), root_path("f"), ErrorKind::NotFound),
+        (root_path("f"), sub_path("missing", "f"), ErrorKind::NotFound),
+        (root_path("f"), root_path("d"), ErrorKind::Other),
+        (root_path("f"), sub_path("f", "f"), ErrorKind::Other),
     ] {
-        lab.fails(kind, 0, vec![Step::Rename { from, to }]);
+        fixture.assert_fails(kind, 0, vec![Step::Rename { from, to }]);
     }
-    assert_eq!(lab.read_all(&top("f"))[..], *b"kept");
-    assert_eq!(lab.names(&None), ["d", "f"]);
+    assert_eq!(fixture.read_all(&root_path("f"))[..], *b"kept");
+    assert_eq!(fixture.names(&None), ["d", "f"]);
 }
 
-/// `List` gives every name once, with its kind.
-pub fn listing_shows_names_and_kinds<D: Disk>(lab: &mut Lab<D>) {
+/// `List` returns every entry once, with its kind.
+pub fn listing_shows_names_and_kinds<D: Disk>(fixture: &mut Fixture<D>) {
     let long = "x".repeat(255);
-    lab.done(vec![Step::CreateDir(name("dir")), Step::CreateDir(name("other"))]);
-    for path in [top("file"), below("dir", "a.b-c"), below("dir", &long), below("dir", "0")] {
-        lab.create(&path, b"");
+    fixture.assert_done(vec![Step::CreateDir(name("dir")), Step::CreateDir(name("other"))]);
+    for path in [root_path("file"), sub_path("dir", "a.b-c"), sub_path("dir", &long), sub_path("dir", "0")] {
+        fixture.create(&path, b"");
     }
     let entry = |name: &str, is_dir| Entry { name: name.to_owned(), is_dir };
-    assert_eq!(lab.list(&None), [entry("dir", true), entry("file", false), entry("other", true)]);
+    assert_eq!(fixture.list(&None), [entry("dir", true), entry("file", false), entry("other", true)]);
     let dir = [entry("0", false), entry("a.b-c", false), entry(&long, false)];
-    assert_eq!(lab.list(&Some(name("dir"))), dir);
-    assert_eq!(lab.list(&Some(name("other"))), []);
-    lab.fails(ErrorKind::NotFound, 0, vec![Step::List(Some(name("missing")))]);
-    lab.fails(ErrorKind::Other, 0, vec![Step::List(Some(name("file")))]);
+    assert_eq!(fixture.list(&Some(name("dir"))), dir);
+    assert_eq!(fixture.list(&Some(name("other"))), []);
+    fixture.assert_fails(ErrorKind::NotFound, 0, vec![Step::List(Some(name("missing")))]);
+    fixture.assert_fails(ErrorKind::Other, 0, vec![Step::List(Some(name("file")))]);
 }
 
-/// `SyncDir` needs a directory, also one that was removed and made again.
-pub fn syncing_directories<D: Disk>(lab: &mut Lab<D>) {
+/// `SyncDir` requires a directory, and works on one that was removed and recreated.
+pub fn syncing_directories<D: Disk>(fixture: &mut Fixture<D>) {
     let dir = || Some(name("d"));
-    lab.done(vec![Step::CreateDir(name("d")), Step::SyncDir(dir()), Step::SyncDir(None)]);
-    lab.create(&below("d", "f"), b"");
-    lab.done(vec![Step::SyncDir(dir())]);
-    lab.done(vec![Step::Remove(below("d", "f")), Step::RemoveDir(name("d"))]);
-    lab.fails(ErrorKind::NotFound, 1, vec![Step::SyncDir(None), Step::SyncDir(dir())]);
-    lab.create(&top("d"), b"");
-    lab.fails(ErrorKind::Other, 0, vec![Step::SyncDir(dir())]);
-    lab.done(vec![
-        Step::Remove(top("d")),
+    fixture.assert_done(vec![Step::CreateDir(name("d")), Step::SyncDir(dir()), Step::SyncDir(None)]);
+    fixture.create(&sub_path("d", "f"), b"");
+    fixture.assert_done(vec![Step::SyncDir(dir())]);
+    fixture.assert_done(vec![Step::Remove(sub_path("d", "f")), Step::RemoveDir(name("d"))]);
+    fixture.assert_fails(ErrorKind::NotFound, 1, vec![Step::SyncDir(None), Step::SyncDir(dir())]);
+    fixture.create(&root_path("d"), b"");
+    fixture.assert_fails(ErrorKind::Other, 0, vec![Step::SyncDir(dir())]);
+    fixture.assert_done(vec![
+        Step::Remove(root_path("d")),
         Step::CreateDir(name("d")),
         Step::SyncDir(dir()),
         Step::SyncDir(None),
     ]);
 }
 
-/// A process that starts again finds every synced name and byte, under ids it may choose anew.
-pub fn reopening_finds_what_was_synced<D: Disk>(lab: &mut Lab<D>) {
-    lab.done(vec![Step::CreateDir(name("d")), Step::SyncDir(None)]);
-    let file = lab.create(&below("d", "log"), b"synced");
-    let other = lab.create(&below("d", "meta.new"), b"small");
-    lab.done(vec![Step::Sync(file), Step::Sync(other)]);
-    lab.done(vec![Step::Rename { from: below("d", "meta.new"), to: below("d", "meta") }]);
-    lab.done(vec![Step::SyncDir(Some(name("d")))]);
-    lab.reopen();
-    lab.fails(ErrorKind::NotOpen, 0, vec![Step::Sync(file)]);
-    assert_eq!(lab.names(&Some(name("d"))), ["log", "meta"]);
-    assert_eq!(lab.read_all(&below("d", "log"))[..], *b"synced");
-    assert_eq!(lab.read_all(&below("d", "meta"))[..], *b"small");
-    let (file, _) = lab.open(&below("d", "log"));
-    lab.done(vec![write(file, 6, b" twice"), Step::Sync(file)]);
-    lab.reopen();
-    assert_eq!(lab.read_all(&below("d", "log"))[..], *b"synced twice");
+/// A restarted process finds all fsynced entries and data. Old handles are invalid.
+pub fn reopening_finds_what_was_synced<D: Disk>(fixture: &mut Fixture<D>) {
+    fixture.assert_done(vec![Step::CreateDir(name("d")), Step::SyncDir(None)]);
+    let file = fixture.create(&sub_path("d", "log"), b"synced");
+    let other = fixture.create(&sub_path("d", "meta.new"), b"small");
+    fixture.assert_done(vec![Step::Sync(file), Step::Sync(other)]);
+    fixture.assert_done(vec![Step::Rename { from: sub_path("d", "meta.new"), to: sub_path("d", "meta") }]);
+    fixture.assert_done(vec![Step::SyncDir(Some(name("d")))]);
+    fixture.reopen();
+    fixture.assert_fails(ErrorKind::NotOpen, 0, vec![Step::Sync(file)]);
+    assert_eq!(fixture.names(&Some(name("d"))), ["log", "meta"]);
+    assert_eq!(fixture.read_all(&sub_path("d", "log"))[..], *b"synced");
+    assert_eq!(fixture.read_all(&sub_path("d", "meta"))[..], *b"small");
+    let (file, _) = fixture.open(&sub_path("d", "log"));
+    fixture.assert_done(vec![write(file, 6, b" twice"), Step::Sync(file)]);
+    fixture.reopen();
+    assert_eq!(fixture.read_all(&sub_path("d", "log"))[..], *b"synced twice");
 }

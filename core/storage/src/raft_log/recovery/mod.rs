@@ -1,12 +1,15 @@
-//! Opening the log: list, scan, judge, verify snapshots, repair the end, and only then serve.
+//! Raft log recovery: list the directory, scan and replay the records, verify snapshots, and repair the tail
+//! before serving requests.
 //!
-//! Everything here may be cut short by a power loss and done again: what is repaired is at or past the last
-//! durable place, what is removed is worth nothing to any outcome of the judgement.
+//! Recovery is safe to repeat after a power loss. It modifies only data at or past the last durable position,
+//! and removes only files that no replay outcome needs.
 //!
-//! The end is repaired in this order, each part durable before the next: files past the end are removed, the
-//! last first; what was written but never known to be durable is written again (a sync that failed before
-//! may have left it in memory only); the rest of the file is zeroed, so that remains of a torn flush never
-//! follow a later record; and a mark testifies that all of this is durable.
+//! The tail is repaired in this order, with each step durable before the next:
+//! - Files past the end are removed, newest first.
+//! - Data not known to be durable is rewritten, because a failed fsync may have left it only in the page
+//!   cache.
+//! - The rest of the file is zeroed, so that remains of a torn flush never follow a later record.
+//! - A mark confirms that all of this is durable.
 
 mod replay;
 mod scan;
@@ -16,47 +19,53 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use types::{RaftIndex, VnodeId};
 
-use super::files::{Current, Files, salt};
-use super::flush::{self, Body, Pending, Tail};
+use super::file_reader::{FileReader, ReadProgress};
+use super::files::{ActiveFile, Files, salt};
+use super::flush::{self, Body, PendingRecord, Tail};
 use super::group::Group;
-use super::names::{self, Found};
-use super::reading::{Next, Reading};
-use super::request::{Action, Notice, SnapshotMark, StartError, Status};
-use super::{Forgotten, JobResult, Phase, RaftLog, Task};
+use super::names::{self, FileKind};
+use super::request::{Action, LogEvent, SnapshotMark, StartError, Status};
+use super::{JobResult, Phase, RaftLog, Task, Tombstone};
 use crate::disk::{self, FileId, Output, Step};
-use crate::format::raft_log::{MARK_GROUP, Spot, Stamp};
+use crate::format::raft_log::{FileIdentity, LogPosition, MARK_GROUP};
 use crate::format::raft_snapshot::{self, Id};
-use replay::Verdict;
+use replay::ReplayOutcome;
 use scan::Scan;
 
-/// A log being opened.
+/// State of a recovery in progress.
 #[derive(Debug)]
 pub(super) struct Recovery {
     stage: Stage,
-    found: Vec<Found>,
+    found: Vec<FileKind>,
     foreign: Vec<String>,
-    logs: BTreeMap<u64, Stamp>,
-    /// Log files as read, and the ids they stay open under until the last one is known.
+    logs: BTreeMap<u64, FileIdentity>,
+    /// The handle and content of each log file. The files stay open until the last one is determined.
     data: BTreeMap<u64, (FileId, Bytes)>,
     scan: Scan,
-    verdict: Verdict,
-    current: Option<Current>,
+    outcome: ReplayOutcome,
+    current: Option<ActiveFile>,
 }
 
 #[derive(Debug)]
 enum Stage {
     Listing,
-    Scanning { left: VecDeque<Stamp>, reading: Option<(Stamp, Reading)> },
-    Verifying { left: VecDeque<(VnodeId, SnapshotMark)>, reading: Option<(VnodeId, SnapshotMark, Reading)> },
+    Scanning {
+        remaining: VecDeque<FileIdentity>,
+        reader: Option<(FileIdentity, FileReader)>,
+    },
+    Verifying {
+        remaining: VecDeque<(VnodeId, SnapshotMark)>,
+        reader: Option<(VnodeId, SnapshotMark, FileReader)>,
+    },
     Repairing,
 }
 
-/// Writes `[from, to)` of a file again, as it was read.
+/// Rewrites `[from, to)` of a file with the bytes that were read from it.
 fn rewrite(file: FileId, data: &Bytes, from: u64, to: u64, steps: &mut Vec<Step>) {
-    let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(data.len());
-    let bytes = &data[place(from)..place(to)];
+    let clamp = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(data.len());
+    let bytes = &data[clamp(from)..clamp(to)];
     if !bytes.is_empty() {
-        // Copied, so that the whole file does not stay in memory with it.
+        // Copy the bytes so that the job does not keep the whole file in memory.
         steps.push(Step::Write { file, at: from, data: vec![Bytes::copy_from_slice(bytes)] });
     }
 }
@@ -70,26 +79,26 @@ impl Recovery {
             logs: BTreeMap::new(),
             data: BTreeMap::new(),
             scan: Scan::default(),
-            verdict: Verdict::default(),
+            outcome: ReplayOutcome::default(),
             current: None,
         }
     }
 
-    fn list(&mut self, entries: Vec<disk::Entry>) -> Result<(), StartError> {
+    fn on_listing(&mut self, entries: Vec<disk::Entry>) -> Result<(), StartError> {
         for entry in entries {
             match names::parse(&entry.name) {
                 _ if entry.is_dir => self.foreign.push(entry.name),
-                Found::Foreign => self.foreign.push(entry.name),
-                Found::Log(stamp) => {
-                    if self.logs.insert(stamp.sequence, stamp).is_some() {
-                        return Err(StartError::Ambiguous(stamp.sequence));
+                FileKind::Foreign => self.foreign.push(entry.name),
+                FileKind::Log(identity) => {
+                    if self.logs.insert(identity.sequence, identity).is_some() {
+                        return Err(StartError::DuplicateSequence(identity.sequence));
                     }
                 }
-                found @ (Found::Snapshot(..) | Found::Unfinished(..)) => self.found.push(found),
+                found @ (FileKind::Snapshot(..) | FileKind::TempSnapshot(..)) => self.found.push(found),
             }
         }
         self.foreign.sort_unstable();
-        let snapshot = |found: &Found| matches!(found, Found::Snapshot(..));
+        let snapshot = |found: &FileKind| matches!(found, FileKind::Snapshot(..));
         if self.logs.is_empty() && self.found.iter().any(snapshot) {
             return Err(StartError::LogMissing);
         }
@@ -98,7 +107,7 @@ impl Recovery {
 }
 
 impl RaftLog {
-    /// Takes the output of the last recovery job.
+    /// Handles the result of the last recovery job.
     pub(super) fn recover(&mut self, result: JobResult, out: &mut Vec<Action>) {
         let Phase::Starting(mut recovery) = std::mem::replace(&mut self.phase, Phase::New) else { return };
         match self.recover_step(&mut recovery, result, out) {
@@ -108,7 +117,7 @@ impl RaftLog {
         }
     }
 
-    /// Goes on by one job; `true` when there is nothing left to do.
+    /// Advances by one job. Returns `true` when recovery is complete.
     fn recover_step(
         &mut self,
         recovery: &mut Recovery,
@@ -118,10 +127,10 @@ impl RaftLog {
         match &mut recovery.stage {
             Stage::Listing => {
                 if let Output::Entries(entries) = result? {
-                    recovery.list(entries)?;
+                    recovery.on_listing(entries)?;
                 }
-                let left = recovery.logs.values().copied().collect();
-                recovery.stage = Stage::Scanning { left, reading: None };
+                let remaining = recovery.logs.values().copied().collect();
+                recovery.stage = Stage::Scanning { remaining, reader: None };
                 self.scan_next(recovery, None, out)?;
             }
             Stage::Scanning { .. } => self.scan_next(recovery, Some(result?), out)?,
@@ -140,61 +149,63 @@ impl RaftLog {
         output: Option<Output>,
         out: &mut Vec<Action>,
     ) -> Result<(), StartError> {
-        let Stage::Scanning { left, reading } = &mut recovery.stage else { return Ok(()) };
-        if let (Some((stamp, current)), Some(output)) = (reading, output) {
-            match current.step(output) {
-                Next::Step(step) => {
+        let Stage::Scanning { remaining, reader } = &mut recovery.stage else { return Ok(()) };
+        if let (Some((identity, file_reader)), Some(output)) = (reader, output) {
+            match file_reader.step(output) {
+                ReadProgress::Step(step) => {
                     self.submit(Task::Recover, vec![step], out);
                     return Ok(());
                 }
-                Next::Whole(bytes) => {
-                    recovery.scan.file(*stamp, &bytes).map_err(StartError::LaterVersion)?;
-                    recovery.data.insert(stamp.sequence, (current.file, bytes));
+                ReadProgress::Done(bytes) => {
+                    recovery.scan.scan_file(*identity, &bytes).map_err(StartError::NewerVersion)?;
+                    recovery.data.insert(identity.sequence, (file_reader.file, bytes));
                 }
             }
         }
-        if let Some(stamp) = left.pop_front() {
-            let (next, open) = Reading::open(self.ids.file(), names::log_file(stamp));
-            recovery.stage = Stage::Scanning { left: std::mem::take(left), reading: Some((stamp, next)) };
+        if let Some(identity) = remaining.pop_front() {
+            let (next, open) = FileReader::open(self.ids.next_file_id(), names::log_file(identity));
+            recovery.stage =
+                Stage::Scanning { remaining: std::mem::take(remaining), reader: Some((identity, next)) };
             self.submit(Task::Recover, vec![open], out);
             return Ok(());
         }
         let scan = std::mem::take(&mut recovery.scan);
-        recovery.verdict = replay::replay(scan, self.trusts_first_bad());
-        let referred = |(id, group): (&VnodeId, &replay::Replayed)| {
-            let wanted = group.damage.is_none() && !group.forgotten && group.snapshot().index.0 > 0;
-            wanted.then(|| (*id, group.snapshot()))
+        recovery.outcome = replay::replay(scan, self.truncates_at_first_bad());
+        let referenced = |(id, group): (&VnodeId, &replay::ReplayedGroup)| {
+            let needed = group.damage.is_none() && !group.forgotten && group.snapshot().index.0 > 0;
+            needed.then(|| (*id, group.snapshot()))
         };
-        let left = recovery.verdict.groups.iter().filter_map(referred).collect();
-        recovery.stage = Stage::Verifying { left, reading: None };
+        let remaining = recovery.outcome.groups.iter().filter_map(referenced).collect();
+        recovery.stage = Stage::Verifying { remaining, reader: None };
         self.verify_next(recovery, None, out);
         Ok(())
     }
 
-    /// Reads each snapshot the log refers to. One that is missing, damaged or unreadable damages its group.
+    /// Verifies each snapshot that the log refers to. A missing, corrupt or unreadable one marks its group as
+    /// damaged.
     fn verify_next(&mut self, recovery: &mut Recovery, result: Option<JobResult>, out: &mut Vec<Action>) {
-        let Stage::Verifying { left, reading } = &mut recovery.stage else { return };
-        if let (Some((group, mark, current)), Some(result)) = (reading, result) {
-            let verified = match result.map(|output| current.step(output)) {
-                Ok(Next::Step(step)) => {
+        let Stage::Verifying { remaining, reader } = &mut recovery.stage else { return };
+        if let (Some((group, mark, file_reader)), Some(result)) = (reader, result) {
+            let verified = match result.map(|output| file_reader.step(output)) {
+                Ok(ReadProgress::Step(step)) => {
                     self.submit(Task::Recover, vec![step], out);
                     return;
                 }
-                Ok(Next::Whole(bytes)) => {
+                Ok(ReadProgress::Done(bytes)) => {
                     let id = Id { group: *group, index: mark.index, term: mark.term };
                     raft_snapshot::decode(id, &bytes).map(|_| ()).map_err(|error| error.to_string())
                 }
                 Err(error) => Err(error.to_string()),
             };
-            self.submit(Task::CleanUp, vec![Step::Close(current.file)], out);
-            if let (Err(why), Some(state)) = (verified, recovery.verdict.groups.get_mut(group)) {
-                state.damage = Some(format!("snapshot at index {}: {why}", mark.index));
+            self.submit(Task::CleanUp, vec![Step::Close(file_reader.file)], out);
+            if let (Err(reason), Some(state)) = (verified, recovery.outcome.groups.get_mut(group)) {
+                state.damage = Some(format!("snapshot at index {}: {reason}", mark.index));
             }
         }
-        if let Some((group, mark)) = left.pop_front() {
-            let (next, open) = Reading::open(self.ids.file(), names::snapshot(group, mark.index));
-            let left = std::mem::take(left);
-            recovery.stage = Stage::Verifying { left, reading: Some((group, mark, next)) };
+        if let Some((group, mark)) = remaining.pop_front() {
+            let (next, open) = FileReader::open(self.ids.next_file_id(), names::snapshot(group, mark.index));
+            let remaining = std::mem::take(remaining);
+            recovery.stage = Stage::Verifying { remaining, reader: Some((group, mark, next)) };
             self.submit(Task::Recover, vec![open], out);
             return;
         }
@@ -202,128 +213,128 @@ impl RaftLog {
         self.repair(recovery, out);
     }
 
-    /// Makes the end of the log one that records can follow.
+    /// Repairs the tail of the log so that new records can be appended.
     fn repair(&mut self, recovery: &mut Recovery, out: &mut Vec<Action>) {
-        let unfinished = recovery.found.iter().filter_map(|found| match found {
-            Found::Unfinished(group, index) => Some(Step::Remove(names::unfinished(*group, *index))),
-            Found::Log(_) | Found::Snapshot(..) | Found::Foreign => None,
+        let temp_files = recovery.found.iter().filter_map(|found| match found {
+            FileKind::TempSnapshot(group, index) => Some(Step::Remove(names::temp_snapshot(*group, *index))),
+            FileKind::Log(_) | FileKind::Snapshot(..) | FileKind::Foreign => None,
         });
-        let mut steps: Vec<Step> = unfinished.collect();
+        let mut steps: Vec<Step> = temp_files.collect();
         let first = recovery.logs.keys().next().copied();
-        let end = recovery.verdict.end.or(first.map(|file| Spot { file, at: 0 }));
+        let end = recovery.outcome.end.or(first.map(|file| LogPosition { file, at: 0 }));
         let current = match end {
             Some(end) => self.repair_end(recovery, end, &mut steps),
-            None => self.first_file(recovery, &mut steps),
+            None => self.create_first_file(recovery, &mut steps),
         };
-        let Current { file, at, stamp } = current;
-        let verdict = &mut recovery.verdict;
-        let mut tail = Tail { serial: verdict.serial, mark_serial: verdict.mark_serial, ..Tail::default() };
-        tail.durable = current.spot();
+        let ActiveFile { file, at, identity } = current;
+        let outcome = &mut recovery.outcome;
+        let mut tail = Tail { serial: outcome.serial, mark_serial: outcome.mark_serial, ..Tail::default() };
+        tail.durable = current.position();
         let mut mark = BytesMut::new();
-        flush::encode(&[tail.mark()], &current, &tail, &mut mark);
+        flush::encode(&[tail.next_mark()], &current, &tail, &mut mark);
         tail.serial += 1;
         let end = at + mark.len() as u64;
-        tail.durable = Spot { file: stamp.sequence, at: end };
+        tail.durable = LogPosition { file: identity.sequence, at: end };
         steps.extend([Step::Write { file, at, data: vec![mark.freeze()] }, Step::Sync(file)]);
         self.tail = tail;
-        recovery.current = Some(Current { at: end, ..current });
+        recovery.current = Some(ActiveFile { at: end, ..current });
         self.submit(Task::Recover, steps, out);
     }
 
-    fn repair_end(&mut self, recovery: &mut Recovery, end: Spot, steps: &mut Vec<Step>) -> Current {
+    fn repair_end(&mut self, recovery: &mut Recovery, end: LogPosition, steps: &mut Vec<Step>) -> ActiveFile {
         let past = recovery.logs.split_off(&(end.file + 1));
-        for stamp in past.values().rev() {
-            steps.extend([Step::Remove(names::log_file(*stamp)), Step::SyncDir(None)]);
+        for identity in past.values().rev() {
+            steps.extend([Step::Remove(names::log_file(*identity)), Step::SyncDir(None)]);
         }
-        let stamp = recovery.logs[&end.file];
-        // Usually only the last file has bytes that nothing testifies to; two when the last flush ended at the
-        // very end of a file.
-        let known = recovery.verdict.durable;
-        for (sequence, (file, data)) in recovery.data.range(known.file.min(end.file)..end.file) {
-            let from = if *sequence == known.file { known.at } else { 0 };
+        let identity = recovery.logs[&end.file];
+        // Usually only the last file has unconfirmed bytes. Two files do if the last flush ended exactly at
+        // the end of a file.
+        let durable = recovery.outcome.durable;
+        for (sequence, (file, data)) in recovery.data.range(durable.file.min(end.file)..end.file) {
+            let from = if *sequence == durable.file { durable.at } else { 0 };
             rewrite(*file, data, from, data.len() as u64, steps);
             steps.push(Step::Sync(*file));
         }
         let (file, data) = recovery.data.remove(&end.file).expect("every listed file was read");
-        let from = if known.file == end.file { known.at.min(end.at) } else { 0 };
+        let from = if durable.file == end.file { durable.at.min(end.at) } else { 0 };
         rewrite(file, &data, from, end.at, steps);
         let len = (data.len() as u64).max(self.config.file_bytes).saturating_sub(end.at);
         if len > 0 && !self.skips_zeroing() {
             steps.push(Step::Zero { file, at: end.at, len });
         }
         steps.push(Step::Sync(file));
-        Current { stamp, file, at: end.at }
+        ActiveFile { identity, file, at: end.at }
     }
 
-    fn first_file(&mut self, recovery: &mut Recovery, steps: &mut Vec<Step>) -> Current {
-        let stamp = Stamp { sequence: 1, salt: salt(self.config.seed, 1) };
-        let file = self.ids.file();
+    fn create_first_file(&mut self, recovery: &mut Recovery, steps: &mut Vec<Step>) -> ActiveFile {
+        let identity = FileIdentity { sequence: 1, salt: salt(self.config.seed, 1) };
+        let file = self.ids.next_file_id();
         let len = self.config.file_bytes;
-        recovery.logs.insert(stamp.sequence, stamp);
+        recovery.logs.insert(identity.sequence, identity);
         steps.extend([
-            Step::Create { file, path: names::log_file(stamp) },
+            Step::Create { file, path: names::log_file(identity) },
             Step::Zero { file, at: 0, len },
             Step::Sync(file),
             Step::SyncDir(None),
         ]);
-        Current { stamp, file, at: 0 }
+        ActiveFile { identity, file, at: 0 }
     }
 
-    /// Begins to serve.
+    /// Installs the recovered state and starts serving requests.
     fn open(&mut self, recovery: Recovery, out: &mut Vec<Action>) {
-        let Recovery { found, foreign, logs, data, verdict, current, .. } = recovery;
-        let current = current.expect("repairing chose the file that takes records");
+        let Recovery { found, foreign, logs, data, outcome, current, .. } = recovery;
+        let current = current.expect("tail repair chose the active file");
         self.phase = Phase::Open;
-        let torn_at = verdict.end.filter(|_| verdict.torn);
+        let torn_at = outcome.end.filter(|_| outcome.torn);
         self.files = Some(Files::new(logs, current));
-        self.adopt(verdict, out);
-        if let Some(Spot { file, at: position }) = torn_at {
-            out.push(Action::Notice(Notice::TornTail { file, position }));
+        self.adopt(outcome, out);
+        if let Some(LogPosition { file, at: position }) = torn_at {
+            out.push(Action::LogEvent(LogEvent::TornTail { file, position }));
         }
         let closes: Vec<Step> = data.into_values().map(|(file, _)| Step::Close(file)).collect();
         if !closes.is_empty() {
             self.submit(Task::CleanUp, closes, out);
         }
         self.adopt_snapshots(&found, out);
-        self.make_spare(out);
+        self.start_preallocation(out);
         out.push(Action::Started { foreign });
-        self.remove_front(out);
-        if self.gather.is_empty() && !self.files().removing {
-            self.move_forward();
+        self.remove_oldest(out);
+        if self.pending.is_empty() && !self.files().removing {
+            self.compact();
         }
         self.flush(out);
     }
 
-    fn adopt(&mut self, verdict: Verdict, out: &mut Vec<Action>) {
-        out.extend(verdict.damage.into_iter().map(Action::Notice));
-        self.unlisted_possible = verdict.unlisted_possible;
+    fn adopt(&mut self, outcome: ReplayOutcome, out: &mut Vec<Action>) {
+        out.extend(outcome.damage.into_iter().map(Action::LogEvent));
+        self.unlisted_possible = outcome.unlisted_possible;
         if self.unlisted_possible {
-            out.push(Action::Notice(Notice::UnlistedGroupsPossible));
-            self.hold_front_for_doubt(true);
+            out.push(Action::LogEvent(LogEvent::UnlistedGroupsPossible));
+            self.pin_for_unlisted_groups(true);
         }
-        let front = self.files().front();
-        for (id, replayed) in verdict.groups {
+        let oldest = self.files().oldest();
+        for (id, replayed) in outcome.groups {
             let (serial, file) = (replayed.group_serial, replayed.file);
             match &replayed.damage {
                 Some(detail) => {
                     let mut group = Group::new(serial);
                     group.status = Status::Damaged;
                     self.groups.insert(id, group);
-                    self.files().need(id, Some(front));
-                    out.push(Action::Notice(Notice::GroupDamaged { group: id, detail: detail.clone() }));
+                    self.files().set_pin(id, Some(oldest));
+                    out.push(Action::LogEvent(LogEvent::GroupDamaged { group: id, detail: detail.clone() }));
                 }
                 None if replayed.forgotten => {
-                    self.forgotten.insert(id, Forgotten { serial, file });
+                    self.forgotten.insert(id, Tombstone { serial, file });
                 }
                 None => {
-                    let whole = replayed.whole();
-                    let mut group = Group::recovered(whole.hard, whole.snapshot, whole.entries, file, serial);
-                    self.files().need(id, Some(group.oldest_file()));
-                    // A record after the loss shows every later recovery that the loss did not concern it.
-                    if replayed.serial < verdict.lost_upto {
+                    let state = replayed.to_state();
+                    let mut group = Group::recovered(state.hard, state.snapshot, state.entries, file, serial);
+                    self.files().set_pin(id, Some(group.oldest_file()));
+                    // A record after the loss proves to later recoveries that this group was unaffected.
+                    if replayed.serial < outcome.lost_upto {
                         group.serial += 1;
                         let (group_serial, body) = (group.serial, Body::Update(group.rewrite()));
-                        self.gather.push(Pending { done: None, group: id, group_serial, body });
+                        self.pending.push(PendingRecord { waiter: None, group: id, group_serial, body });
                     }
                     self.groups.insert(id, group);
                 }
@@ -331,12 +342,13 @@ impl RaftLog {
         }
     }
 
-    /// Keeps the snapshots that the log refers to, and those of groups that cannot be judged.
-    fn adopt_snapshots(&mut self, found: &[Found], out: &mut Vec<Action>) {
+    /// Keeps the snapshots that the log refers to and those of damaged or unlisted groups, and removes the
+    /// rest.
+    fn adopt_snapshots(&mut self, found: &[FileKind], out: &mut Vec<Action>) {
         let mut steps = Vec::new();
         for found in found {
-            let Found::Snapshot(group, index) = *found else { continue };
-            if self.is_worthless(group, index) {
+            let FileKind::Snapshot(group, index) = *found else { continue };
+            if self.is_obsolete(group, index) {
                 steps.push(Step::Remove(names::snapshot(group, index)));
             } else {
                 self.snapshots.on_disk.entry(group).or_default().insert(index);
@@ -348,30 +360,30 @@ impl RaftLog {
         }
     }
 
-    fn is_worthless(&self, group: VnodeId, index: RaftIndex) -> bool {
+    fn is_obsolete(&self, group: VnodeId, index: RaftIndex) -> bool {
         match self.groups.get(&group) {
             Some(state) => state.status == Status::Intact && state.snapshot().index != index,
             None => group == MARK_GROUP || self.forgotten.contains_key(&group) || !self.unlisted_possible,
         }
     }
 
-    #[cfg(feature = "planted")]
-    fn trusts_first_bad(&self) -> bool {
-        self.config.planted.truncate_at_first_bad
+    #[cfg(feature = "mutants")]
+    fn truncates_at_first_bad(&self) -> bool {
+        self.config.mutants.truncate_at_first_bad
     }
 
-    #[cfg(feature = "planted")]
+    #[cfg(feature = "mutants")]
     fn skips_zeroing(&self) -> bool {
-        self.config.planted.skip_zeroing
+        self.config.mutants.skip_zeroing
     }
 
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(feature = "mutants"))]
     #[allow(clippy::unused_self)]
-    fn trusts_first_bad(&self) -> bool {
+    fn truncates_at_first_bad(&self) -> bool {
         false
     }
 
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(feature = "mutants"))]
     #[allow(clippy::unused_self)]
     fn skips_zeroing(&self) -> bool {
         false

@@ -1,5 +1,5 @@
-//! Stories over a disk in memory. Power loss and every other kind of bad luck is the simulator's
-//! (`sim/src/raft_log`); here a restart finds the bytes as they are, or as a test has changed them.
+//! Raft log tests on an in-memory disk. A restart here sees the bytes as written, or as modified by the test.
+//! The simulator (`sim/src/raft_log`) covers power loss and other faults.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use super::*;
 use world::{A, B, NODE, World, entries};
 
 #[test]
-fn what_was_acknowledged_is_found_again() {
+fn acknowledged_changes_survive_restart() {
     let mut world = World::new();
     assert_eq!(world.append(A, entries(1, 1, &["one", "two"])), Reply::Appended);
     assert_eq!(world.append(B, entries(1, 4, &["other"])), Reply::Appended);
@@ -26,12 +26,12 @@ fn what_was_acknowledged_is_found_again() {
         assert_eq!(world.texts(A), ["one", "two"]);
         assert_eq!(world.texts(B), ["other"]);
         assert_eq!(world.log.term_at(A, RaftIndex(2)), Some(Term(1)));
-        assert_eq!(world.notices, []);
+        assert_eq!(world.log_events, []);
     }
 }
 
 #[test]
-fn groups_that_wait_share_one_sync() {
+fn pending_groups_share_one_fsync() {
     let mut world = World::new();
     let syncs = world.disk.syncs;
     let ids: Vec<u64> = (10..110)
@@ -39,12 +39,12 @@ fn groups_that_wait_share_one_sync() {
         .collect();
     world.drive();
     assert!(ids.iter().all(|id| world.replies[id] == Reply::Appended));
-    // The first went alone, the others while it was being synced; plus the spare file's.
+    // One fsync for the first append, one for all those queued behind it, plus those for preallocation.
     assert!(world.disk.syncs - syncs <= 4, "{}", world.disk.syncs - syncs);
 }
 
 #[test]
-fn impossible_changes_are_refused_and_change_nothing() {
+fn invalid_changes_are_rejected_without_effect() {
     let mut world = World::new();
     world.append(A, entries(1, 2, &["one", "two", "three"]));
     world.commit(A, 2);
@@ -53,28 +53,28 @@ fn impossible_changes_are_refused_and_change_nothing() {
     let lower = HardState { term: Term(1), voted_for: Some(NODE), commit: RaftIndex(0) };
     let past = HardState { term: Term(2), voted_for: Some(NODE), commit: RaftIndex(9) };
     let hard = |hard_state| Append { hard_state: Some(hard_state), ..Append::default() };
-    let cut = |from| Append { truncate_from: Some(RaftIndex(from)), ..Append::default() };
-    let late = Append { hard_state: None, ..entries(4, 3, &["x"]) };
-    let old = Append { hard_state: None, ..entries(4, 1, &["x"]) };
+    let truncate = |from| Append { truncate_from: Some(RaftIndex(from)), ..Append::default() };
+    let future_term = Append { hard_state: None, ..entries(4, 3, &["x"]) };
+    let stale_term = Append { hard_state: None, ..entries(4, 1, &["x"]) };
     let bad = [
         hard(other_vote),
         hard(lower),
         hard(past),
-        cut(2),
-        cut(0),
-        cut(5),
+        truncate(2),
+        truncate(0),
+        truncate(5),
         entries(2, 2, &["x"]),
         entries(5, 2, &["x"]),
         entries(0, 2, &["x"]),
-        late,
-        old,
+        future_term,
+        stale_term,
     ];
     for append in bad {
         let reply = world.append(A, append.clone());
-        assert!(matches!(reply, Reply::Failed(Error::Impossible(_))), "{append:?}: {reply:?}");
+        assert!(matches!(reply, Reply::Failed(Error::InvalidChange(_))), "{append:?}: {reply:?}");
         assert_eq!(world.log.group(A), before);
     }
-    assert_eq!(world.append(A, cut(3)), Reply::Appended);
+    assert_eq!(world.append(A, truncate(3)), Reply::Appended);
     world.restart();
     assert_eq!(world.texts(A), ["one", "two"]);
 }
@@ -98,23 +98,23 @@ fn a_snapshot_replaces_entries_and_the_snapshot_before_it() {
     assert_eq!(world.snapshot(A, 1, 1), Reply::SnapshotSaved);
     assert_eq!(world.snapshot(A, 2, 1), Reply::SnapshotSaved);
     assert_eq!(world.snapshot(A, 2, 1), Reply::Failed(Error::Stale));
-    assert_eq!(world.disk.snapshots().len(), 2, "rot could still take the record of the later one");
+    assert_eq!(world.disk.snapshots().len(), 2, "the newer snapshot's record is still unconfirmed");
     world.mark();
     assert_eq!(world.disk.snapshots().len(), 1);
     for _ in 0..2 {
         assert_eq!(world.texts(A), ["three"]);
         let data = Bytes::from_static(b"state of 1 at 2");
         let mark = SnapshotMark { index: RaftIndex(2), term: Term(1) };
-        assert_eq!(world.ask(|log, id, out| log.load_snapshot(id, A, out)), Reply::Snapshot { mark, data });
+        assert_eq!(world.call(|log, id, out| log.load_snapshot(id, A, out)), Reply::Snapshot { mark, data });
         world.restart();
     }
-    assert_eq!(world.ask(|log, id, out| log.load_snapshot(id, B, out)), Reply::Failed(Error::NoSuchGroup));
+    assert_eq!(world.call(|log, id, out| log.load_snapshot(id, B, out)), Reply::Failed(Error::NoSuchGroup));
     world.append(B, entries(1, 1, &["x"]));
-    assert_eq!(world.ask(|log, id, out| log.load_snapshot(id, B, out)), Reply::Failed(Error::NoSnapshot));
+    assert_eq!(world.call(|log, id, out| log.load_snapshot(id, B, out)), Reply::Failed(Error::NoSnapshot));
 }
 
 #[test]
-fn a_snapshot_from_a_leader_replaces_a_log_that_differs() {
+fn leader_snapshot_replaces_a_conflicting_log() {
     let mut world = World::new();
     world.append(A, entries(1, 1, &["one", "two"]));
     assert_eq!(world.snapshot(A, 2, 3), Reply::SnapshotSaved);
@@ -131,18 +131,18 @@ fn a_snapshot_from_a_leader_replaces_a_log_that_differs() {
 }
 
 #[test]
-fn a_large_snapshot_is_written_in_pieces() {
+fn large_snapshot_is_written_in_chunks() {
     let mut world = World::new();
     let mark = SnapshotMark { index: RaftIndex(9), term: Term(1) };
     let data = Bytes::from(vec![7; types::limits::SCAN_WINDOW_BYTES * 2 + 5]);
     let saved = data.clone();
-    assert_eq!(world.ask(|log, id, out| log.save_snapshot(id, A, mark, saved, out)), Reply::SnapshotSaved);
+    assert_eq!(world.call(|log, id, out| log.save_snapshot(id, A, mark, saved, out)), Reply::SnapshotSaved);
     world.restart();
-    assert_eq!(world.ask(|log, id, out| log.load_snapshot(id, A, out)), Reply::Snapshot { mark, data });
+    assert_eq!(world.call(|log, id, out| log.load_snapshot(id, A, out)), Reply::Snapshot { mark, data });
 }
 
 #[test]
-fn old_files_go_and_an_idle_group_does_not_hold_them() {
+fn idle_group_does_not_pin_old_files() {
     let mut world = World::new();
     world.add(B, "idle");
     for round in 1..=400_u64 {
@@ -160,10 +160,10 @@ fn old_files_go_and_an_idle_group_does_not_hold_them() {
 }
 
 #[test]
-fn live_state_larger_than_the_bound_neither_goes_nor_spins() {
+fn large_live_state_is_kept_without_repeated_compaction() {
     let mut world = World::new();
     for _ in 0..600 {
-        world.add(A, "an entry that stays, because nobody takes a snapshot");
+        world.add(A, "an entry that stays, because no snapshot compacts it");
     }
     let (files, syncs) = (world.disk.logs().len(), world.disk.syncs);
     assert!(files > 10);
@@ -174,7 +174,7 @@ fn live_state_larger_than_the_bound_neither_goes_nor_spins() {
 }
 
 #[test]
-fn a_flush_larger_than_a_file_is_written_whole() {
+fn flush_larger_than_a_file_succeeds() {
     let mut world = World::new();
     let large = "x".repeat(10_000);
     world.add(A, "small");
@@ -184,9 +184,9 @@ fn a_flush_larger_than_a_file_is_written_whole() {
     assert_eq!(world.texts(A), ["small", large.as_str(), "after"]);
 }
 
-/// The log took nothing more until the process was started again, although the file it writes to had room.
+/// Regression: the log rejected all writes until a restart, although the active file had space.
 #[test]
-fn a_full_volume_while_the_next_file_is_made_stops_nothing() {
+fn full_volume_during_preallocation_does_not_fail_the_log() {
     let mut world = World::new();
     let mut added = 0;
     let mut add = |world: &mut World| {
@@ -194,46 +194,46 @@ fn a_full_volume_while_the_next_file_is_made_stops_nothing() {
         world.add(A, &format!("an entry that stays, number {added}"));
     };
     world.disk.full = true;
-    // The spare file of the start is used, and the next cannot be made.
-    while world.notices.is_empty() {
+    // Use up the file preallocated at startup, so that the next preallocation fails.
+    while world.log_events.is_empty() {
         add(&mut world);
     }
-    assert!(matches!(world.notices[..], [Notice::SpareFailed { .. }]), "{:?}", world.notices);
+    assert!(matches!(world.log_events[..], [LogEvent::PreallocationFailed { .. }]), "{:?}", world.log_events);
     for _ in 0..10 {
         add(&mut world);
     }
     world.mark();
-    assert_eq!(world.notices.len(), 1, "told once: {:?}", world.notices);
+    assert_eq!(world.log_events.len(), 1, "logged once: {:?}", world.log_events);
     assert_eq!(
-        (world.log.gauges().spare_files, world.disk.logs().len()),
+        (world.log.gauges().preallocated_files, world.disk.logs().len()),
         (0, 2),
-        "nothing half-made is left"
+        "no partial file remains"
     );
     world.disk.full = false;
     world.mark();
-    assert_eq!((world.log.gauges().spare_files, world.disk.logs().len()), (1, 3));
+    assert_eq!((world.log.gauges().preallocated_files, world.disk.logs().len()), (1, 3));
     for _ in 0..100 {
         add(&mut world);
     }
-    assert!(world.disk.logs().len() > 3, "the log goes on over its files");
+    assert!(world.disk.logs().len() > 3, "the log rolls to new files again");
     world.restart();
     assert_eq!(world.texts(A).len(), added);
 }
 
 #[test]
-fn a_next_file_that_cannot_be_made_lets_the_present_one_grow() {
+fn active_file_grows_when_preallocation_fails() {
     let mut world = World::with(Config { file_bytes: 1024 * 1024, ..World::new().config });
-    world.disk.fail_spares = true;
+    world.disk.fail_creates = true;
     let large = "x".repeat(100_000);
     for _ in 0..45 {
         world.add(A, &large);
     }
-    assert_eq!(world.notices.len(), 1, "{:?}", world.notices);
+    assert_eq!(world.log_events.len(), 1, "{:?}", world.log_events);
     let logs = world.disk.logs();
     assert_eq!(logs.len(), 2, "{logs:?}");
-    // Tried again once for each mebibyte it has grown, not with every flush.
+    // Preallocation is retried once per MiB of growth, not on every flush.
     assert!((2..=6).contains(&world.disk.creations_failed), "{}", world.disk.creations_failed);
-    world.disk.fail_spares = false;
+    world.disk.fail_creates = false;
     for _ in 0..15 {
         world.add(A, &large);
     }
@@ -243,19 +243,19 @@ fn a_next_file_that_cannot_be_made_lets_the_present_one_grow() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_synced_fails_the_log() {
+fn failed_directory_fsync_fails_the_log() {
     let mut world = World::new();
     world.add(A, "one");
     world.commit(A, 1);
     world.disk.fail_dir_syncs = true;
-    // Nobody would ever see a name again that is made from here on, so going on would only fill the volume.
+    // No new directory entry can become durable, so continuing would only fill the volume.
     assert!(matches!(world.snapshot(A, 1, 1), Reply::Failed(Error::Storage(_))));
     assert!(world.log.gauges().failed);
-    assert!(world.notices.iter().any(|notice| matches!(notice, Notice::Failed { .. })));
+    assert!(world.log_events.iter().any(|log_event| matches!(log_event, LogEvent::Failed { .. })));
     assert!(matches!(world.append(A, entries(2, 1, &["two"])), Reply::Failed(Error::Storage(_))));
     world.disk.fail_dir_syncs = false;
     world.restart();
     assert_eq!(world.texts(A), ["one"]);
-    assert_eq!(world.disk.snapshots().len(), 0, "what was not recorded is removed");
+    assert_eq!(world.disk.snapshots().len(), 0, "the unrecorded snapshot is removed");
     assert_eq!(world.snapshot(A, 1, 1), Reply::SnapshotSaved);
 }

@@ -1,4 +1,4 @@
-//! What is made of a log that was torn, damaged, or written by somebody else.
+//! Recovery of torn, corrupt and foreign logs.
 
 use bytes::Bytes;
 use types::{RaftIndex, Term, VnodeId};
@@ -15,31 +15,31 @@ fn a_torn_tail_is_dropped_and_erased() {
     world.disk.flip(last + 60);
     world.restart();
     assert_eq!(world.texts(A), ["kept"]);
-    assert!(matches!(world.notices[..], [Notice::TornTail { .. }]), "{:?}", world.notices);
+    assert!(matches!(world.log_events[..], [LogEvent::TornTail { .. }]), "{:?}", world.log_events);
     let (name, mark) = world.disk.last_record();
     assert!(world.disk.bytes(&name)[mark + 56..].iter().all(|byte| *byte == 0));
     world.add(A, "new");
     world.restart();
     assert_eq!(world.texts(A), ["kept", "new"]);
-    assert_eq!(world.notices, []);
+    assert_eq!(world.log_events, []);
 }
 
 #[test]
-fn a_mark_makes_the_loss_of_the_last_flush_visible() {
+fn mark_exposes_corruption_of_the_last_flush() {
     let mut world = World::new();
     world.add(A, "kept");
-    world.add(A, "rotten");
+    world.add(A, "broken");
     let last = *world.disk.records().last().unwrap();
     world.mark();
     world.mark();
-    assert_eq!(world.disk.records().last(), Some(&(last + 56 + 69 + 12 + 6)), "one mark and no second");
+    assert_eq!(world.disk.records().last(), Some(&(last + 56 + 69 + 12 + 6)), "only one mark is written");
     world.disk.flip(last + 60);
     world.restart();
     assert_eq!(world.status(A), Some(Status::Damaged));
 }
 
 #[test]
-fn damage_in_a_payload_concerns_its_group_only() {
+fn corrupt_payload_affects_only_its_group() {
     let mut world = World::new();
     world.add(A, "a");
     world.add(B, "b");
@@ -53,13 +53,13 @@ fn damage_in_a_payload_concerns_its_group_only() {
         assert_eq!(world.status(A), Some(Status::Intact));
         assert_eq!(world.status(B), Some(Status::Damaged));
         assert_eq!(world.status(C), Some(Status::Intact));
-        assert!(world.notices.iter().any(|n| matches!(n, Notice::GroupDamaged { group: B, .. })));
+        assert!(world.log_events.iter().any(|n| matches!(n, LogEvent::GroupDamaged { group: B, .. })));
         assert!(!world.log.unlisted_groups_possible());
         assert_eq!(world.texts(A), ["a", "a2"]);
     }
     assert_eq!(world.append(B, entries(1, 1, &["x"])), Reply::Failed(Error::Damaged));
     assert_eq!(world.log.entries(B, RaftIndex(1), RaftIndex(2)), None);
-    assert_eq!(world.ask(|log, id, out| log.forget(id, B, out)), Reply::Forgotten);
+    assert_eq!(world.call(|log, id, out| log.forget(id, B, out)), Reply::Forgotten);
     assert_eq!(world.status(B), None);
     assert_eq!(world.append(B, entries(1, 5, &["again"])), Reply::Appended);
     world.restart();
@@ -67,7 +67,7 @@ fn damage_in_a_payload_concerns_its_group_only() {
 }
 
 #[test]
-fn a_lost_record_whose_group_shows_itself_concerns_no_other() {
+fn attributable_lost_record_affects_only_its_group() {
     let mut world = World::new();
     world.add(B, "idle");
     world.add(A, "a");
@@ -75,7 +75,7 @@ fn a_lost_record_whose_group_shows_itself_concerns_no_other() {
     world.add(A, "a2");
     world.disk.flip(header_of_a);
     world.restart();
-    assert_eq!(world.status(B), Some(Status::Damaged), "A's first record is not known to be its first");
+    assert_eq!(world.status(B), Some(Status::Damaged), "the lost record cannot be attributed to A");
 
     let mut world = World::new();
     world.add(B, "idle");
@@ -93,7 +93,7 @@ fn a_lost_record_whose_group_shows_itself_concerns_no_other() {
 }
 
 #[test]
-fn a_lost_record_that_nobody_claims_concerns_everyone_it_may_be_of() {
+fn unattributed_lost_record_affects_every_possible_owner() {
     let mut world = World::new();
     world.add(A, "a");
     world.add(B, "b");
@@ -106,14 +106,14 @@ fn a_lost_record_that_nobody_claims_concerns_everyone_it_may_be_of() {
     assert_eq!(world.status(B), None);
     assert!(world.log.unlisted_groups_possible());
     assert_eq!(world.append(B, entries(1, 1, &["x"])), Reply::Failed(Error::Damaged));
-    let front = world.disk.logs()[0].clone();
+    let oldest = world.disk.logs()[0].clone();
     for _ in 0..200 {
         world.add(A, "the file with the damage stays");
     }
-    assert_eq!(world.disk.logs()[0], front);
+    assert_eq!(world.disk.logs()[0], oldest);
     let mut out = Vec::new();
-    world.log.every_group_is_listed(&mut out);
-    world.act(out);
+    world.log.confirm_all_groups_listed(&mut out);
+    world.apply_actions(out);
     world.drive();
     assert_eq!(world.append(B, entries(1, 1, &["x"])), Reply::Appended);
 }
@@ -132,7 +132,7 @@ fn damage_before_a_snapshot_does_not_matter() {
     world.restart();
     assert_eq!(world.status(A), Some(Status::Intact));
     assert_eq!(world.texts(A), ["d"]);
-    assert!(world.notices.iter().any(|n| matches!(n, Notice::Damage { .. })));
+    assert!(world.log_events.iter().any(|n| matches!(n, LogEvent::Damage { .. })));
 }
 
 #[test]
@@ -152,16 +152,16 @@ fn a_missing_or_damaged_snapshot_damages_its_group_only() {
         world.restart();
         assert_eq!(world.status(A), Some(Status::Damaged));
         assert_eq!(world.texts(B), ["b"]);
-        assert_eq!(world.disk.snapshots().len(), usize::from(!remove), "what is left is kept");
+        assert_eq!(world.disk.snapshots().len(), usize::from(!remove), "a corrupt snapshot file is kept");
     }
 }
 
 #[test]
-fn a_snapshot_nobody_recorded_is_removed() {
+fn unrecorded_snapshot_is_removed() {
     let mut world = World::new();
     world.add(A, "a");
     let stray = names::snapshot(A, RaftIndex(9)).name.as_str().to_owned();
-    let unfinished = names::unfinished(B, RaftIndex(9)).name.as_str().to_owned();
+    let unfinished = names::temp_snapshot(B, RaftIndex(9)).name.as_str().to_owned();
     world.disk.contents.insert(900, vec![1, 2, 3]);
     world.disk.names.insert(stray, 900);
     world.disk.names.insert(unfinished, 900);
@@ -195,48 +195,49 @@ fn after_a_failed_sync_nothing_succeeds() {
         assert!(matches!(world.replies[&id], Reply::Failed(Error::Storage(_))));
     }
     assert!(matches!(world.vote(A, 9), Reply::Failed(Error::Storage(_))));
-    assert!(matches!(world.notices[..], [Notice::Failed { .. }]));
+    assert!(matches!(world.log_events[..], [LogEvent::Failed { .. }]));
     world.restart();
     assert_eq!(world.texts(A)[0], "a");
-    world.add(B, "goes on");
+    world.add(B, "after restart");
 }
 
 #[test]
-fn a_forgotten_group_stays_forgotten_and_can_begin_anew() {
+fn forgotten_group_stays_removed_and_can_be_recreated() {
     let mut world = World::new();
     world.add(A, "a");
     world.commit(A, 1);
     world.snapshot(A, 1, 1);
-    assert_eq!(world.ask(|log, id, out| log.forget(id, A, out)), Reply::Forgotten);
+    assert_eq!(world.call(|log, id, out| log.forget(id, A, out)), Reply::Forgotten);
     world.mark();
     assert_eq!(world.disk.snapshots().len(), 0);
     world.restart();
     assert_eq!(world.status(A), None);
-    world.append(A, entries(1, 1, &["new life"]));
+    world.append(A, entries(1, 1, &["recreated"]));
     world.restart();
-    assert_eq!(world.texts(A), ["new life"]);
+    assert_eq!(world.texts(A), ["recreated"]);
 }
 
 #[test]
-fn a_log_of_a_later_build_is_refused() {
+fn newer_format_version_is_rejected() {
     let mut world = World::new();
     world.add(A, "a");
     let first = world.disk.logs()[0].clone();
-    let Some(names::Found::Log(stamp)) = Some(names::parse(&first)) else { panic!("a log file") };
+    let Some(names::FileKind::Log(identity)) = Some(names::parse(&first)) else { panic!("a log file") };
     let bytes = world.disk.bytes(&first);
     bytes[2] = 9;
-    let seed: Vec<u8> = [&stamp.sequence.to_be_bytes()[..], &stamp.salt.to_be_bytes(), &[0; 8]].concat();
+    let seed: Vec<u8> =
+        [&identity.sequence.to_be_bytes()[..], &identity.salt.to_be_bytes(), &[0; 8]].concat();
     let crc = crc32fast::hash(&[&seed[..], &bytes[..52]].concat());
     bytes[52..56].copy_from_slice(&crc.to_be_bytes());
     let before = bytes.clone();
     world.restart();
-    assert_eq!(world.start_failed, Some(StartError::LaterVersion(9)));
+    assert_eq!(world.start_failed, Some(StartError::NewerVersion(9)));
     assert_eq!(*world.disk.bytes(&first), before);
 }
 
 #[test]
-fn bytes_of_a_client_do_not_imitate_a_record() {
-    // The record of another log, put into an entry here, at the place it was written for there.
+fn client_data_cannot_imitate_a_record() {
+    // Embed a record from another log in an entry, at the position it had in that log.
     let mut other = World::with(Config { seed: 1000, ..World::new().config });
     other.add(A, "victim");
     let at = *other.disk.records().last().unwrap();
@@ -259,8 +260,8 @@ fn fill_a_file(world: &mut World, group: VnodeId) -> String {
 }
 
 #[test]
-fn the_first_record_of_a_file_is_found_though_the_log_was_durable_up_to_the_file_before() {
-    // Found by the simulator: the unused rest of the file before begins exactly at what is known to be durable.
+fn first_record_after_a_roll_is_recovered() {
+    // Found by the simulator: the previous file's padding starts exactly at the known durable position.
     let mut world = World::new();
     fill_a_file(&mut world, A);
     let before = world.texts(A);
@@ -270,7 +271,8 @@ fn the_first_record_of_a_file_is_found_though_the_log_was_durable_up_to_the_file
 
 #[test]
 fn a_record_lost_at_the_end_of_a_file_is_damage() {
-    // Found by the simulator: the next file's first record does not follow, and must be believed nevertheless.
+    // Found by the simulator: the next file's first serial is not consecutive, but its record must still be
+    // accepted.
     let mut world = World::new();
     let full = fill_a_file(&mut world, A);
     let last = memchr::memmem::rfind(world.disk.bytes(&full), b"RL\x01").unwrap();
@@ -280,30 +282,30 @@ fn a_record_lost_at_the_end_of_a_file_is_damage() {
 }
 
 #[test]
-fn what_nothing_testifies_to_is_made_durable_again_in_every_file_it_lies_in() {
-    // Found by the simulator: a flush that fills its file to the last byte was written and not synced when the
-    // process ended; the log then goes on in the next file, and power goes.
+fn unconfirmed_data_is_resynced_in_every_file() {
+    // Found by the simulator: a flush that exactly fills its file is written but not fsynced when the process
+    // dies. The log then continues in the next file, and power is lost.
     let mut world = World::new();
     let (name, at) = world.disk.last_record();
-    let room = world.disk.bytes(&name).len() - (at + 56);
-    let rest = "x".repeat(room - 56 - 69 - 12);
-    let id = world.request(|log, id, out| log.append(id, A, entries(1, 1, &[&rest]), out));
+    let free_bytes = world.disk.bytes(&name).len() - (at + 56);
+    let filler = "x".repeat(free_bytes - 56 - 69 - 12);
+    let id = world.request(|log, id, out| log.append(id, A, entries(1, 1, &[&filler]), out));
     let write = world.waiting.iter().position(|job| matches!(job.steps[0], Step::Write { .. })).unwrap();
     let mut job = world.waiting.remove(write).unwrap();
-    // The next file is there already.
+    // Let preallocation of the next file finish.
     world.drive();
     job.steps.truncate(1);
     world.disk.run(job);
     world.restart();
     assert!(!world.replies.contains_key(&id));
-    assert_eq!(world.texts(A), [rest]);
-    assert_ne!(world.disk.last_record().0, name, "the log goes on in the next file");
+    assert_eq!(world.texts(A), [filler]);
+    assert_ne!(world.disk.last_record().0, name, "the log continues in the next file");
     assert!(world.disk.synced.contains(&world.disk.names[&name]));
 }
 
 #[test]
-fn rot_in_the_last_flush_does_not_take_what_it_moved_forward() {
-    // Found by the simulator: the only older copy had been removed when nothing testified to the new one yet.
+fn corrupt_last_flush_does_not_lose_compacted_state() {
+    // Found by the simulator: the old record was deleted before the rewritten one was confirmed.
     let mut world = World::new();
     world.add(B, "idle");
     for _ in 0..5 {
@@ -311,7 +313,7 @@ fn rot_in_the_last_flush_does_not_take_what_it_moved_forward() {
     }
     let mut index = 5;
     while !last_record_is_of(&mut world, B) {
-        assert!(index < 1000, "the idle group is never moved forward");
+        assert!(index < 1000, "the idle group is never rewritten");
         if world.waiting.is_empty() {
             index += 1;
             world.request(|log, id, out| log.append(id, A, entries(index, 1, &["busy entry"]), out));
@@ -320,14 +322,14 @@ fn rot_in_the_last_flush_does_not_take_what_it_moved_forward() {
     }
     let (name, at) = world.disk.last_record();
     let removes = |job: &Job| matches!(job.steps[0], Step::Remove(_));
-    while let Some(place) = world.waiting.iter().position(removes) {
-        let job = world.waiting.remove(place).unwrap();
+    while let Some(slot) = world.waiting.iter().position(removes) {
+        let job = world.waiting.remove(slot).unwrap();
         world.waiting.push_front(job);
         world.drive_one();
     }
     world.disk.bytes(&name)[at + 60] ^= 1;
     world.restart();
-    assert!(matches!(world.notices[..], [Notice::TornTail { .. }]), "{:?}", world.notices);
+    assert!(matches!(world.log_events[..], [LogEvent::TornTail { .. }]), "{:?}", world.log_events);
     assert_eq!(world.texts(B), ["idle"]);
 }
 
@@ -337,7 +339,7 @@ fn last_record_is_of(world: &mut World, group: VnodeId) -> bool {
 }
 
 #[test]
-fn a_snapshot_that_was_being_saved_does_not_bring_a_group_back() {
+fn in_flight_snapshot_does_not_resurrect_a_forgotten_group() {
     let mut world = World::new();
     world.add(A, "a");
     world.commit(A, 1);
@@ -352,8 +354,8 @@ fn a_snapshot_that_was_being_saved_does_not_bring_a_group_back() {
     assert_eq!(world.status(A), None);
 }
 
-/// A log with a bit of everything in it.
-fn rich() -> World {
+/// A log with entries, votes, snapshots and forgotten groups.
+fn populated_world() -> World {
     let mut world = World::new();
     for round in 1..=30 {
         world.add(A, "a busy group");
@@ -365,7 +367,7 @@ fn rich() -> World {
         if round % 5 == 0 {
             world.add(B, "a slower one");
             world.add(C, "gone soon");
-            world.ask(|log, id, out| log.forget(id, C, out));
+            world.call(|log, id, out| log.forget(id, C, out));
         }
     }
     world
@@ -375,20 +377,20 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig { cases: 200, ..Default::default() })]
 
     #[test]
-    fn any_bytes_can_be_opened_or_refused_and_opening_twice_tells_the_same(
+    fn recovery_of_arbitrary_corruption_is_repeatable(
         changes in proptest::collection::vec((proptest::prelude::any::<u16>(), 0..4096_usize, 1..=255_u8), 1..12),
-        cut in proptest::option::of((0..8_usize, 0..4096_usize)),
+        truncation in proptest::option::of((0..8_usize, 0..4096_usize)),
     ) {
-        let mut world = rich();
+        let mut world = populated_world();
         let names: Vec<String> = world.disk.names.keys().cloned().collect();
-        for (which, at, mask) in changes {
-            let bytes = world.disk.bytes(&names[usize::from(which) % names.len()]);
+        for (file_index, at, mask) in changes {
+            let bytes = world.disk.bytes(&names[usize::from(file_index) % names.len()]);
             if let Some(byte) = bytes.get_mut(at) {
                 *byte ^= mask;
             }
         }
-        if let Some((which, len)) = cut {
-            world.disk.bytes(&names[which % names.len()]).truncate(len);
+        if let Some((file_index, len)) = truncation {
+            world.disk.bytes(&names[file_index % names.len()]).truncate(len);
         }
         world.restart();
         if world.start_failed.is_none() {

@@ -1,4 +1,4 @@
-//! A disk in memory, and a log on it that is driven to the end of its work after each request.
+//! Test harness: an in-memory disk, and a Raft log that runs until idle after each request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,30 +14,30 @@ pub(super) const C: VnodeId = VnodeId(3);
 pub(super) const NODE: NodeId = NodeId(77);
 
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct MemoryDisk {
     pub(super) names: BTreeMap<String, u64>,
     pub(super) contents: BTreeMap<u64, Vec<u8>>,
     pub(super) open: BTreeMap<FileId, u64>,
     pub(super) syncs: usize,
-    /// Files synced in this process life.
+    /// Files fsynced since the last restart.
     pub(super) synced: BTreeSet<u64>,
     pub(super) fail_syncs: bool,
     pub(super) fail_dir_syncs: bool,
-    /// No file gets longer.
+    /// Fail every write that would extend a file.
     pub(super) full: bool,
-    /// No file is made.
-    pub(super) fail_spares: bool,
+    /// Fail every file creation.
+    pub(super) fail_creates: bool,
     pub(super) creations_failed: usize,
 }
 
-impl Memory {
+impl MemoryDisk {
     pub(super) fn run(&mut self, job: Job) -> Completion {
         let mut output = Output::Done;
-        for (step, what) in job.steps.into_iter().enumerate() {
-            match self.step(what) {
-                Ok(given) => output = given,
+        for (step, op) in job.steps.into_iter().enumerate() {
+            match self.step(op) {
+                Ok(step_output) => output = step_output,
                 Err(kind) => {
-                    let error = DiskError { kind, step, detail: "planned".to_owned() };
+                    let error = DiskError { kind, step, detail: "injected".to_owned() };
                     return Completion { job: job.id, result: Err(error) };
                 }
             }
@@ -48,7 +48,7 @@ impl Memory {
     pub(super) fn step(&mut self, step: Step) -> Result<Output, ErrorKind> {
         let name = |path: &Path| path.name.as_str().to_owned();
         match step {
-            Step::Create { .. } if self.fail_spares => {
+            Step::Create { .. } if self.fail_creates => {
                 self.creations_failed += 1;
                 return Err(ErrorKind::Io);
             }
@@ -144,32 +144,32 @@ impl Memory {
     }
 }
 
-/// A log on a disk that is driven to the end of its work after each request.
+/// A log and its disk, run until idle after each request.
 pub(super) struct World {
     pub(super) config: Config,
-    pub(super) disk: Memory,
+    pub(super) disk: MemoryDisk,
     pub(super) log: RaftLog,
     pub(super) waiting: VecDeque<Job>,
     pub(super) replies: BTreeMap<u64, Reply>,
-    pub(super) notices: Vec<Notice>,
+    pub(super) log_events: Vec<LogEvent>,
     pub(super) start_failed: Option<StartError>,
     pub(super) next_request: u64,
 }
 
 impl World {
     pub(super) fn new() -> Self {
-        Self::with(Config { file_bytes: 4096, files_max: 3, move_bytes_max: 1024, ..Config::default() })
+        Self::with(Config { file_bytes: 4096, files_max: 3, compact_bytes_max: 1024, ..Config::default() })
     }
 
     pub(super) fn with(config: Config) -> Self {
         let log = RaftLog::new(config.clone());
         let mut world = Self {
             config,
-            disk: Memory::default(),
+            disk: MemoryDisk::default(),
             log,
             waiting: VecDeque::new(),
             replies: BTreeMap::new(),
-            notices: Vec::new(),
+            log_events: Vec::new(),
             start_failed: None,
             next_request: 0,
         };
@@ -182,21 +182,21 @@ impl World {
         self.disk.open.clear();
         self.disk.synced.clear();
         self.waiting.clear();
-        self.notices.clear();
+        self.log_events.clear();
         let mut out = Vec::new();
         self.log.start(&mut out);
-        self.act(out);
+        self.apply_actions(out);
         self.drive();
     }
 
-    pub(super) fn act(&mut self, actions: Vec<Action>) {
+    pub(super) fn apply_actions(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Disk(job) => self.waiting.push_back(job),
                 Action::Reply(id, reply) => assert!(self.replies.insert(id.0, reply).is_none()),
                 Action::Started { .. } => {}
                 Action::StartFailed(error) => self.start_failed = Some(error),
-                Action::Notice(notice) => self.notices.push(notice),
+                Action::LogEvent(log_event) => self.log_events.push(log_event),
             }
         }
     }
@@ -212,25 +212,25 @@ impl World {
         let completion = self.disk.run(job);
         let mut out = Vec::new();
         self.log.complete(completion, &mut out);
-        self.act(out);
+        self.apply_actions(out);
     }
 
-    pub(super) fn request(&mut self, ask: impl FnOnce(&mut RaftLog, RequestId, &mut Vec<Action>)) -> u64 {
+    pub(super) fn request(&mut self, send: impl FnOnce(&mut RaftLog, RequestId, &mut Vec<Action>)) -> u64 {
         self.next_request += 1;
         let mut out = Vec::new();
-        ask(&mut self.log, RequestId(self.next_request), &mut out);
-        self.act(out);
+        send(&mut self.log, RequestId(self.next_request), &mut out);
+        self.apply_actions(out);
         self.next_request
     }
 
-    pub(super) fn ask(&mut self, ask: impl FnOnce(&mut RaftLog, RequestId, &mut Vec<Action>)) -> Reply {
-        let id = self.request(ask);
+    pub(super) fn call(&mut self, call: impl FnOnce(&mut RaftLog, RequestId, &mut Vec<Action>)) -> Reply {
+        let id = self.request(call);
         self.drive();
         self.replies.remove(&id).unwrap()
     }
 
     pub(super) fn append(&mut self, group: VnodeId, append: Append) -> Reply {
-        self.ask(|log, id, out| log.append(id, group, append, out))
+        self.call(|log, id, out| log.append(id, group, append, out))
     }
 
     /// Appends one entry of the group's term.
@@ -253,15 +253,15 @@ impl World {
 
     pub(super) fn mark(&mut self) {
         let mut out = Vec::new();
-        self.log.mark(&mut out);
-        self.act(out);
+        self.log.write_mark(&mut out);
+        self.apply_actions(out);
         self.drive();
     }
 
     pub(super) fn snapshot(&mut self, group: VnodeId, index: u64, term: u64) -> Reply {
         let mark = SnapshotMark { index: RaftIndex(index), term: Term(term) };
         let data = Bytes::from(format!("state of {group} at {index}"));
-        self.ask(|log, id, out| log.save_snapshot(id, group, mark, data, out))
+        self.call(|log, id, out| log.save_snapshot(id, group, mark, data, out))
     }
 
     pub(super) fn texts(&self, group: VnodeId) -> Vec<String> {

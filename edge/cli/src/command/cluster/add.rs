@@ -1,5 +1,5 @@
-//! `malachi cluster add`: what a new node has to be set to. It does the rest itself: it finds one of the nodes, proves
-//! that it belongs, is listed, and gets its share.
+//! `malachi cluster add`: prints the settings for a new node. The node then joins automatically: it contacts
+//! a seed, authenticates, registers and receives replicas.
 
 use super::Add;
 use crate::connect;
@@ -7,33 +7,33 @@ use crate::print;
 
 pub(super) async fn run(args: Add) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let status = client.cluster().await.map_err(|error| args.connect.explain(error))?;
+    let status = client.cluster().await?;
     let peers: Vec<String> =
-        status.nodes.iter().map(|node| print::printable(&print::name(&node.peer))).collect();
+        status.nodes.iter().map(|node| print::printable(&print::lossy(&node.peer))).collect();
     let notes: [&dyn std::fmt::Display; 4] = [
-        &"On the new node, with data directories of its own, set:",
+        &"On the new node, use separate data directories and set:",
         &"",
         &format_args!("  MALACHI_LOG_NODES={}", peers.join(",")),
-        &"  MALACHI_NODE_NAME=...       a name that no other node has; without it the host's",
+        &"  MALACHI_NODE_NAME=...       a unique node name (default: the host name)",
     ];
     for note in notes {
         print::line(note)?;
     }
     for line in [
-        "  MALACHI_PEER_ADDRESS=...    where the other nodes reach it: host, or host:port",
-        "  MALACHI_CLUSTER_SECRET=...  as on the other nodes, or certificates as they have them (MALACHI_DIST_TLS)",
+        "  MALACHI_PEER_ADDRESS=...    the address advertised to other nodes: host or host:port",
+        "  MALACHI_CLUSTER_SECRET=...  the cluster's shared secret (or peer TLS: MALACHI_DIST_TLS)",
         "",
-        "and start it with `malachi server`. It finds one of these nodes and joins:",
+        "Then run `malachi server`. The node contacts one of these seeds and joins.",
         "`malachi cluster status` shows it as joining, then active.",
     ] {
         print::line(&line)?;
     }
     if status.nodes.len() == 1 {
         print::line(&"")?;
-        print::line(&"This node is the only one so far. It listens to others once it is set to: it needs")?;
         print::line(
-            &"MALACHI_CLUSTER_SECRET (or MALACHI_DIST_TLS) and a MALACHI_PEER_ADDRESS that others reach, and a restart.",
+            &"This is a single-node cluster. To accept peers, the existing node must be restarted with",
         )?;
+        print::line(&"MALACHI_CLUSTER_SECRET (or MALACHI_DIST_TLS) and a reachable MALACHI_PEER_ADDRESS.")?;
     }
     Ok(())
 }

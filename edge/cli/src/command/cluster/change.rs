@@ -1,130 +1,127 @@
 //! `malachi cluster drain`, `undrain` and `remove`.
 //!
-//! A trial is the same request with one bit set, so it says what the broker would say.
+//! A dry run sends the real request with a flag set, so it gets the broker's actual validation.
 
 use std::time::Duration;
 
-use client::{Client, ClusterNode, Error, NodeChange, NodeChanged, NodeState, Reason};
+use client::{Client, ClusterNode, NodeChange, NodeChanged, NodeState};
 use serde_json::json;
 
-use super::{Drain, One, Remove, find};
+use super::{Drain, NodeArgs, Remove, find_node};
 use crate::connect;
+use crate::failure::{self, Code};
 use crate::print;
 
-/// How often it is looked how far a drain is.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// Time between drain progress polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) async fn drain(args: Drain) -> anyhow::Result<()> {
-    let (client, node) = change(&args.one, NodeChange::Drain, "drain", "draining").await?;
-    if args.wait { wait(&client, &args.one, &node).await } else { Ok(()) }
+    let (client, node) = apply_change(&args.target, NodeChange::Drain, "drain", "draining").await?;
+    if args.wait { wait_for_drain(&client, &args.target, &node).await } else { Ok(()) }
 }
 
-pub(super) async fn undrain(args: One) -> anyhow::Result<()> {
-    change(&args, NodeChange::Undrain, "undrain", "active again:").await.map(drop)
+pub(super) async fn undrain(args: NodeArgs) -> anyhow::Result<()> {
+    apply_change(&args, NodeChange::Undrain, "undrain", "undrained").await.map(drop)
 }
 
 pub(super) async fn remove(args: Remove) -> anyhow::Result<()> {
-    let what = if args.force { NodeChange::ForceRemove } else { NodeChange::Remove };
-    change(&args.one, what, "remove", "removed").await.map(drop)
+    let kind = if args.force { NodeChange::ForceRemove } else { NodeChange::Remove };
+    apply_change(&args.target, kind, "remove", "removed").await.map(drop)
 }
 
-/// Does it or tries it, and says what came of it.
-async fn change(
-    args: &One,
+/// Sends the change, or its dry run, and prints the result.
+async fn apply_change(
+    args: &NodeArgs,
     change: NodeChange,
     verb: &str,
-    done: &str,
+    result_label: &str,
 ) -> anyhow::Result<(Client, ClusterNode)> {
-    let explain = |error| args.connect.explain(error);
     let client = args.connect.open(connect::ADMIN).await?;
-    let status = client.cluster().await.map_err(explain)?;
-    let node = find(&status, &args.node)?.clone();
-    let name = print::printable(&print::name(&node.name));
-    let changed = client.change_node(node.node, change, args.dry_run).await.map_err(explain)?;
+    let status = client.cluster().await?;
+    let node = find_node(&status, &args.node)?.clone();
+    let name = print::printable(&print::lossy(&node.name));
+    let changed = client.change_node(node.node, change, args.dry_run).await?;
     if args.json {
         print::line(&json!({
             "node": node.node.to_string(),
-            "name": print::name(&node.name),
+            "name": print::lossy(&node.name),
             "change": verb,
             "dry_run": args.dry_run,
-            "refusal": changed.refusal.as_ref().map(|reason| print::name(reason)),
+            "refusal": changed.refusal.as_ref().map(|reason| print::lossy(reason)),
             "vnodes": changed.vnode_count,
             "vnode_list": changed.vnodes.iter().map(|vnode| vnode.0).collect::<Vec<_>>(),
             "in_cluster_group": changed.in_cluster_group,
             "segments": changed.segments,
         }))?;
     } else if args.dry_run {
-        print::line(&format_args!("would {verb} \"{name}\", which {}", holds(&changed)))?;
+        print::line(&format_args!("would {verb} \"{name}\": {}", describe_replicas(&changed)))?;
     } else {
-        print::line(&format_args!("{done} \"{name}\", which {}", holds(&changed)))?;
+        print::line(&format_args!("{result_label} \"{name}\": {}", describe_replicas(&changed)))?;
     }
-    let stay =
+    let remaining =
         status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node.node);
-    if change == NodeChange::Drain && changed.refusal.is_none() && stay.count() == 2 {
-        print::note(&"two nodes stay: the cluster will stand still when either of them fails");
+    if change == NodeChange::Drain && changed.refusal.is_none() && remaining.count() == 2 {
+        print::note(&"warning: only two active nodes remain; the cluster loses quorum if either fails");
     }
     match changed.refusal {
         None => Ok((client, node)),
-        Some(token) => Err(explain(
-            Reason::from_token(&token)
-                .map_or_else(|| Error::RefusedUnknown(print::name(&token)), Error::Refused),
-        )),
+        Some(token) => Err(failure::refusal(&token)),
     }
 }
 
-/// What is on a node, in a few words.
-fn holds(changed: &NodeChanged) -> String {
+/// Summarizes a node's Raft memberships and segment replicas.
+fn describe_replicas(changed: &NodeChanged) -> String {
     let listed: Vec<String> = changed.vnodes.iter().take(10).map(ToString::to_string).collect();
     let more = if changed.vnode_count as usize > listed.len() { ", ..." } else { "" };
     let vnodes = match changed.vnode_count {
-        0 => "is a member of no vnode".to_owned(),
-        count => format!("is a member of {count} vnode(s) ({}{more})", listed.join(", ")),
+        0 => "member of no vnodes".to_owned(),
+        count => format!("member of {count} vnode(s) ({}{more})", listed.join(", ")),
     };
-    let cluster = if changed.in_cluster_group { ", and of the cluster group" } else { "" };
+    let cluster = if changed.in_cluster_group { ", member of the cluster Raft group" } else { "" };
     let segments = match changed.segments {
-        0 => "no segment".to_owned(),
-        count => format!("copies of {count} segment(s)"),
+        0 => "no segment replicas".to_owned(),
+        count => format!("{count} segment replica(s)"),
     };
-    format!("{vnodes}{cluster}, and has {segments}")
+    format!("{vnodes}{cluster}, {segments}")
 }
 
-/// Prints a line whenever less is left, until nothing is.
-async fn wait(client: &Client, args: &One, node: &ClusterNode) -> anyhow::Result<()> {
-    let explain = |error| args.connect.explain(error);
-    let name = print::printable(&print::name(&node.name));
-    let mut told = None;
+/// Polls until the drain completes, printing a line whenever the remaining work changes.
+async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) -> anyhow::Result<()> {
+    let name = print::printable(&print::lossy(&node.name));
+    let mut last_line = None;
     loop {
-        let status = client.cluster().await.map_err(explain)?;
-        let Some(now) = status.nodes.iter().find(|listed| listed.node == node.node) else {
-            return say(args, &format!("\"{name}\" was removed"));
+        let status = client.cluster().await?;
+        let Some(current) = status.nodes.iter().find(|listed| listed.node == node.node) else {
+            return print_progress(args, &format!("\"{name}\" was removed"));
         };
-        if now.state != NodeState::Draining {
-            anyhow::bail!("\"{name}\" is {}: its drain was taken back", now.state.name());
+        if current.state != NodeState::Draining {
+            let cause = format!("the drain was cancelled; the node is now {}", current.state.name());
+            return Err(failure::error(Code::CANCELLED, cause));
         }
         let in_cluster_group = status.group.members.iter().any(|member| member.node == node.node);
-        let left = if now.vnodes > 0 || in_cluster_group {
-            let cluster = if in_cluster_group { " and the cluster group" } else { "" };
-            format!("left: {} vnode(s){cluster}", now.vnodes)
+        let remaining = if current.vnodes > 0 || in_cluster_group {
+            let cluster = if in_cluster_group { " and the cluster Raft group" } else { "" };
+            format!("remaining: {} vnode(s){cluster}", current.vnodes)
         } else {
-            match client.change_node(node.node, NodeChange::Drain, true).await.map_err(explain)?.segments {
+            match client.change_node(node.node, NodeChange::Drain, true).await?.segments {
                 0 => {
-                    return say(
+                    return print_progress(
                         args,
-                        &format!("drained \"{name}\": it is a member of no group and holds no copy"),
+                        &format!("drained \"{name}\": no Raft memberships or segment replicas remain"),
                     );
                 }
-                copies => format!("left: copies of {copies} segment(s)"),
+                replicas => format!("remaining: {replicas} segment replica(s)"),
             }
         };
-        if told.as_ref() != Some(&left) {
-            say(args, told.insert(left))?;
+        if last_line.as_ref() != Some(&remaining) {
+            print_progress(args, last_line.insert(remaining))?;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Progress is for people: what asked for JSON gets it on standard error.
-fn say(args: &One, text: &str) -> anyhow::Result<()> {
+/// Prints a progress line. With `--json` it goes to standard error, to keep standard output parsable.
+fn print_progress(args: &NodeArgs, text: &str) -> anyhow::Result<()> {
     if args.json {
         print::note(&text);
         Ok(())

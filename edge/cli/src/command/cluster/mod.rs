@@ -1,9 +1,9 @@
-//! `malachi cluster`: how the cluster is, and nodes that come and go.
+//! `malachi cluster`: cluster status and node membership.
 
 mod add;
 mod change;
-pub(super) mod holder;
-pub(super) mod standing;
+pub(super) mod lease_holder;
+pub(super) mod raft_health;
 mod status;
 
 use std::collections::BTreeMap;
@@ -11,76 +11,77 @@ use std::process::ExitCode;
 
 use client::{ClusterNode, ClusterStatus, NodeId};
 
-use crate::connect::Connect;
+use crate::connect::ConnectArgs;
+use crate::failure;
 use crate::print;
 
-pub(super) use status::{described, step};
+pub(super) use status::{describe_step, step_json};
 
-/// What to do with the cluster.
+/// Subcommands of `cluster`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show the nodes and how they are
+    /// Show the health of all nodes and Raft groups
     Status(Status),
-    /// Say what a new node has to be set to, so that it joins this cluster
+    /// Print the settings that a new node needs to join this cluster
     Add(Add),
-    /// Give a node nothing new, and move what it has elsewhere
+    /// Move all replicas off a node and stop placing new ones on it
     Drain(Drain),
-    /// Take a drain back
-    Undrain(One),
-    /// Take a drained node out of the cluster, for good
+    /// Cancel a drain and return the node to service
+    Undrain(NodeArgs),
+    /// Permanently remove a drained node from the cluster
     Remove(Remove),
 }
 
-/// How to show it.
+/// Arguments of `cluster status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// Which cluster.
+/// Arguments of `cluster add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A node and how to go about it.
+/// Arguments of the commands that act on one node.
 #[derive(Debug, clap::Args)]
-pub(crate) struct One {
-    /// Name or id of the node, as `malachi cluster status` shows them
+pub(crate) struct NodeArgs {
+    /// Node name or ID, as shown by `malachi cluster status`
     node: String,
-    /// Change nothing, say what would happen; exit status 1 when it would be refused
+    /// Show the impact without applying the change; exit with status 1 if it would be refused
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
-/// A node to drain.
+/// Arguments of `cluster drain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
-    /// Wait until it is a member of no group and holds no copy, and print every step
+    /// Print progress until the node has left all Raft groups and holds no replicas
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     #[command(flatten)]
-    one: One,
+    target: NodeArgs,
 }
 
-/// A node to remove.
+/// Arguments of `cluster remove`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// Whatever is on it: it is gone and does not come back. What only it holds is lost
+    /// Remove a permanently dead node without draining it; data with no other replica is lost
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    one: One,
+    target: NodeArgs,
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -94,31 +95,32 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names of nodes, for people.
-pub(super) struct Names(BTreeMap<NodeId, String>);
+/// Maps node ids to display names.
+pub(super) struct NodeNames(BTreeMap<NodeId, String>);
 
-impl Names {
-    pub(super) fn of(status: &ClusterStatus) -> Self {
-        Self(status.nodes.iter().map(|node| (node.node, print::name(&node.name))).collect())
+impl NodeNames {
+    pub(super) fn from_status(status: &ClusterStatus) -> Self {
+        Self(status.nodes.iter().map(|node| (node.node, print::lossy(&node.name))).collect())
     }
 
-    /// The name of a node; the id of one that is not listed.
-    pub(super) fn of_node(&self, node: NodeId) -> String {
+    /// The node's name, or its id if it is not registered.
+    pub(super) fn name_of(&self, node: NodeId) -> String {
         self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 }
 
-/// The node of that name, else of that id, else the only one whose name has that before or behind its `@`.
-pub(super) fn find<'a>(status: &'a ClusterStatus, wanted: &str) -> anyhow::Result<&'a ClusterNode> {
-    let by_name = status.nodes.iter().find(|node| node.name == wanted.as_bytes());
-    let found = by_name.or_else(|| status.nodes.iter().find(|node| node.node.to_string() == wanted));
-    let is_half = |node: &&ClusterNode| {
-        print::name(&node.name).split_once('@').is_some_and(|(name, host)| name == wanted || host == wanted)
+/// Finds a node by full name, then by id, then by a unique match on either part of `name@host`.
+pub(super) fn find_node<'a>(status: &'a ClusterStatus, query: &str) -> anyhow::Result<&'a ClusterNode> {
+    let by_name = status.nodes.iter().find(|node| node.name == query.as_bytes());
+    let found = by_name.or_else(|| status.nodes.iter().find(|node| node.node.to_string() == query));
+    let matches_part = |node: &&ClusterNode| {
+        print::lossy(&node.name).split_once('@').is_some_and(|(name, host)| name == query || host == query)
     };
-    let halves: Vec<&ClusterNode> = status.nodes.iter().filter(is_half).collect();
-    let found = found.or_else(|| halves.first().copied().filter(|_| halves.len() == 1));
+    let partial_matches: Vec<&ClusterNode> = status.nodes.iter().filter(matches_part).collect();
+    let found = found.or_else(|| partial_matches.first().copied().filter(|_| partial_matches.len() == 1));
     found.ok_or_else(|| {
-        let names: Vec<String> = status.nodes.iter().map(|node| print::name(&node.name)).collect();
-        anyhow::anyhow!("the cluster has no node {wanted:?}; it has {}", names.join(", "))
+        let names: Vec<String> = status.nodes.iter().map(|node| print::lossy(&node.name)).collect();
+        let cause = format!("unknown node {query:?}; the cluster's nodes are: {}", names.join(", "));
+        failure::error(client::Reason::NoSuchNode, cause)
     })
 }

@@ -1,5 +1,5 @@
-//! What the machine does without a broker: the disk, appending blocks with a sync after each and without any; memory,
-//! copied; and the loopback, carrying a request there and a short answer back.
+//! Measures the hardware without a broker: disk writes with and without fsync, memory bandwidth and loopback
+//! round trips.
 
 use std::fs::File;
 use std::io;
@@ -15,36 +15,37 @@ use tokio::task::JoinSet;
 use super::stats::{Latencies, Recorder, Summary};
 
 /// Time spent on each measurement.
-const TIME: Duration = Duration::from_secs(1);
-/// The file is written over when it has this many bytes, or one block.
+const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
+/// Size of the preallocated file, unless one block is larger. Writes wrap around at its end.
 const FILE_BYTES: usize = 64 * 1024 * 1024;
-/// A growing file takes no more of the volume than this.
+/// Size limit for the growing-file measurement.
 const GROWN_BYTES_MAX: usize = 2 << 30;
-/// Blocks of the measurement of throughput.
+/// Block size for the throughput measurements.
 const LARGE_BYTES: usize = 1024 * 1024;
-/// Bytes of an answer: that of a produce request.
-const ANSWER_BYTES: usize = 14;
-/// Copied at a time; more than the caches of a processor hold, as what a broker moves is.
+/// Size of a produce response.
+const RESPONSE_BYTES: usize = 14;
+/// Larger than the CPU caches, like a broker's working set.
 const COPIED_BYTES: usize = 64 * 1024 * 1024;
 
-/// What the machine does by itself.
+/// Raw hardware performance, for comparison with a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Baseline {
-    /// Bytes of a block.
+    /// Block size for the latency measurements.
     pub(super) block_bytes: usize,
-    /// A block written and synced, one after the other.
+    /// Latency of writing and fsyncing one block at a time.
     pub(super) sync: Summary,
-    /// Bytes a second when blocks of a mebibyte are written and synced.
+    /// Throughput of fsynced 1 MiB writes to a preallocated file.
     pub(super) disk_bytes_per_s: u64,
-    /// The same into a file that grows, as a log does until retention gives it old files to write over.
+    /// Throughput of fsynced 1 MiB writes to a growing file. A log grows until retention frees files for
+    /// reuse.
     pub(super) grow_bytes_per_s: u64,
-    /// Bytes a second when blocks of a mebibyte are written and never synced.
+    /// Throughput of 1 MiB writes without fsync.
     pub(super) write_bytes_per_s: u64,
-    /// Bytes a second that one thread copies from memory to memory.
-    pub(super) copy_bytes_per_s: u64,
-    /// A block sent and an answer received, on as many connections as the run has.
+    /// Single-threaded memory copy bandwidth.
+    pub(super) memcpy_bytes_per_s: u64,
+    /// Round-trip latency of one block and a short response, with the run's number of connections.
     pub(super) loopback: Summary,
-    /// How many of those a second.
+    /// Loopback round trips per second.
     pub(super) loopback_per_s: u64,
 }
 
@@ -52,45 +53,45 @@ pub(super) async fn measure(dir: &Path, block_bytes: usize, connections: u32) ->
     let path = dir.join(format!("malachi-baseline-{}", std::process::id()));
     let disk = {
         let path = path.clone();
-        tokio::task::spawn_blocking(move || disk(&path, block_bytes)).await?
+        tokio::task::spawn_blocking(move || measure_disk(&path, block_bytes)).await?
     };
-    // Whether it was measured or not, nothing stays.
+    // Remove the file even if the measurement failed.
     let removed = std::fs::remove_file(&path);
-    let Disk {
+    let DiskBaseline {
         sync,
         grown_per_s: grow_bytes_per_s,
         synced_per_s: disk_bytes_per_s,
         written_per_s: write_bytes_per_s,
     } = disk.with_context(|| path.display().to_string())?;
     removed.with_context(|| path.display().to_string())?;
-    let copy_bytes_per_s = tokio::task::spawn_blocking(copy).await?;
-    // On all cores, as the load and a broker are together.
-    let everywhere = move || tokio::runtime::Runtime::new()?.block_on(loopback(block_bytes, connections));
-    let (loopback, loopback_per_s) = tokio::task::spawn_blocking(everywhere).await??;
+    let memcpy_bytes_per_s = tokio::task::spawn_blocking(measure_memcpy).await?;
+    // Use all cores, as the load generator and a local broker do together.
+    let on_all_cores =
+        move || tokio::runtime::Runtime::new()?.block_on(measure_loopback(block_bytes, connections));
+    let (loopback, loopback_per_s) = tokio::task::spawn_blocking(on_all_cores).await??;
     Ok(Baseline {
         block_bytes,
         sync,
         disk_bytes_per_s,
         grow_bytes_per_s,
         write_bytes_per_s,
-        copy_bytes_per_s,
+        memcpy_bytes_per_s,
         loopback,
         loopback_per_s,
     })
 }
 
-/// What was measured of the disk.
-struct Disk {
+struct DiskBaseline {
     sync: Summary,
     synced_per_s: u64,
     grown_per_s: u64,
     written_per_s: u64,
 }
 
-fn disk(path: &Path, block_bytes: usize) -> io::Result<Disk> {
+fn measure_disk(path: &Path, block_bytes: usize) -> io::Result<DiskBaseline> {
     let file = File::options().read(true).write(true).create_new(true).open(path)?;
     let mut end = 0;
-    // Written in advance, as the broker writes its logs: growing a file costs a second write for its size.
+    // Preallocate as the broker does. Extending a file costs an extra metadata write.
     while end < FILE_BYTES.max(block_bytes) {
         file.write_all_at(&vec![0; LARGE_BYTES], end as u64)?;
         end += LARGE_BYTES;
@@ -103,10 +104,11 @@ fn disk(path: &Path, block_bytes: usize) -> io::Result<Disk> {
     file.set_len(0)?;
     let grown_per_s =
         append(&file, LARGE_BYTES, GROWN_BYTES_MAX, Some(&mut Recorder::new(&Latencies::new())))?;
-    Ok(Disk { sync: latencies.summary(), grown_per_s, synced_per_s, written_per_s })
+    Ok(DiskBaseline { sync: latencies.summary(), grown_per_s, synced_per_s, written_per_s })
 }
 
-/// Writes for a time, with a sync after each block if those are recorded; gives bytes a second.
+/// Writes blocks for `MEASUREMENT_TIME` and returns bytes per second. With `syncs`, fsyncs each block and
+/// records its latency.
 fn append(
     file: &File,
     block_bytes: usize,
@@ -114,28 +116,28 @@ fn append(
     mut syncs: Option<&mut Recorder<'_>>,
 ) -> io::Result<u64> {
     let block = vec![0xa5; block_bytes];
-    let (begin, mut at, mut written) = (Instant::now(), 0, 0);
-    while begin.elapsed() < TIME {
-        if at + block_bytes > end {
-            at = 0;
+    let (begin, mut offset, mut written) = (Instant::now(), 0, 0);
+    while begin.elapsed() < MEASUREMENT_TIME {
+        if offset + block_bytes > end {
+            offset = 0;
         }
         let start = Instant::now();
-        file.write_all_at(&block, at as u64)?;
+        file.write_all_at(&block, offset as u64)?;
         if let Some(syncs) = &mut syncs {
             file.sync_data()?;
             syncs.add(start.elapsed());
         }
-        at += block_bytes;
+        offset += block_bytes;
         written += block_bytes as u64;
     }
     Ok((written as f64 / begin.elapsed().as_secs_f64()) as u64)
 }
 
-/// Copies memory for a time; gives bytes a second.
-fn copy() -> u64 {
+/// Returns the memory copy bandwidth in bytes per second.
+fn measure_memcpy() -> u64 {
     let (from, mut to) = (vec![0xa5_u8; COPIED_BYTES], vec![0; COPIED_BYTES]);
     let (begin, mut copied) = (Instant::now(), 0);
-    while begin.elapsed() < TIME {
+    while begin.elapsed() < MEASUREMENT_TIME {
         to.copy_from_slice(std::hint::black_box(&from));
         std::hint::black_box(&mut to);
         copied += COPIED_BYTES as u64;
@@ -143,7 +145,7 @@ fn copy() -> u64 {
     (copied as f64 / begin.elapsed().as_secs_f64()) as u64
 }
 
-async fn loopback(block_bytes: usize, connections: u32) -> io::Result<(Summary, u64)> {
+async fn measure_loopback(block_bytes: usize, connections: u32) -> io::Result<(Summary, u64)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let server = tokio::spawn(async move {
@@ -176,19 +178,19 @@ async fn echo(mut stream: TcpStream, block_bytes: usize) -> io::Result<()> {
     let mut block = vec![0; block_bytes];
     loop {
         stream.read_exact(&mut block).await?;
-        stream.write_all(&[0; ANSWER_BYTES]).await?;
+        stream.write_all(&[0; RESPONSE_BYTES]).await?;
     }
 }
 
 async fn exchange(mut stream: TcpStream, block_bytes: usize, latencies: &Latencies) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (block, mut answer) = (vec![0; block_bytes], [0; ANSWER_BYTES]);
+    let (block, mut response) = (vec![0; block_bytes], [0; RESPONSE_BYTES]);
     let begin = Instant::now();
     let mut recorder = Recorder::new(latencies);
-    while begin.elapsed() < TIME {
+    while begin.elapsed() < MEASUREMENT_TIME {
         let start = Instant::now();
         stream.write_all(&block).await?;
-        stream.read_exact(&mut answer).await?;
+        stream.read_exact(&mut response).await?;
         recorder.add(start.elapsed());
     }
     Ok(())

@@ -1,21 +1,22 @@
-//! `malachi loadtest`: puts load on a broker, measures it, and checks that what was acknowledged is there.
+//! `malachi loadtest`: benchmarks a broker and verifies that every acknowledged record was stored.
 //!
-//! Owns what a run is and in which order its parts happen: baseline, topic, records in advance, warm-up,
-//! measurement, reading back. Closed loop means that each connection sends, waits and sends again; open loop
-//! that requests leave at their time whatever happened to the ones before, so that a stall shows in every
-//! request it delayed.
+//! A run has these phases: hardware baseline, topic creation, prepopulation, warm-up, measurement and
+//! verification.
+//!
+//! In a closed loop, each connection waits for a response before it sends the next request. In an open loop,
+//! requests follow a fixed schedule, so a stall shows in the latency of every request it delays.
 
 mod baseline;
-mod mark;
+mod connection;
 mod pacer;
 mod report;
 mod stats;
 mod stream;
+mod tag;
 mod topics;
 mod verify;
-mod wire;
-mod work;
 mod worker;
+mod workload;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,127 +28,127 @@ use anyhow::Context;
 use client::{Client, Options, Payload, Request};
 use tokio::task::JoinSet;
 
-use self::mark::{Marks, Shape};
 use self::report::Report;
 use self::stats::{Latencies, Tally};
-use self::work::Work;
+use self::tag::{Ledger, RecordShape};
 use self::worker::Worker;
-use crate::connect::{self, Connect};
+use self::workload::Workload;
+use crate::connect::{self, ConnectArgs};
+use crate::failure;
 use crate::print;
 
 /// A year.
 const SECONDS_MAX: u64 = 365 * 86_400;
 
-/// What a run does.
+/// The workload to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Scenario {
-    /// Append
+    /// Produce records
     Produce,
-    /// Read from the beginning, over and over
+    /// Fetch the topic repeatedly from the beginning
     Fetch,
-    /// Have everything pushed, over and over
+    /// Stream the topic repeatedly from the beginning
     Stream,
-    /// Even connections append, odd ones read
+    /// Half of the connections produce and half fetch
     Mixed,
-    /// Even connections append, odd ones have it pushed: latency is from the append's time to the arrival
+    /// Half of the connections produce and half subscribe; measures end-to-end latency
     Tail,
 }
 
-/// What load, and how it is judged.
+/// Arguments of `loadtest`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What a run does
+    /// Workload to run
     #[arg(long, value_enum, default_value_t = Scenario::Produce)]
     scenario: Scenario,
-    /// Requests a second, over all connections; 0 lets each connection go as fast as it can
+    /// Total requests per second (open loop); 0 sends as fast as the broker responds (closed loop)
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// With --rate: requests that are due and not answered at which sending stops
+    /// With --rate: stop sending once this many requests are overdue or in flight
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_inflight: u32,
-    /// Connections
+    /// Number of connections
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// Threads that make the load; half as many as there are processors unless given
+    /// Load generator threads (default: half of the CPUs)
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Seconds measured
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+    /// Measurement time in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     duration: u64,
-    /// Seconds of load before that
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
+    /// Warm-up time in seconds, excluded from the results
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
     warmup: u64,
-    /// Without --rate: requests that each connection has under way
+    /// Without --rate: requests in flight per connection
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     in_flight: u32,
-    /// Topic, made when it does not exist; a new one unless named
+    /// Topic name, created if missing (default: a new topic)
     #[arg(long)]
     topic: Option<String>,
-    /// Topics; above 1, each has the topic's name and a number
+    /// Number of topics; with more than one, each name gets a numeric suffix
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     topics: u32,
-    /// Ranges of each topic at the least: they are split until there are so many
+    /// Split each topic until it has at least this many ranges
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     ranges: u32,
-    /// Records in one produce request
+    /// Records per produce request
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     batch: u32,
-    /// Bytes of a record's value
+    /// Record value size in bytes
     #[arg(long, default_value_t = 128)]
     record_size: usize,
-    /// Different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Headers of each record
+    /// Headers per record
     #[arg(long, default_value_t = 0)]
     headers: u8,
-    /// How batches are packed, and stored: none, lz4 or zstd
-    #[arg(long, default_value = "none", value_parser = connect::compression)]
+    /// Batch compression on the wire and on disk: none, lz4 or zstd
+    #[arg(long, default_value = "none", value_parser = connect::parse_compression)]
     compression: client::Compression,
-    /// Records in one fetch or push
+    /// Maximum records per fetch or push
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(types::limits::FETCH_RECORDS_MAX)))]
     max: u32,
-    /// Records that may be on their way in a stream
+    /// Maximum unacknowledged records per stream
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
-    /// Records written in advance; 10000 for fetch, stream and mixed unless given, else none
+    /// Records to write before the run (default: 10000 for fetch, stream and mixed, otherwise 0)
     #[arg(long)]
     prepopulate: Option<u64>,
-    /// Taken and not needed: every latency counts
+    /// Ignored; accepted for compatibility, because every latency is recorded
     #[arg(long, hide = true)]
     samples: Option<u32>,
-    /// Send requests without stamps, as clients that do not repeat themselves do
+    /// Produce without sequence numbers, like a non-idempotent producer
     #[arg(long)]
     no_idempotence: bool,
-    /// Use the operations that carry checksums
+    /// Use the checksummed produce and fetch requests
     #[arg(long)]
     checksums: bool,
-    /// Do not read back what was acknowledged
+    /// Skip reading back and verifying the acknowledged records
     #[arg(long)]
     no_verify: bool,
-    /// Before the load, measure this directory's disk with blocks as large as a request, and the loopback;
-    /// name the volume of the broker's data
+    /// First measure raw disk, memory and loopback performance; use a directory on the broker's data volume
     #[arg(long, value_name = "DIR")]
     baseline_dir: Option<PathBuf>,
-    /// Fail when more requests than this failed
+    /// Exit with status 1 if more than this many requests fail
     #[arg(long)]
     max_errors: Option<u64>,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 impl Args {
-    /// The other half of the processors is left to a broker that may run beside it.
+    /// Defaults to half of the CPUs, leaving the rest for a broker on the same host.
     pub(crate) fn threads(&self) -> usize {
         let half = || std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2));
         self.threads.map_or_else(half, usize::from)
     }
 
-    /// Whether connection number `n` appends.
-    fn appends(&self, n: u32) -> bool {
+    /// Whether connection `n` produces.
+    fn is_producer(&self, n: u32) -> bool {
         match self.scenario {
             Scenario::Produce => true,
             Scenario::Fetch | Scenario::Stream => false,
@@ -155,8 +156,8 @@ impl Args {
         }
     }
 
-    /// Whether connection number `n` has records pushed.
-    fn streams(&self, n: u32) -> bool {
+    /// Whether connection `n` receives a push stream.
+    fn is_subscriber(&self, n: u32) -> bool {
         match self.scenario {
             Scenario::Produce | Scenario::Fetch | Scenario::Mixed => false,
             Scenario::Stream => true,
@@ -171,50 +172,51 @@ impl Args {
         })
     }
 
-    /// Bytes of one produce request's values, as blocks of the baseline.
+    /// Value bytes per produce request, which is also the baseline's block size.
     fn block_bytes(&self) -> usize {
         self.record_size.saturating_mul(self.batch as usize).max(1)
     }
 }
 
-/// What all connections of a run share.
+/// State shared by all connections of a run.
 struct Run {
     args: Args,
     options: Options,
-    /// One or more.
+    /// Never empty.
     topics: Vec<String>,
-    /// Tells this run's records from others in the topic.
+    /// Distinguishes this run's records from others in the topic.
     id: u32,
-    /// From which marks in records count time.
+    /// The origin of the send times embedded in records.
     epoch: Instant,
-    shape: Shape,
-    /// Requests under way, with `--rate`.
+    shape: RecordShape,
+    /// Total requests in flight. Tracked only with `--rate`.
     in_flight: AtomicUsize,
     saturated: AtomicBool,
     latencies: Latencies,
 }
 
 impl Run {
-    /// Whether latency is that of answers, and not that of records on their way to a reader.
-    fn times_answers(&self) -> bool {
+    /// Whether latency is measured from request to response, as opposed to end to end.
+    fn measures_response_latency(&self) -> bool {
         self.args.scenario != Scenario::Tail
     }
 
-    /// Number of the topic that a connection's request goes to which begins with that record: it takes them in turn.
-    fn topic_number(&self, connection: u32, first: u64) -> usize {
+    /// The topic for the request that starts at sequence number `first`. Each connection uses the topics
+    /// round-robin.
+    fn topic_index(&self, connection: u32, first: u64) -> usize {
         let turn = match connection {
-            topics::IN_ADVANCE => first,
+            topics::PREPOPULATE_CONNECTION => first,
             _ => u64::from(connection) + first / u64::from(self.args.batch),
         };
         (turn % self.topics.len() as u64) as usize
     }
 
     fn topic_of(&self, connection: u32, first: u64) -> &str {
-        &self.topics[self.topic_number(connection, first)]
+        &self.topics[self.topic_index(connection, first)]
     }
 
-    /// Number of the topic that a connection reads, which is always the same one.
-    fn read_number(&self, connection: u32) -> usize {
+    /// The one topic that a consuming connection reads.
+    fn read_topic_index(&self, connection: u32) -> usize {
         let reader = match self.args.scenario {
             Scenario::Produce | Scenario::Fetch | Scenario::Stream => connection,
             Scenario::Mixed | Scenario::Tail => connection / 2,
@@ -223,98 +225,112 @@ impl Run {
     }
 
     fn read_topic(&self, connection: u32) -> &str {
-        &self.topics[self.read_number(connection)]
+        &self.topics[self.read_topic_index(connection)]
     }
 
-    /// Records written in advance to the topic that a connection reads.
-    fn filled_of(&self, connection: u32) -> u64 {
-        topics::share(self.args.prepopulate(), self.read_number(connection), self.topics.len())
+    /// The number of prepopulated records in the topic that `connection` reads.
+    fn prepopulated_count(&self, connection: u32) -> u64 {
+        topics::records_for_topic(
+            self.args.prepopulate(),
+            self.read_topic_index(connection),
+            self.topics.len(),
+        )
     }
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    if args.scenario == Scenario::Tail && args.record_size < mark::BYTES {
-        anyhow::bail!("--scenario tail needs a --record-size of {} or more", mark::BYTES);
+    if args.scenario == Scenario::Tail && args.record_size < tag::BYTES {
+        anyhow::bail!(failure::usage(format!(
+            "--scenario tail needs a --record-size of {} or more",
+            tag::BYTES
+        )));
     }
     anyhow::ensure!(
         !matches!(args.scenario, Scenario::Tail | Scenario::Mixed) || args.connections > 1,
-        "this --scenario needs two --connections or more: one appends, one reads"
+        failure::usage("this --scenario requires at least 2 --connections: one producer and one consumer")
     );
     anyhow::ensure!(
         args.scenario != Scenario::Tail || args.connections / 2 >= args.topics,
-        "--scenario tail needs two --connections for each of the --topics: records that nobody reads have no latency"
+        failure::usage(
+            "--scenario tail requires 2 --connections for each of the --topics, so that every topic has a \
+         subscriber"
+        )
     );
     anyhow::ensure!(
         args.rate == 0 || args.in_flight == 1,
-        "with a --rate requests leave at their time, whatever is under way: --max-inflight bounds that, not --in-flight"
+        failure::usage("--in-flight cannot be used with --rate; use --max-inflight to bound an open loop")
     );
     anyhow::ensure!(
         args.scenario != Scenario::Stream || args.rate == 0,
-        "--scenario stream sends no requests, and takes no --rate"
+        failure::usage("--rate cannot be used with --scenario stream, which sends no requests")
     );
     anyhow::ensure!(
         args.block_bytes() <= types::limits::FRAME_BYTES_MAX,
-        "--batch times --record-size is more than any broker takes in a request: {} bytes",
-        types::limits::FRAME_BYTES_MAX
+        failure::usage(format!(
+            "--batch times --record-size exceeds the maximum request size of {} bytes",
+            types::limits::FRAME_BYTES_MAX
+        ))
     );
     let mut progress = print::Progress::start(!args.json);
     let baseline = match &args.baseline_dir {
         None => None,
         Some(dir) => {
-            progress.say(&"measuring the disk and the loopback alone");
+            progress.show_status(&"measuring the hardware baseline");
             Some(baseline::measure(dir, args.block_bytes(), args.connections).await?)
         }
     };
-    // Splitting is for administrators.
+    // Splitting ranges requires admin permission.
     let login = if args.ranges > 1 { connect::ADMIN } else { connect::APP };
     let options = Options { compression: args.compression, ..args.connect.options(login)? };
     let client = args.connect.open_with(options.clone()).await?;
     let run = prepare(args, options, &client).await?;
-    progress.say(&"writing records in advance");
-    let filled = topics::fill(&run, &client).await.map_err(|error| run.args.connect.explain(error))?;
+    progress.show_status(&"prepopulating");
+    let prepopulated = topics::prepopulate(&run, &client).await?;
     let run = Arc::new(run);
 
-    let mut works: Vec<Work> = (0..run.args.connections).map(|n| Work::new(&run, n)).collect();
-    let stamps = !run.args.no_idempotence
-        && client.server().is_some_and(|server| server.features & client::features::ONCE != 0);
-    for work in works.iter_mut().filter(|work| stamps && work.appends()) {
-        let asked = client.call(Request::NewProducer { topic: Some(run.topics[0].clone().into()) }).await;
-        if let Payload::Producer { id, now_ms } = asked.map_err(|error| run.args.connect.explain(error))? {
-            work.name(id, now_ms);
+    let mut workloads: Vec<Workload> = (0..run.args.connections).map(|n| Workload::new(&run, n)).collect();
+    let idempotent = !run.args.no_idempotence
+        && client.server_info().is_some_and(|server| server.features & client::features::IDEMPOTENCE != 0);
+    for workload in workloads.iter_mut().filter(|workload| idempotent && workload.is_producer()) {
+        let response = client.call(Request::NewProducer { topic: Some(run.topics[0].clone().into()) }).await;
+        if let Payload::Producer { id, now_ms } = response? {
+            workload.set_producer_id(id, now_ms);
         }
     }
-    let mut workers = Vec::with_capacity(works.len());
-    for work in works {
-        workers.push(Worker::connect(&run, work).await.map_err(|error| run.args.connect.explain(error))?);
+    let mut workers = Vec::with_capacity(workloads.len());
+    for workload in workloads {
+        workers.push(Worker::connect(&run, workload).await?);
     }
     if run.args.warmup > 0 {
-        progress.say(&"warming up");
-        workers = load(&run, workers, Duration::from_secs(run.args.warmup)).await?.0;
+        progress.show_status(&"warming up");
+        workers = run_phase(&run, workers, Duration::from_secs(run.args.warmup)).await?.0;
         run.latencies.clear();
         run.saturated.store(false, std::sync::atomic::Ordering::Relaxed);
     }
-    progress.say(&"measuring");
-    let (workers, tally) = load(&run, workers, Duration::from_secs(run.args.duration)).await?;
-    let mut marks: Vec<Marks> = workers.into_iter().filter_map(|worker| worker.work.into_marks()).collect();
-    marks.extend(Some(filled).filter(|filled| filled.sent > 0));
-    let verified = if run.args.no_verify || marks.is_empty() {
+    progress.show_status(&"measuring");
+    let (workers, tally) = run_phase(&run, workers, Duration::from_secs(run.args.duration)).await?;
+    let mut ledgers: Vec<Ledger> =
+        workers.into_iter().filter_map(|worker| worker.workload.into_ledger()).collect();
+    ledgers.extend(Some(prepopulated).filter(|prepopulated| prepopulated.sent > 0));
+    let verification = if run.args.no_verify || ledgers.is_empty() {
         None
     } else {
-        progress.say(&"reading back");
-        Some(verify::read_back(&run, &client, marks).await)
+        progress.show_status(&"verifying");
+        Some(verify::read_back(&run, &client, ledgers).await)
     };
     progress.finish();
-    let report = Report { run: &run, tally, verified, baseline };
+    let report = Report { run: &run, tally, verification, baseline };
     report.print()?;
-    Ok(report.status())
+    report.check()?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Result<Run> {
     let topics = topics::names(&args);
-    topics::make(&args, client, &topics).await.map_err(|error| args.connect.explain(error))?;
+    topics::create(&args, client, &topics).await?;
     Ok(Run {
         latencies: Latencies::new(),
-        shape: Shape {
+        shape: RecordShape {
             keys: args.keys,
             value_bytes: args.record_size,
             headers: args.headers,
@@ -330,30 +346,34 @@ async fn prepare(args: Args, options: Options, client: &Client) -> anyhow::Resul
     })
 }
 
-/// All connections at work for a time.
-async fn load(run: &Arc<Run>, workers: Vec<Worker>, time: Duration) -> anyhow::Result<(Vec<Worker>, Tally)> {
-    let begin = Instant::now();
-    let until = begin + time;
-    let beats = pacer::beats(run, &workers, begin);
-    let paced = beats.iter().flatten().cloned().collect();
+/// Runs all workers for `duration` and sums their counts.
+async fn run_phase(
+    run: &Arc<Run>,
+    workers: Vec<Worker>,
+    duration: Duration,
+) -> anyhow::Result<(Vec<Worker>, Tally)> {
+    let start = Instant::now();
+    let deadline = start + duration;
+    let schedules = pacer::schedules(run, &workers, start);
+    let paced = schedules.iter().flatten().cloned().collect();
     let mut tasks = JoinSet::new();
-    for (worker, beat) in workers.into_iter().zip(beats) {
-        tasks.spawn(worker.run(Arc::clone(run), beat, until));
+    for (worker, schedule) in workers.into_iter().zip(schedules) {
+        tasks.spawn(worker.run(Arc::clone(run), schedule, deadline));
     }
-    // A task, so that it runs where the connections do.
+    // Spawned, so that the pacer runs on the same worker threads as the connections.
     let mut pacer = JoinSet::new();
-    pacer.spawn(pacer::pace(paced, until));
+    pacer.spawn(pacer::pace(paced, deadline));
     let (mut workers, mut tally) = (Vec::new(), Tally::default());
     while !tasks.is_empty() {
         tokio::select! {
-            Some(paced) = pacer.join_next() => paced?.context("the clock of --rate failed")?,
+            Some(paced) = pacer.join_next() => paced?.context("the --rate timer failed")?,
             Some(done) = tasks.join_next() => {
-                let (worker, part) = done?;
+                let (worker, worker_tally) = done?;
                 workers.push(worker);
-                tally.add(part);
+                tally.add(worker_tally);
             }
         }
     }
-    workers.sort_by_key(|worker| worker.work.connection());
+    workers.sort_by_key(|worker| worker.workload.connection());
     Ok((workers, tally))
 }

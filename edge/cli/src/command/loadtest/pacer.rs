@@ -1,7 +1,7 @@
-//! The clock of an open loop: wakes each connection when its next request is due.
+//! Paces an open loop by waking each connection when its next request is due.
 //!
-//! By a timer of the kernel (`timerfd_create(2)`): the runtime's counts whole milliseconds, and that would be most of what
-//! is to be measured. A thread that sleeps would have to be woken first, and then wake the runtime.
+//! The pacer uses `timerfd_create(2)`. Tokio's timer has millisecond resolution, which would dominate the
+//! measured latency, and a sleeping thread would add a second wakeup.
 
 use std::io;
 use std::sync::Arc;
@@ -15,63 +15,64 @@ use tokio::sync::Notify;
 use super::Run;
 use super::worker::Worker;
 
-/// Shortest sleep: what is due within it is sent together.
+/// Minimum sleep. Requests due within one tick are sent together.
 const TICK: Duration = Duration::from_micros(100);
 
-/// When one connection's requests are due.
+/// One connection's send schedule.
 #[derive(Clone, Debug)]
-pub(super) struct Beat {
+pub(super) struct Schedule {
     pub(super) first: Instant,
-    pub(super) every: Duration,
+    pub(super) interval: Duration,
     pub(super) due: Arc<Notify>,
 }
 
 /// Spreads the rate evenly over the connections that send requests; `None` for the others.
-pub(super) fn beats(run: &Run, workers: &[Worker], begin: Instant) -> Vec<Option<Beat>> {
+pub(super) fn schedules(run: &Run, workers: &[Worker], start: Instant) -> Vec<Option<Schedule>> {
     if run.args.rate == 0 {
         return vec![None; workers.len()];
     }
-    let senders = workers.iter().filter(|worker| !worker.work.streams()).count().max(1);
+    let senders = workers.iter().filter(|worker| !worker.workload.is_subscriber()).count().max(1);
     let gap = Duration::from_secs(1).div_f64(run.args.rate as f64);
-    let every = Duration::from_secs(senders as u64).div_f64(run.args.rate as f64);
-    let mut first = begin;
-    let beat = |worker: &Worker| {
-        if worker.work.streams() {
+    let interval = Duration::from_secs(senders as u64).div_f64(run.args.rate as f64);
+    let mut first = start;
+    let schedule_for = |worker: &Worker| {
+        if worker.workload.is_subscriber() {
             return None;
         }
-        let beat = Beat { first, every, due: Arc::new(Notify::new()) };
+        let schedule = Schedule { first, interval, due: Arc::new(Notify::new()) };
         first += gap;
-        Some(beat)
+        Some(schedule)
     };
-    workers.iter().map(beat).collect()
+    workers.iter().map(schedule_for).collect()
 }
 
-/// Wakes each at its times, and all once more at `until`. Fails when the kernel gives no timer.
-pub(super) async fn pace(beats: Vec<Beat>, until: Instant) -> io::Result<()> {
-    if beats.is_empty() {
+/// Wakes each connection on its schedule, and all of them at `deadline`. Fails if the kernel timer does.
+pub(super) async fn pace(schedules: Vec<Schedule>, deadline: Instant) -> io::Result<()> {
+    if schedules.is_empty() {
         return Ok(());
     }
     let mut timer = Timer::new()?;
-    let mut dues: Vec<(Instant, Beat)> = beats.into_iter().map(|beat| (beat.first, beat)).collect();
+    let mut next_due: Vec<(Instant, Schedule)> =
+        schedules.into_iter().map(|schedule| (schedule.first, schedule)).collect();
     loop {
         let now = Instant::now();
-        if now >= until {
-            // Whoever still waits has to see that the time is over.
-            dues.iter().for_each(|(_, beat)| beat.due.notify_one());
+        if now >= deadline {
+            // Wake the idle workers so that they notice the deadline.
+            next_due.iter().for_each(|(_, schedule)| schedule.due.notify_one());
             return Ok(());
         }
-        for (due, beat) in dues.iter_mut().filter(|(due, _)| *due <= now) {
-            beat.due.notify_one();
+        for (due, schedule) in next_due.iter_mut().filter(|(due, _)| *due <= now) {
+            schedule.due.notify_one();
             while *due <= now {
-                *due += beat.every.max(Duration::from_nanos(1));
+                *due += schedule.interval.max(Duration::from_nanos(1));
             }
         }
-        let next = dues.iter().map(|(due, _)| *due).min().unwrap_or(until).min(until);
+        let next = next_due.iter().map(|(due, _)| *due).min().unwrap_or(deadline).min(deadline);
         timer.sleep(next.saturating_duration_since(now).max(TICK)).await?;
     }
 }
 
-/// To the runtime it is a pipe, from which eight bytes come when the time is over.
+/// A timerfd, registered with Tokio as a pipe. It yields eight bytes on expiry.
 struct Timer(pipe::Receiver);
 
 impl Timer {
@@ -81,12 +82,13 @@ impl Timer {
         pipe::Receiver::from_owned_fd_unchecked(timer).map(Self)
     }
 
-    /// For more than no time, which would switch it off.
-    async fn sleep(&mut self, time: Duration) -> io::Result<()> {
-        let it_value = Timespec::try_from(time).map_err(io::Error::other)?;
-        let once = Itimerspec { it_interval: Timespec::default(), it_value };
-        rustix::time::timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        // With room for more, the runtime knows that this was all and does not try again before it waits.
+    /// `duration` must be nonzero, because zero disarms the timer.
+    async fn sleep(&mut self, duration: Duration) -> io::Result<()> {
+        let it_value = Timespec::try_from(duration).map_err(io::Error::other)?;
+        let one_shot = Itimerspec { it_interval: Timespec::default(), it_value };
+        rustix::time::timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &one_shot)?;
+        // An oversized buffer causes a short read, which lets Tokio clear readiness without another system
+        // call.
         self.0.read(&mut [0; 16]).await.map(drop)
     }
 }
@@ -99,10 +101,10 @@ mod tests {
     #[tokio::test]
     async fn a_timer_wakes_every_time_and_never_early() {
         let mut timer = Timer::new().unwrap();
-        for time in [Duration::from_nanos(1), TICK, 20 * TICK].repeat(20) {
+        for duration in [Duration::from_nanos(1), TICK, 20 * TICK].repeat(20) {
             let began = Instant::now();
-            tokio::time::timeout(Duration::from_secs(60), timer.sleep(time)).await.unwrap().unwrap();
-            assert!(began.elapsed() >= time);
+            tokio::time::timeout(Duration::from_secs(60), timer.sleep(duration)).await.unwrap().unwrap();
+            assert!(began.elapsed() >= duration);
         }
     }
 }

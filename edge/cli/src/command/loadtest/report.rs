@@ -1,21 +1,20 @@
-//! What a run says at its end.
+//! The final load test report, as text or JSON.
 
-use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
 use super::baseline::Baseline;
 use super::stats::{Summary, Tally};
-use super::verify::Verified;
+use super::verify::Verification;
 use super::{Run, Scenario};
+use crate::failure::{self, Code};
 use crate::print;
 
-/// All that is known about a run.
 pub(super) struct Report<'a> {
     pub(super) run: &'a Run,
     pub(super) tally: Tally,
-    pub(super) verified: Option<Verified>,
+    pub(super) verification: Option<Verification>,
     pub(super) baseline: Option<Baseline>,
 }
 
@@ -24,7 +23,7 @@ impl Report<'_> {
         match self.run.args.scenario {
             Scenario::Stream => "stream",
             Scenario::Produce | Scenario::Fetch | Scenario::Mixed | Scenario::Tail => {
-                if self.is_open() {
+                if self.is_open_loop() {
                     "open-loop"
                 } else {
                     "closed-loop"
@@ -33,21 +32,28 @@ impl Report<'_> {
         }
     }
 
-    fn is_open(&self) -> bool {
+    fn is_open_loop(&self) -> bool {
         self.run.args.rate > 0 && self.run.args.scenario != Scenario::Stream
     }
 
-    /// Failed when the broker did not keep its word, when it went away and nothing shows that it did, or when more failed
-    /// than was allowed.
-    pub(super) fn status(&self) -> ExitCode {
-        let broken = self.verified.map_or(self.tally.lost > 0, |verified| !verified.is_good());
+    /// Fails if verification failed, if a connection was lost in an unverified run, or if errors exceeded
+    /// `--max-errors`.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let failed =
+            self.verification.map_or(self.tally.lost_connections > 0, |verification| !verification.passed());
         let errors = self.run.args.max_errors.is_some_and(|max| self.tally.error_count() > max);
-        if broken || errors { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+        let cause = match (failed, errors) {
+            (true, _) if self.verification.is_some() => "the records read back did not pass verification",
+            (true, _) => "connections were lost during the run",
+            (false, true) => "more requests failed than --max-errors allows",
+            (false, false) => return Ok(()),
+        };
+        Err(failure::error(Code::LOADTEST_FAILED, cause))
     }
 
-    /// Why the figures are not those of the load that was asked for, if they are not.
+    /// Explains why the results do not represent the requested load, if that is the case.
     fn warning(&self) -> Option<String> {
-        match (self.tally.operations, self.tally.lost) {
+        match (self.tally.operations, self.tally.lost_connections) {
             (0, _) => Some("no request succeeded".to_owned()),
             (_, lost @ 1..) => Some(format!("{lost} connections were lost during the run")),
             _ if self.run.saturated.load(Ordering::Relaxed) => {
@@ -61,8 +67,8 @@ impl Report<'_> {
         if self.run.args.json {
             return print::line(&self.json());
         }
-        self.text()?;
-        self.warning().map_or(Ok(()), |why| print::line(&format_args!("warning: {why}")))
+        self.print_text()?;
+        self.warning().map_or(Ok(()), |warning| print::line(&format_args!("warning: {warning}")))
     }
 
     fn per_s(&self, count: u64) -> f64 {
@@ -75,11 +81,11 @@ impl Report<'_> {
             Summary { count: 0, .. } => Value::Null,
             summary => {
                 let mut latency = milliseconds(&summary);
-                latency["coordinated_omission_corrected"] = self.is_open().into();
+                latency["coordinated_omission_corrected"] = self.is_open_loop().into();
                 latency
             }
         };
-        let open = self.is_open();
+        let open = self.is_open_loop();
         json!({
             "scenario": clap::ValueEnum::to_possible_value(&args.scenario).map(|value| value.get_name().to_owned()),
             "mode": self.mode(),
@@ -102,30 +108,30 @@ impl Report<'_> {
             "errors": self.tally.error_count(),
             "errors_by_reason": self.tally.errors,
             "latency_ms": latency,
-            "verified": self.verified.map(|verified| verified_json(&verified)),
+            "verified": self.verification.map(|verification| verification_json(&verification)),
             "baseline": self.baseline.map(|baseline| baseline_json(&baseline)),
-            "reached": self.baseline.map(|baseline| self.reached(&baseline).json()),
+            "utilization": self.baseline.map(|baseline| self.utilization(&baseline).json()),
         })
     }
 
-    fn text(&self) -> std::io::Result<()> {
+    fn print_text(&self) -> std::io::Result<()> {
         let args = &self.run.args;
         let heading = format!("{:?}, {}", args.scenario, self.mode()).to_lowercase();
         print::line(&print::Style::Heading.on_stdout(&heading))?;
         match self.run.topics.as_slice() {
             [topic] => print::line(&format_args!("  topic        {topic}"))?,
-            topics => print::line(&format_args!("  topics       {} like {}", topics.len(), topics[0]))?,
+            topics => print::line(&format_args!("  topics       {} ({}, ...)", topics.len(), topics[0]))?,
         }
-        let depth = if self.is_open() || args.in_flight == 1 {
+        let depth = if self.is_open_loop() || args.in_flight == 1 {
             String::new()
         } else {
-            format!(" with {} requests under way", args.in_flight)
+            format!(" with {} requests in flight each", args.in_flight)
         };
         print::line(&format_args!(
             "  load         {} connections{depth}, {} s",
             args.connections, args.duration
         ))?;
-        if self.is_open() {
+        if self.is_open_loop() {
             let saturated = self.run.saturated.load(Ordering::Relaxed);
             let saturated = if saturated { ", saturated" } else { "" };
             print::line(&format_args!("  target       {} requests/s{saturated}", args.rate))?;
@@ -142,89 +148,93 @@ impl Report<'_> {
         }
         let latency = self.run.latencies.summary();
         if latency.count > 0 {
-            print::line(&format_args!("  latency      {}", in_words(&latency)))?;
+            print::line(&format_args!("  latency      {}", format_percentiles(&latency)))?;
         }
-        if let Some(verified) = &self.verified {
-            verified_text(verified)?;
+        if let Some(verification) = &self.verification {
+            print_verification(verification)?;
         }
         if let Some(baseline) = &self.baseline {
-            self.baseline_text(baseline, &latency)?;
+            self.print_baseline(baseline, &latency)?;
         }
         Ok(())
     }
 
-    fn baseline_text(&self, baseline: &Baseline, latency: &Summary) -> std::io::Result<()> {
+    fn print_baseline(&self, baseline: &Baseline, latency: &Summary) -> std::io::Result<()> {
         let Baseline { block_bytes, sync, loopback, loopback_per_s, .. } = baseline;
         let megabytes = |bytes: u64| bytes as f64 / 1e6;
-        print::line(&format_args!("without a broker, blocks of {block_bytes} bytes"))?;
-        print::line(&format_args!("  disk sync    {}", in_words(sync)))?;
+        print::line(&format_args!("hardware baseline ({block_bytes}-byte blocks)"))?;
+        print::line(&format_args!("  disk fsync   {}", format_percentiles(sync)))?;
         print::line(&format_args!(
-            "  disk         {:.1} MB/s synced each mebibyte, {:.1} MB/s so into a growing file, {:.1} MB/s never synced",
+            "  disk         {:.1} MB/s with fsync per MiB ({:.1} MB/s on a growing file), {:.1} MB/s \
+             without fsync",
             megabytes(baseline.disk_bytes_per_s),
             megabytes(baseline.grow_bytes_per_s),
             megabytes(baseline.write_bytes_per_s)
         ))?;
-        print::line(&format_args!("  memory       {:.1} MB/s copied", megabytes(baseline.copy_bytes_per_s)))?;
-        print::line(&format_args!("  loopback     {}  ({loopback_per_s}/s)", in_words(loopback)))?;
-        let reached = self.reached(baseline);
-        for (what, of) in reached.shares() {
-            print::line(&format_args!("  reached      {:.1} % of {what}", of * 100.0))?;
+        print::line(&format_args!(
+            "  memory       {:.1} MB/s copied",
+            megabytes(baseline.memcpy_bytes_per_s)
+        ))?;
+        print::line(&format_args!("  loopback     {}  ({loopback_per_s}/s)", format_percentiles(loopback)))?;
+        let utilization = self.utilization(baseline);
+        for (resource, fraction) in utilization.fractions() {
+            print::line(&format_args!("  utilization  {:.1} % of {resource}", fraction * 100.0))?;
         }
-        if let Some(times) = reached.median_syncs.filter(|_| latency.count > 0) {
-            print::line(&format_args!("  median       {times:.2} times that of a sync"))?;
+        if let Some(ratio) = utilization.p50_fsync_ratio.filter(|_| latency.count > 0) {
+            print::line(&format_args!("  p50 latency  {ratio:.2} x fsync p50"))?;
         }
         Ok(())
     }
 
-    /// The run beside what the machine does alone.
-    fn reached(&self, baseline: &Baseline) -> Reached {
-        let share = |part: f64, all: u64| if all == 0 { 0.0 } else { part / all as f64 };
+    /// Compares the run with the hardware baseline.
+    fn utilization(&self, baseline: &Baseline) -> Utilization {
+        let fraction = |part: f64, total: u64| if total == 0 { 0.0 } else { part / total as f64 };
         let bytes_per_s = self.per_s(self.tally.bytes);
         let appends = matches!(self.run.args.scenario, Scenario::Produce | Scenario::Tail);
         let requests = self.run.args.scenario == Scenario::Produce;
         let p50 = self.run.latencies.summary().p50;
         let median =
-            (appends && p50 > 0 && baseline.sync.p50 > 0).then(|| share(p50 as f64, baseline.sync.p50));
-        Reached {
-            disk: appends.then(|| share(bytes_per_s, baseline.disk_bytes_per_s)),
-            loopback: requests.then(|| share(self.per_s(self.tally.operations), baseline.loopback_per_s)),
-            copy: share(bytes_per_s, baseline.copy_bytes_per_s),
-            median_syncs: median,
+            (appends && p50 > 0 && baseline.sync.p50 > 0).then(|| fraction(p50 as f64, baseline.sync.p50));
+        Utilization {
+            disk: appends.then(|| fraction(bytes_per_s, baseline.disk_bytes_per_s)),
+            loopback: requests.then(|| fraction(self.per_s(self.tally.operations), baseline.loopback_per_s)),
+            memory: fraction(bytes_per_s, baseline.memcpy_bytes_per_s),
+            p50_fsync_ratio: median,
         }
     }
 }
 
-/// Shares of what the machine does alone, 1 for all of it.
-struct Reached {
-    /// Of bytes synced each mebibyte; `None` when the run reads.
+/// The run's performance relative to the hardware baseline, where 1.0 matches it.
+struct Utilization {
+    /// Fraction of fsynced disk throughput. `None` if the run counts reads.
     disk: Option<f64>,
-    /// Of exchanges of a request and an answer; `None` when requests are not what was counted.
+    /// Fraction of the loopback round-trip rate. Set only for the produce scenario.
     loopback: Option<f64>,
-    /// Of bytes copied.
-    copy: f64,
-    /// How many times the median of a synced block its median is.
-    median_syncs: Option<f64>,
+    /// Fraction of memory copy bandwidth.
+    memory: f64,
+    /// The run's median latency divided by the median fsync latency.
+    p50_fsync_ratio: Option<f64>,
 }
 
-impl Reached {
-    fn shares(&self) -> impl Iterator<Item = (&'static str, f64)> {
-        let disk = self.disk.map(|share| ("the disk, synced", share));
-        let loopback = self.loopback.map(|share| ("the loopback's exchanges", share));
-        disk.into_iter().chain(loopback).chain([("a copy of memory", self.copy)])
+impl Utilization {
+    fn fractions(&self) -> impl Iterator<Item = (&'static str, f64)> {
+        let disk = self.disk.map(|fraction| ("fsynced disk throughput", fraction));
+        let loopback = self.loopback.map(|fraction| ("the loopback round-trip rate", fraction));
+        disk.into_iter().chain(loopback).chain([("memory bandwidth", self.memory)])
     }
 
     fn json(&self) -> Value {
         json!({
-            "of_disk": self.disk,
-            "of_loopback": self.loopback,
-            "of_memory": self.copy,
-            "median_in_syncs": self.median_syncs,
+            "disk": self.disk,
+            "loopback": self.loopback,
+            "memory": self.memory,
+            "p50_fsync_ratio": self.p50_fsync_ratio,
         })
     }
 }
 
 fn ms(nanos: u64) -> f64 {
-    // Whole microseconds: more digits would only look exact.
+    // Round to microseconds. More digits would be false precision.
     (nanos as f64 / 1e3).round() / 1e3
 }
 
@@ -242,40 +252,40 @@ fn milliseconds(summary: &Summary) -> Value {
     })
 }
 
-fn in_words(summary: &Summary) -> String {
+fn format_percentiles(summary: &Summary) -> String {
     let Summary { p50, p90, p99, p999, max, .. } = *summary;
     let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(ms);
     format!("p50 {p50:.3}  p90 {p90:.3}  p99 {p99:.3}  p99.9 {p999:.3}  max {max:.3} ms")
 }
 
-fn verified_json(verified: &Verified) -> Value {
+fn verification_json(verification: &Verification) -> Value {
     json!({
-        "ok": verified.is_good(),
-        "acknowledged": verified.acknowledged,
-        "found": verified.found,
-        "missing": verified.missing,
-        "damaged": verified.damaged,
-        "repeated": verified.repeated,
-        "out_of_order": verified.out_of_order,
-        "unacknowledged": verified.unacknowledged,
-        "broke_off": verified.broke_off,
-        "elapsed_ms": u64::try_from(verified.elapsed.as_millis()).unwrap_or(u64::MAX),
-        "mb_per_s": verified.bytes as f64 / 1e6 / verified.elapsed.as_secs_f64(),
+        "ok": verification.passed(),
+        "acknowledged": verification.acknowledged,
+        "found": verification.found,
+        "missing": verification.missing,
+        "corrupt": verification.corrupt,
+        "duplicates": verification.duplicates,
+        "out_of_order": verification.out_of_order,
+        "unacknowledged": verification.unacknowledged,
+        "aborted": verification.aborted,
+        "elapsed_ms": u64::try_from(verification.elapsed.as_millis()).unwrap_or(u64::MAX),
+        "mb_per_s": verification.bytes as f64 / 1e6 / verification.elapsed.as_secs_f64(),
     })
 }
 
-fn verified_text(verified: &Verified) -> std::io::Result<()> {
-    let Verified { acknowledged, found, missing, damaged, repeated, out_of_order, .. } = verified;
-    let word = if verified.is_good() {
-        print::Style::Good.on_stdout("good")
+fn print_verification(verification: &Verification) -> std::io::Result<()> {
+    let Verification { acknowledged, found, missing, corrupt, duplicates, out_of_order, .. } = verification;
+    let verdict = if verification.passed() {
+        print::Style::Success.on_stdout("passed")
     } else {
-        print::Style::Bad.on_stdout("NOT GOOD")
+        print::Style::Failure.on_stdout("FAILED")
     };
     print::line(&format_args!(
-        "  read back    {word}: {acknowledged} acknowledged, {found} found, {missing} missing, {damaged} damaged, \
-         {repeated} repeated, {out_of_order} out of order"
+        "  verification {verdict}: {acknowledged} acknowledged, {found} found, {missing} missing, \
+         {corrupt} corrupt, {duplicates} duplicates, {out_of_order} out of order"
     ))?;
-    let per_s = verified.bytes as f64 / 1e6 / verified.elapsed.as_secs_f64();
+    let per_s = verification.bytes as f64 / 1e6 / verification.elapsed.as_secs_f64();
     print::line(&format_args!("               at {per_s:.1} MB/s"))
 }
 
@@ -286,7 +296,7 @@ fn baseline_json(baseline: &Baseline) -> Value {
         "disk_mb_per_s": baseline.disk_bytes_per_s as f64 / 1e6,
         "grow_mb_per_s": baseline.grow_bytes_per_s as f64 / 1e6,
         "write_mb_per_s": baseline.write_bytes_per_s as f64 / 1e6,
-        "memory_mb_per_s": baseline.copy_bytes_per_s as f64 / 1e6,
+        "memory_mb_per_s": baseline.memcpy_bytes_per_s as f64 / 1e6,
         "loopback_ms": milliseconds(&baseline.loopback),
         "loopback_per_s": baseline.loopback_per_s,
     })

@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// The longest latency that is told from longer ones.
-const LONGEST_NANOS: u64 = 3_600_000_000_000;
-/// Latencies a connection gathers before it hands them over.
-const GATHERED: usize = 256;
+/// Upper bound of the histogram: one hour.
+const LATENCY_NANOS_MAX: u64 = 3_600_000_000_000;
+/// Samples that a connection buffers before it locks the shared histogram.
+const RECORDER_CAPACITY: usize = 256;
 
-/// What one connection did, or all of them.
+/// Counters for one connection, or summed over all.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Requests that succeeded, or pushes that came.
+    /// Successful requests or received pushes.
     pub(super) operations: u64,
-    /// Records in them.
+    /// Records produced or consumed.
     pub(super) records: u64,
-    /// Bytes of their values.
+    /// Total size of the record values.
     pub(super) bytes: u64,
-    /// Connections that ended before the run did.
-    pub(super) lost: u64,
-    /// How long after the run the last answer came that is counted.
+    /// Connections that failed during the run.
+    pub(super) lost_connections: u64,
+    /// Time from the deadline to the last counted response.
     pub(super) overtime: Duration,
-    /// Failures by what was said.
+    /// Error counts by message.
     pub(super) errors: BTreeMap<String, u64>,
 }
 
@@ -33,14 +33,14 @@ impl Tally {
         self.operations += other.operations;
         self.records += other.records;
         self.bytes += other.bytes;
-        self.lost += other.lost;
+        self.lost_connections += other.lost_connections;
         self.overtime = self.overtime.max(other.overtime);
         for (error, count) in other.errors {
             *self.errors.entry(error).or_default() += count;
         }
     }
 
-    pub(super) fn fail(&mut self, error: String) {
+    pub(super) fn record_error(&mut self, error: String) {
         *self.errors.entry(error).or_default() += 1;
     }
 
@@ -49,11 +49,12 @@ impl Tally {
     }
 }
 
-/// The latencies of all connections: every one counts, and three digits of it are kept.
+/// A shared histogram of every latency, with three significant digits.
 #[derive(Debug)]
 pub(super) struct Latencies(Mutex<Histogram<u64>>);
 
-/// What a run says about latency, in nanoseconds: percentiles by nearest rank, rounded up in the third digit.
+/// Latency statistics in nanoseconds. Percentiles use the nearest rank, rounded up to the histogram's
+/// precision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) count: u64,
@@ -69,17 +70,17 @@ pub(super) struct Summary {
 
 impl Latencies {
     pub(super) fn new() -> Self {
-        // A microsecond more or less of an hour is nothing: what is longer counts as an hour.
-        let histogram = Histogram::new_with_bounds(1, LONGEST_NANOS, 3);
-        Self(Mutex::new(histogram.expect("one is less than half of an hour, and three digits are possible")))
+        // Longer latencies are clamped to the upper bound.
+        let histogram = Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3);
+        Self(Mutex::new(histogram.expect("the histogram bounds are valid")))
     }
 
-    /// Forgets everything, after a warm-up.
+    /// Discards the warm-up samples.
     pub(super) fn clear(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).reset();
     }
 
-    fn take_in(&self, latencies: &mut Vec<u64>) {
+    fn record_all(&self, latencies: &mut Vec<u64>) {
         let mut histogram = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         latencies.drain(..).for_each(|latency| histogram.saturating_record(latency));
     }
@@ -103,29 +104,29 @@ impl Latencies {
     }
 }
 
-/// One connection's way to the latencies of all.
+/// A per-connection buffer in front of the shared histogram.
 #[derive(Debug)]
 pub(super) struct Recorder<'a> {
     latencies: &'a Latencies,
-    gathered: Vec<u64>,
+    buffer: Vec<u64>,
 }
 
 impl<'a> Recorder<'a> {
     pub(super) fn new(latencies: &'a Latencies) -> Self {
-        Self { latencies, gathered: Vec::with_capacity(GATHERED) }
+        Self { latencies, buffer: Vec::with_capacity(RECORDER_CAPACITY) }
     }
 
     pub(super) fn add(&mut self, latency: Duration) {
-        self.gathered.push(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
-        if self.gathered.len() == GATHERED {
-            self.latencies.take_in(&mut self.gathered);
+        self.buffer.push(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        if self.buffer.len() == RECORDER_CAPACITY {
+            self.latencies.record_all(&mut self.buffer);
         }
     }
 }
 
 impl Drop for Recorder<'_> {
     fn drop(&mut self) {
-        self.latencies.take_in(&mut self.gathered);
+        self.latencies.record_all(&mut self.buffer);
     }
 }
 
@@ -152,23 +153,23 @@ mod tests {
     }
 
     #[test]
-    fn every_latency_counts_and_three_digits_of_it_are_kept() {
-        // One of a thousand is slow, and one of a million stands still.
+    fn histogram_keeps_every_sample_to_three_digits() {
+        // One sample in a thousand is slow, and one in a million exceeds the upper bound.
         let slow = |n: u64| if n % 1_000 == 999 { 80_000_000 } else { 120_000 + n % 100 };
-        let all = summary((0..999_999).map(slow).chain([LONGEST_NANOS * 2]));
-        assert_eq!((all.count, all.max >= LONGEST_NANOS), (1_000_000, true));
-        let near = |value: u64, wanted: u64| value.abs_diff(wanted) <= wanted / 500;
+        let all = summary((0..999_999).map(slow).chain([LATENCY_NANOS_MAX * 2]));
+        assert_eq!((all.count, all.max >= LATENCY_NANOS_MAX), (1_000_000, true));
+        let near = |value: u64, expected: u64| value.abs_diff(expected) <= expected / 500;
         assert!(near(all.p50, 120_050) && near(all.p99, 120_100) && near(all.p999, 120_100), "{all:?}");
         let more = summary((0..10_000).map(|n| slow(n / 2 * 2 + 1)));
         assert!(near(more.p999, 80_000_000), "{more:?}");
     }
 
     #[test]
-    fn failures_are_counted_by_what_was_said() {
+    fn errors_are_counted_by_message() {
         let (mut one, mut other) = (Tally::default(), Tally::default());
-        one.fail("overloaded".to_owned());
-        other.fail("overloaded".to_owned());
-        other.fail("timeout".to_owned());
+        one.record_error("overloaded".to_owned());
+        other.record_error("overloaded".to_owned());
+        other.record_error("timeout".to_owned());
         one.add(other);
         assert_eq!((one.errors["overloaded"], one.error_count()), (2, 3));
     }

@@ -1,19 +1,19 @@
-//! The topics of a run: their names, their ranges, and what is in them beforehand.
+//! Creates, splits and prepopulates the topics of a run.
 
 use bytes::BytesMut;
 use client::{Batch, Client, Error, RangeState, Reason, Record};
 use types::codec::Reader;
 
-use super::mark::{Mark, Marks};
+use super::tag::{Ledger, RecordTag};
 use super::{Args, Run};
 use crate::input::batcher::now;
 
-/// Records in one request that fills a topic in advance.
-const FILL_RECORDS: u32 = 1000;
-/// What the records that are written in advance name as their connection. They take the topics in turn, one by one.
-pub(super) const IN_ADVANCE: u32 = u32::MAX;
+const PREPOPULATE_BATCH_RECORDS: u32 = 1000;
+/// The connection id in the tags of prepopulated records. These records are spread round-robin over the
+/// topics.
+pub(super) const PREPOPULATE_CONNECTION: u32 = u32::MAX;
 
-/// The names: the one that was given, or as many as were asked for that begin with it.
+/// Returns the topic names. With several topics, each gets a numeric suffix.
 pub(super) fn names(args: &Args) -> Vec<String> {
     let first = args.topic.clone().unwrap_or_else(|| format!("loadtest_{}", now()));
     match args.topics {
@@ -22,11 +22,11 @@ pub(super) fn names(args: &Args) -> Vec<String> {
     }
 }
 
-/// Makes those that do not exist, and splits their ranges until each has enough.
-pub(super) async fn make(args: &Args, client: &Client, topics: &[String]) -> Result<(), Error> {
+/// Creates missing topics and splits each into at least `--ranges` ranges.
+pub(super) async fn create(args: &Args, client: &Client, topics: &[String]) -> Result<(), Error> {
     for topic in topics {
         match client.create_topic(topic, 0).await {
-            // Whether it can be used shows soon enough.
+            // If the topic is unusable, the first produce or fetch reports it.
             Ok(()) | Err(Error::Refused(Reason::AlreadyExists | Reason::PermissionDenied)) => {}
             Err(error) => return Err(error),
         }
@@ -37,7 +37,7 @@ pub(super) async fn make(args: &Args, client: &Client, topics: &[String]) -> Res
     Ok(())
 }
 
-/// The widest first, so that they are as even as they can be.
+/// Splits the widest range first, to keep range sizes even.
 async fn split(client: &Client, topic: &str, count: usize) -> Result<(), Error> {
     loop {
         let (_, ranges) = client.topic(topic).await?;
@@ -50,28 +50,28 @@ async fn split(client: &Client, topic: &str, count: usize) -> Result<(), Error> 
     }
 }
 
-/// How many of so many records the topic of that number gets.
-pub(super) fn share(count: u64, topic: usize, topics: usize) -> u64 {
+/// How many of `count` round-robin records go to the topic at index `topic`.
+pub(super) fn records_for_topic(count: u64, topic: usize, topics: usize) -> u64 {
     let (topic, topics) = (topic as u64, topics.max(1) as u64);
     count / topics + u64::from(topic < count % topics)
 }
 
-/// Writes records in advance; gives their marks, all acknowledged.
-pub(super) async fn fill(run: &Run, client: &Client) -> Result<Marks, Error> {
-    let mut marks = Marks::new(IN_ADVANCE);
-    marks.sent = run.args.prepopulate();
+/// Writes the initial records and returns their ledger, with all of them acknowledged.
+pub(super) async fn prepopulate(run: &Run, client: &Client) -> Result<Ledger, Error> {
+    let mut ledger = Ledger::new(PREPOPULATE_CONNECTION);
+    ledger.sent = run.args.prepopulate();
     let mut encoded = BytesMut::new();
     for (first, topic) in (0..).zip(&run.topics) {
         let mut producer = client.producer(topic, 4);
         let mut batch = Batch::default();
-        for sequence in (first..marks.sent).step_by(run.topics.len()) {
-            Mark { run: run.id, connection: IN_ADVANCE, sequence, nanos: 0 }
+        for sequence in (first..ledger.sent).step_by(run.topics.len()) {
+            RecordTag { run: run.id, connection: PREPOPULATE_CONNECTION, sequence, nanos: 0 }
                 .put_record(run.shape, &mut encoded);
             let record = Record::decode(&mut Reader::new(encoded.split().freeze()));
             batch.push(&record.map_err(|_| Error::Refused(Reason::FrameTooLarge))?);
-            // A refusal ends the run.
-            marks.acknowledge(sequence, 1);
-            if batch.count() == FILL_RECORDS {
+            // Marking the record early is safe, because any produce error aborts the run.
+            ledger.acknowledge(sequence, 1);
+            if batch.count() == PREPOPULATE_BATCH_RECORDS {
                 producer.send(std::mem::take(&mut batch)).await?;
             }
         }
@@ -80,7 +80,7 @@ pub(super) async fn fill(run: &Run, client: &Client) -> Result<Marks, Error> {
         }
         producer.flush().await?;
     }
-    Ok(marks)
+    Ok(ledger)
 }
 
 #[cfg(test)]
@@ -88,13 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_even_and_all() {
+    fn records_are_divided_evenly() {
         for (count, topics) in [(0, 1), (10_000, 1), (10_000, 3), (2, 5)] {
-            let shares: Vec<u64> = (0..topics).map(|topic| share(count, topic, topics)).collect();
-            assert_eq!(shares.iter().sum::<u64>(), count);
-            assert!(
-                shares.iter().max().zip(shares.iter().min()).is_some_and(|(most, least)| most - least <= 1)
-            );
+            let counts: Vec<u64> = (0..topics).map(|topic| records_for_topic(count, topic, topics)).collect();
+            assert_eq!(counts.iter().sum::<u64>(), count);
+            assert!(counts.iter().max().zip(counts.iter().min()).is_some_and(|(max, min)| max - min <= 1));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections at work, in a closed or an open loop.
+//! Drives one connection in a closed or open loop.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,153 +8,167 @@ use std::time::{Duration, Instant};
 use client::Error;
 use tokio::time::{sleep, sleep_until};
 
-use super::pacer::Beat;
+use super::connection::RawConnection;
+use super::pacer::Schedule;
 use super::stats::{Recorder, Tally};
-use super::wire::Wire;
-use super::work::{Ticket, Work};
+use super::workload::{Ticket, Workload};
 use super::{Run, stream};
 
-/// A closed loop's pause after a refusal.
-const AFTER_ERROR: Duration = Duration::from_millis(5);
-/// How long the answers to what was sent last are waited for.
-const LAST_ANSWERS: Duration = Duration::from_secs(30);
-/// Bytes that an open loop has made and not sent. What is due beyond them is made when there is room: to make it all would
-/// take memory, and so time, the more the further it is behind.
+/// Delay after an error in a closed loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(5);
+/// How long to wait for in-flight requests after the deadline.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Send buffer limit in an open loop. Overdue requests beyond it are generated later, because buffering them
+/// all would cost more memory and time the further the loop falls behind.
 const UNSENT_BYTES_MAX: usize = 256 * 1024;
 
-/// One connection's task, and its socket if it sends requests and has not lost it.
+/// A workload and its connection. Subscribers and workers whose connection failed have none.
 pub(super) struct Worker {
-    pub(super) work: Work,
-    wire: Option<Wire<Ticket>>,
+    pub(super) workload: Workload,
+    connection: Option<RawConnection<Ticket>>,
 }
 
 impl Worker {
-    pub(super) async fn connect(run: &Run, work: Work) -> Result<Self, Error> {
-        let wire = if work.streams() { None } else { Some(Wire::open(&run.options).await?) };
-        Ok(Self { work, wire })
+    pub(super) async fn connect(run: &Run, workload: Workload) -> Result<Self, Error> {
+        let connection =
+            if workload.is_subscriber() { None } else { Some(RawConnection::open(&run.options).await?) };
+        Ok(Self { workload, connection })
     }
 
-    /// Works until a time, by a beat or as fast as it is answered, and waits for the last answers.
-    pub(super) async fn run(mut self, run: Arc<Run>, beat: Option<Beat>, until: Instant) -> (Self, Tally) {
+    /// Runs until `deadline`, then waits for in-flight requests. A `schedule` selects the open loop.
+    pub(super) async fn run(
+        mut self,
+        run: Arc<Run>,
+        schedule: Option<Schedule>,
+        deadline: Instant,
+    ) -> (Self, Tally) {
         let mut tally = Tally::default();
-        let Some(wire) = &mut self.wire else {
-            if self.work.streams() {
-                tally = stream::run(&run, self.work.connection(), until).await;
+        let Some(connection) = &mut self.connection else {
+            if self.workload.is_subscriber() {
+                tally = stream::run(&run, self.workload.connection(), deadline).await;
             } else {
-                // In the warm-up.
-                tally.lost += 1;
+                // The connection was lost during the warm-up.
+                tally.lost_connections += 1;
             }
             return (self, tally);
         };
         let recorder = Recorder::new(&run.latencies);
-        let mut shift = Shift { run: &run, work: &mut self.work, wire, tally: &mut tally, recorder, until };
-        let work = async {
-            match beat {
-                Some(beat) => shift.open_loop(&beat).await,
-                None => shift.closed_loop().await,
+        let mut phase = Phase {
+            run: &run,
+            workload: &mut self.workload,
+            connection,
+            tally: &mut tally,
+            recorder,
+            deadline,
+        };
+        let send_loop = async {
+            match schedule {
+                Some(schedule) => phase.open_loop(&schedule).await,
+                None => phase.closed_loop().await,
             }
         };
-        // One timer for the whole time: one for each request would be a part of what is measured.
-        let ended = tokio::select! {
+        // One timer covers the phase, because per-request timers would distort the measurement.
+        let result = tokio::select! {
             biased;
-            ended = work => ended,
-            () = pin!(sleep_until((until + LAST_ANSWERS).into())) => Err(Error::TimedOut),
+            result = send_loop => result,
+            () = pin!(sleep_until((deadline + DRAIN_TIMEOUT).into())) => Err(Error::TimedOut),
         };
-        drop(shift);
-        if let (Err(error), Some(wire)) = (&ended, self.wire.take_if(|_| ended.is_err())) {
-            tally.lost += 1;
-            (0..wire.in_flight().max(1)).for_each(|_| tally.fail(error.to_string()));
+        drop(phase);
+        if let (Err(error), Some(connection)) = (&result, self.connection.take_if(|_| result.is_err())) {
+            tally.lost_connections += 1;
+            (0..connection.in_flight().max(1)).for_each(|_| tally.record_error(error.to_string()));
             if run.args.rate > 0 {
-                run.in_flight.fetch_sub(wire.in_flight(), Ordering::Relaxed);
+                run.in_flight.fetch_sub(connection.in_flight(), Ordering::Relaxed);
             }
         }
         (self, tally)
     }
 }
 
-/// One time of work.
-struct Shift<'a> {
+/// A worker's state during the warm-up or the measurement.
+struct Phase<'a> {
     run: &'a Run,
-    work: &'a mut Work,
-    wire: &'a mut Wire<Ticket>,
+    workload: &'a mut Workload,
+    connection: &'a mut RawConnection<Ticket>,
     tally: &'a mut Tally,
     recorder: Recorder<'a>,
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Shift<'_> {
-    /// Keeps so many requests under way, and sends another for each answer. Answers that come after the time are not
-    /// counted, but how long they took is, and what they acknowledge.
+impl Phase<'_> {
+    /// Keeps `--in-flight` requests outstanding. Responses after the deadline count towards latency and
+    /// verification, but not throughput.
     async fn closed_loop(&mut self) -> Result<(), Error> {
         let (mut late, mut now) = (Tally::default(), Instant::now());
         loop {
-            while self.wire.in_flight() < self.run.args.in_flight as usize && now < self.until {
-                let (request, ticket) = self.work.request(now);
-                self.wire.send(&request, ticket);
+            while self.connection.in_flight() < self.run.args.in_flight as usize && now < self.deadline {
+                let (request, ticket) = self.workload.next_request(now);
+                self.connection.send(&request, ticket);
             }
-            if self.wire.in_flight() == 0 {
+            if self.connection.in_flight() == 0 {
                 return Ok(());
             }
-            self.wire.flush().await?;
-            let mut answer = Some(self.wire.answer().await?);
+            self.connection.flush().await?;
+            let mut next = Some(self.connection.next_response().await?);
             now = Instant::now();
-            // What came with it is taken in before anything else is sent.
+            // Process all buffered responses before sending again.
             let mut ok = true;
-            while let Some((ticket, response)) = answer {
+            while let Some((ticket, response)) = next {
                 if let Some(ticket) = ticket {
-                    let counted = if now <= self.until { &mut *self.tally } else { &mut late };
-                    let succeeded = self.work.settle(ticket, response, counted);
-                    if succeeded && self.run.times_answers() {
-                        self.recorder.add(now - ticket.at);
+                    let counted = if now <= self.deadline { &mut *self.tally } else { &mut late };
+                    let succeeded = self.workload.on_response(ticket, response, counted);
+                    if succeeded && self.run.measures_response_latency() {
+                        self.recorder.add(now - ticket.sent_at);
                     }
                     ok &= succeeded;
                 }
-                answer = self.wire.ready()?;
+                next = self.connection.try_next_response()?;
             }
             if !ok {
-                sleep(AFTER_ERROR).await;
+                sleep(ERROR_BACKOFF).await;
                 now = Instant::now();
             }
         }
     }
 
-    /// Sends when it is time to, whatever was answered. Latency counts from the time a request was due, and what was due
-    /// in time counts whenever it is sent and answered: leaving it out would leave out the slowest.
-    async fn open_loop(&mut self, beat: &Beat) -> Result<(), Error> {
-        let (mut due, mut until) = (beat.first, self.until);
-        while due < until || self.wire.in_flight() > 0 {
+    /// Sends on schedule regardless of responses. Latency is measured from the scheduled time, and every
+    /// request due before the deadline counts however late it completes. This avoids coordinated omission.
+    async fn open_loop(&mut self, schedule: &Schedule) -> Result<(), Error> {
+        let (mut due, mut deadline) = (schedule.first, self.deadline);
+        while due < deadline || self.connection.in_flight() > 0 {
             let now = Instant::now();
-            let behind = now.saturating_duration_since(due).as_nanos() / beat.every.as_nanos().max(1);
-            let waiting = self.run.in_flight.load(Ordering::Relaxed) as u128 + behind;
-            if due <= now && due < until && waiting >= u128::from(self.run.args.max_inflight) {
-                // What came after would measure only us.
+            let overdue = now.saturating_duration_since(due).as_nanos() / schedule.interval.as_nanos().max(1);
+            let outstanding = self.run.in_flight.load(Ordering::Relaxed) as u128 + overdue;
+            if due <= now && due < deadline && outstanding >= u128::from(self.run.args.max_inflight) {
+                // Beyond this point the run would measure only the load generator's own queue.
                 self.run.saturated.store(true, Ordering::Relaxed);
-                until = due;
+                deadline = due;
                 continue;
             }
-            while due <= now && due < until && self.wire.unsent_bytes() < UNSENT_BYTES_MAX {
-                let (request, ticket) = self.work.request(due);
-                self.wire.send(&request, ticket);
+            while due <= now && due < deadline && self.connection.unsent_bytes() < UNSENT_BYTES_MAX {
+                let (request, ticket) = self.workload.next_request(due);
+                self.connection.send(&request, ticket);
                 self.run.in_flight.fetch_add(1, Ordering::Relaxed);
-                due += beat.every;
+                due += schedule.interval;
             }
-            let moved = tokio::select! {
-                () = beat.due.notified() => Ok(()),
-                moved = self.wire.transfer() => moved,
+            let transferred = tokio::select! {
+                () = schedule.due.notified() => Ok(()),
+                transferred = self.connection.transfer() => transferred,
             };
-            self.settle().and(moved)?;
+            self.process_responses().and(transferred)?;
         }
-        self.tally.overtime = self.until.elapsed();
+        self.tally.overtime = self.deadline.elapsed();
         Ok(())
     }
 
-    /// Takes in what has arrived.
-    fn settle(&mut self) -> Result<(), Error> {
-        while let Some((ticket, response)) = self.wire.ready()? {
+    /// Handles all buffered responses.
+    fn process_responses(&mut self) -> Result<(), Error> {
+        while let Some((ticket, response)) = self.connection.try_next_response()? {
             let Some(ticket) = ticket else { continue };
             self.run.in_flight.fetch_sub(1, Ordering::Relaxed);
-            if self.work.settle(ticket, response, self.tally) && self.run.times_answers() {
-                self.recorder.add(ticket.at.elapsed());
+            if self.workload.on_response(ticket, response, self.tally) && self.run.measures_response_latency()
+            {
+                self.recorder.add(ticket.sent_at.elapsed());
             }
         }
         Ok(())

@@ -1,118 +1,123 @@
-//! Processes that are killed, stand still and are started anew; links that are cut.
+//! The chaos drill: process kills, pauses, restarts and network partitions.
 
 use std::time::{Duration, Instant};
 
 use super::load::Load;
-use super::rig::{RECOVERY, Rig};
-use super::{Asked, Random, let_be, say, settled_within};
+use super::rig::{RECOVERY_TIMEOUT, Rig};
+use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 
-/// What is done to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Event {
-    /// A node loses its power, and is started again after a while.
+enum Fault {
+    /// Kills a node and restarts it later.
     Kill,
-    /// A node stands still: its connections are there, and nothing answers.
+    /// Pauses a node with SIGSTOP. Its connections stay open but unresponsive.
     Freeze,
-    /// A node reaches no other and none reaches it; clients reach it.
-    Unplug,
-    /// One node does not reach one other, which reaches it.
-    OneWay,
-    /// Two nodes lose their power at once: no quorum is left for a while.
+    /// Partitions a node from its peers. Clients can still reach it.
+    Isolate,
+    /// Drops packets from one node to another, in that direction only.
+    OneWayPartition,
+    /// Kills two nodes at once, so that quorum is temporarily lost.
     KillTwo,
-    /// Every node is stopped in order and started again, one after the other.
-    Roll,
+    /// Gracefully restarts each node in turn.
+    RollingRestart,
 }
 
-const ALL: [Event; 6] =
-    [Event::Kill, Event::Freeze, Event::Unplug, Event::OneWay, Event::KillTwo, Event::Roll];
+const ALL: [Fault; 6] = [
+    Fault::Kill,
+    Fault::Freeze,
+    Fault::Isolate,
+    Fault::OneWayPartition,
+    Fault::KillTwo,
+    Fault::RollingRestart,
+];
 
-pub(crate) fn run(asked: Asked) {
-    let mut random = Random::new(asked.seed);
+pub(crate) fn run(config: DrillConfig) {
+    let mut random = Random::new(config.seed);
     let mut rig = Rig::start(&[], None);
     let load = rig.load();
     let began = Instant::now();
-    // Each once, then whatever comes while there is time.
-    let mut events = ALL.to_vec();
-    random.shuffle(&mut events);
-    say(&format!("chaos drill, DRILL_SEED={}: {events:?} first", asked.seed));
-    let mut events = events.into_iter();
-    while let Some(event) =
-        events.next().or_else(|| (began.elapsed() < asked.lasting).then(|| ALL[random.below(5)]))
+    // Inject each fault once, then random ones until time runs out.
+    let mut faults = ALL.to_vec();
+    random.shuffle(&mut faults);
+    log(&format!("chaos drill, DRILL_SEED={}: {faults:?} first", config.seed));
+    let mut faults = faults.into_iter();
+    while let Some(fault) =
+        faults.next().or_else(|| (began.elapsed() < config.duration).then(|| ALL[random.below(5)]))
     {
-        let_be(random.between(300, 1500));
-        load.longest_pause();
-        load.be_strict(false);
+        pause_for(random.between(300, 1500));
+        load.take_longest_pause();
+        load.set_strict(false);
         let target = match random.below(3) {
             0 => rig.leader(),
             1 => rig.busiest(),
             _ => random.below(3),
         };
-        event.happen(&mut rig, &load, target, &mut random);
-        load.be_strict(true);
+        fault.inject(&mut rig, &load, target, &mut random);
+        load.set_strict(true);
     }
-    rig.close(load, "Chaos", asked);
+    rig.finish(load, "Chaos", config);
 }
 
-impl Event {
-    fn happen(self, rig: &mut Rig, load: &Load, target: usize, random: &mut Random) {
+impl Fault {
+    fn inject(self, rig: &mut Rig, load: &Load, target: usize, random: &mut Random) {
         let other = (target + 1 + random.below(2)) % 3;
-        let [name, other_name] = [target, other].map(|at| rig.nodes[at].name);
-        let lasting = random.between(1000, 7000);
+        let [name, other_name] = [target, other].map(|index| rig.nodes[index].name);
+        let duration = random.between(1000, 7000);
         let began = Instant::now();
-        let what = match self {
+        let description = match self {
             Self::Kill => {
                 rig.kill(target);
-                serves_while(load, lasting, "a node is gone");
+                assert_available_during(load, duration, "a node is down");
                 rig.start_node(target);
                 format!("{name} killed")
             }
             Self::Freeze => {
                 rig.freeze(target);
-                serves_while(load, lasting, "a node stands still");
+                assert_available_during(load, duration, "a node is paused");
                 rig.thaw(target);
-                format!("{name} stands still")
+                format!("{name} paused")
             }
-            Self::Unplug => {
-                rig.hosts.plug(target, false);
-                serves_while(load, lasting, "a node is cut off");
-                rig.hosts.plug(target, true);
-                format!("{name} cut off")
+            Self::Isolate => {
+                rig.hosts.set_link_up(target, false);
+                assert_available_during(load, duration, "a node is isolated");
+                rig.hosts.set_link_up(target, true);
+                format!("{name} isolated")
             }
-            Self::OneWay => {
-                rig.hosts.cut_way(target, other);
-                serves_while(load, lasting, "a link carries one way alone");
-                rig.hosts.mend(target, other);
-                format!("{name} not heard by {other_name}")
+            Self::OneWayPartition => {
+                rig.hosts.partition_one_way(target, other);
+                assert_available_during(load, duration, "a link is partitioned one way");
+                rig.hosts.heal(target, other);
+                format!("packets from {name} to {other_name} dropped")
             }
             Self::KillTwo => {
                 rig.kill(target);
                 rig.kill(other);
-                let_be(lasting / 4);
+                pause_for(duration / 4);
                 rig.start_nodes(&[target, other]);
                 format!("{name} and {other_name} killed")
             }
-            Self::Roll => {
-                for at in 0..3 {
+            Self::RollingRestart => {
+                for index in 0..3 {
                     let began = Instant::now();
-                    rig.stop(at);
-                    let_be(random.between(200, 1000));
-                    rig.start_node(at);
-                    let what = format!("{} restarted", rig.nodes[at].name);
-                    rig.recovered(load, what, began.elapsed(), Duration::ZERO);
+                    rig.stop(index);
+                    pause_for(random.between(200, 1000));
+                    rig.start_node(index);
+                    let description = format!("{} restarted", rig.nodes[index].name);
+                    rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
                 }
                 return;
             }
         };
-        rig.recovered(load, what, began.elapsed(), Duration::ZERO);
+        rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
     }
 }
 
-/// Lets it last, and longer until every topic takes records of somebody in spite of it.
+/// Holds the fault for `duration`, and then until every topic has acknowledged a new write.
 #[track_caller]
-fn serves_while(load: &Load, lasting: Duration, what: &str) {
-    // What was under way is answered at first by whoever is still there.
-    let_be(lasting);
-    let before = load.confirmed();
-    let took = settled_within(RECOVERY, || load.waits_since(&before));
-    took.unwrap_or_else(|topic| panic!("while {what}, {topic} takes no records"));
+fn assert_available_during(load: &Load, duration: Duration, description: &str) {
+    // Wait first, so that acknowledgements of requests sent before the fault do not count.
+    pause_for(duration);
+    let before = load.acked();
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
+    took.unwrap_or_else(|topic| panic!("{topic} accepts no writes while {description}"));
 }

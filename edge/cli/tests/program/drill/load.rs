@@ -1,9 +1,9 @@
-//! Clients that are at work while things are done to a cluster: writers that remember durably what was acknowledged,
-//! readers that begin anew again and again, and a group that reads along.
+//! The client workload of a drill: writers that durably log their acknowledgements, readers that repeatedly
+//! scan each topic, and a consumer group that tails it.
 //!
-//! A writer does what a program would that has three addresses: it goes to the next when one does not answer, and
-//! sends what is not known to be stored again. What it counts as acknowledged was acknowledged, synced into a file of
-//! its own before it is counted.
+//! A writer behaves like an application with three broker addresses. It fails over to the next on an error
+//! and resends unacknowledged records. It counts a record as acknowledged only after fsyncing that fact to
+//! its own log.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,39 +17,37 @@ use client::{Batch, Client, Error, Options};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
-use super::let_be;
-use super::reading::{Seen, is_serial, value};
+use super::checker::{ReadChecker, is_serial, value};
+use super::pause_for;
 
-/// Of a batch.
-const RECORDS: u64 = 10;
-/// Between two of them.
-const PACE: Duration = Duration::from_millis(25);
-/// After this without an answer a client goes to another node.
-const PATIENCE: Duration = Duration::from_secs(4);
-/// How long clients may take to come to their end once all is well.
-const CLOSING: Duration = Duration::from_secs(60);
-/// Requests under way of a writer that does not wait.
+const BATCH_RECORDS: u64 = 10;
+const BATCH_INTERVAL: Duration = Duration::from_millis(25);
+/// A client fails over to another node after this long without a response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time allowed for clients to finish after the final recovery.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Requests in flight for a pipelined writer.
 const IN_FLIGHT: usize = 8;
 
-/// Where a drill's clients find its cluster.
+/// The client addresses of the three brokers.
 pub(crate) type Addresses = [String; 3];
 
-/// One writer, as others see it.
+/// A writer's shared progress.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) name: String,
     pub(crate) topic: String,
-    /// All of its numbers below this were acknowledged.
-    confirmed: AtomicU64,
+    /// All of this writer's sequence numbers below this value are acknowledged.
+    acked: AtomicU64,
 }
 
 impl Writer {
-    pub(crate) fn confirmed(&self) -> u64 {
-        self.confirmed.load(Ordering::SeqCst)
+    pub(crate) fn acked(&self) -> u64 {
+        self.acked.load(Ordering::SeqCst)
     }
 }
 
-/// How long nothing was acknowledged in a topic.
+/// Tracks the longest gap between acknowledgements on a topic.
 #[derive(Debug)]
 struct Pause {
     last: Instant,
@@ -58,103 +56,105 @@ struct Pause {
 
 struct Shared {
     addresses: Addresses,
-    is_over: AtomicBool,
-    /// Whether readers are held to having been given all that was acknowledged before they came.
+    is_stopping: AtomicBool,
+    /// Whether a scan must include every record acknowledged before it started.
     is_strict: AtomicBool,
     writers: Vec<Arc<Writer>>,
     pauses: Mutex<BTreeMap<String, Pause>>,
-    /// What must not have happened.
-    wrong: Mutex<Vec<String>>,
-    /// What readers and writers were told, and how often.
-    told: Mutex<BTreeMap<String, u64>>,
-    /// Times a reader came to the end of a topic.
-    ends_read: AtomicU64,
-    sent_again: AtomicU64,
+    /// Correctness violations observed so far.
+    violations: Mutex<Vec<String>>,
+    /// Client error counts by role and message.
+    errors: Mutex<BTreeMap<String, u64>>,
+    /// Scans that reached the end of a topic.
+    full_scans: AtomicU64,
+    resent: AtomicU64,
 }
 
 /// All clients of a drill.
 pub(crate) struct Load {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    /// Where the acknowledgements are.
+    /// Holds the writers' acknowledgement logs.
     _logs: tempfile::TempDir,
 }
 
-/// What became of a load.
+/// Final workload statistics.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) writers: Vec<Arc<Writer>>,
-    pub(crate) told: BTreeMap<String, u64>,
-    pub(crate) ends_read: u64,
-    pub(crate) sent_again: u64,
+    pub(crate) errors: BTreeMap<String, u64>,
+    pub(crate) full_scans: u64,
+    pub(crate) resent: u64,
 }
 
 impl Load {
-    /// Of each topic two writers that wait for every batch, one that does not, and a group that reads along.
+    /// Starts two serial writers, one pipelined writer, a scanning reader and a consumer group for each
+    /// topic.
     pub(crate) fn start(addresses: Addresses, topics: &[String]) -> Self {
         let writer = |topic: &String, name: String| {
-            Arc::new(Writer { name, topic: topic.clone(), confirmed: AtomicU64::new(0) })
+            Arc::new(Writer { name, topic: topic.clone(), acked: AtomicU64::new(0) })
         };
-        let writers = topics.iter().enumerate().flat_map(|(at, topic)| {
-            let serial = |n: usize| writer(topic, format!("serial-{at}-{n}"));
-            [serial(0), serial(1), writer(topic, format!("many-{at}"))]
+        let writers = topics.iter().enumerate().flat_map(|(index, topic)| {
+            let serial = |n: usize| writer(topic, format!("serial-{index}-{n}"));
+            [serial(0), serial(1), writer(topic, format!("many-{index}"))]
         });
         let pause = |topic: &String| (topic.clone(), Pause { last: Instant::now(), longest: Duration::ZERO });
         let shared = Arc::new(Shared {
             addresses,
-            is_over: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             is_strict: AtomicBool::new(true),
             writers: writers.collect(),
             pauses: Mutex::new(topics.iter().map(pause).collect()),
-            wrong: Mutex::default(),
-            told: Mutex::default(),
-            ends_read: AtomicU64::new(0),
-            sent_again: AtomicU64::new(0),
+            violations: Mutex::default(),
+            errors: Mutex::default(),
+            full_scans: AtomicU64::new(0),
+            resent: AtomicU64::new(0),
         });
         let logs = tempfile::tempdir().unwrap();
         let mut threads = Vec::new();
-        for (at, writer) in shared.writers.iter().enumerate() {
+        for (index, writer) in shared.writers.iter().enumerate() {
             let (shared, writer) = (Arc::clone(&shared), Arc::clone(writer));
             let log = File::create(logs.path().join(&writer.name)).unwrap();
-            threads.push(std::thread::spawn(move || write(&shared, &writer, at % 3, log)));
+            threads.push(std::thread::spawn(move || write(&shared, &writer, index % 3, log)));
         }
-        for (at, topic) in topics.iter().enumerate() {
-            let (group, again) = (Arc::clone(&shared), Arc::clone(&shared));
-            let (topic, same) = (topic.clone(), topic.clone());
-            threads.push(std::thread::spawn(move || read_along(&group, &topic, at % 3)));
-            threads.push(std::thread::spawn(move || read_again(&again, &same, (at + 1) % 3)));
+        for (index, topic) in topics.iter().enumerate() {
+            let (for_group, for_scan) = (Arc::clone(&shared), Arc::clone(&shared));
+            let (topic, scan_topic) = (topic.clone(), topic.clone());
+            threads.push(std::thread::spawn(move || run_group_consumer(&for_group, &topic, index % 3)));
+            threads
+                .push(std::thread::spawn(move || scan_repeatedly(&for_scan, &scan_topic, (index + 1) % 3)));
         }
         Self { shared, threads, _logs: logs }
     }
 
-    /// From now on, or no longer, an end that a reader is shown has to lie behind everything acknowledged before.
-    pub(crate) fn be_strict(&self, is_strict: bool) {
+    /// Sets whether a scan must include every record acknowledged before it started.
+    pub(crate) fn set_strict(&self, is_strict: bool) {
         self.shared.is_strict.store(is_strict, Ordering::SeqCst);
     }
 
-    /// What each writer may count as stored.
-    pub(crate) fn confirmed(&self) -> Vec<u64> {
-        self.shared.writers.iter().map(|writer| writer.confirmed()).collect()
+    /// Returns each writer's count of acknowledged records.
+    pub(crate) fn acked(&self) -> Vec<u64> {
+        self.shared.writers.iter().map(|writer| writer.acked()).collect()
     }
 
-    /// A topic in which nothing was acknowledged since, if there is one.
-    pub(crate) fn waits_since(&self, before: &[u64]) -> Option<String> {
+    /// Returns a topic with no acknowledgement since the snapshot `before`, if any.
+    pub(crate) fn stalled_topic(&self, before: &[u64]) -> Option<String> {
         let all = self.shared.writers.iter().zip(before);
-        let mut moved: BTreeMap<&str, bool> = BTreeMap::new();
+        let mut advanced: BTreeMap<&str, bool> = BTreeMap::new();
         for (writer, before) in all {
-            *moved.entry(&writer.topic).or_default() |= writer.confirmed() > *before;
+            *advanced.entry(&writer.topic).or_default() |= writer.acked() > *before;
         }
-        moved.into_iter().find(|(_, moved)| !moved).map(|(topic, _)| topic.to_owned())
+        advanced.into_iter().find(|(_, advanced)| !advanced).map(|(topic, _)| topic.to_owned())
     }
 
-    /// A writer of which nothing was acknowledged since, if there is one.
-    pub(crate) fn stands_since(&self, before: &[u64]) -> Option<String> {
+    /// Returns a writer with no acknowledgement since the snapshot `before`, if any.
+    pub(crate) fn stalled_writer(&self, before: &[u64]) -> Option<String> {
         let mut all = self.shared.writers.iter().zip(before);
-        all.find(|(writer, before)| writer.confirmed() <= **before).map(|(writer, _)| writer.name.clone())
+        all.find(|(writer, before)| writer.acked() <= **before).map(|(writer, _)| writer.name.clone())
     }
 
-    /// The longest while in which nothing was acknowledged in some topic, since this was asked last.
-    pub(crate) fn longest_pause(&self) -> Duration {
+    /// Returns the longest gap between acknowledgements on any topic since the previous call.
+    pub(crate) fn take_longest_pause(&self) -> Duration {
         let mut longest = Duration::ZERO;
         for pause in self.shared.pauses.lock().unwrap().values_mut() {
             longest = longest.max(pause.longest).max(pause.last.elapsed());
@@ -163,50 +163,49 @@ impl Load {
         longest
     }
 
-    /// Panics when a client was given what it must not be given.
     #[track_caller]
-    pub(crate) fn assert_right(&self) {
-        let wrong = self.shared.wrong.lock().unwrap();
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    pub(crate) fn assert_no_violations(&self) {
+        let violations = self.shared.violations.lock().unwrap();
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 
-    /// Ends it: writers are told of everything under way, groups read to the end.
+    /// Stops the workload. Writers finish their in-flight records, and consumer groups read to the end.
     pub(crate) fn stop(self) -> Outcome {
-        self.shared.is_over.store(true, Ordering::SeqCst);
+        self.shared.is_stopping.store(true, Ordering::SeqCst);
         for thread in self.threads {
             thread.join().expect("a client does not panic");
         }
-        let wrong = std::mem::take(&mut *self.shared.wrong.lock().unwrap());
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        let violations = std::mem::take(&mut *self.shared.violations.lock().unwrap());
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
         Outcome {
             writers: self.shared.writers.clone(),
-            told: self.shared.told.lock().unwrap().clone(),
-            ends_read: self.shared.ends_read.load(Ordering::SeqCst),
-            sent_again: self.shared.sent_again.load(Ordering::SeqCst),
+            errors: self.shared.errors.lock().unwrap().clone(),
+            full_scans: self.shared.full_scans.load(Ordering::SeqCst),
+            resent: self.shared.resent.load(Ordering::SeqCst),
         }
     }
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::SeqCst)
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
     }
 
-    fn tell(&self, who: &str, error: &Error) {
+    fn record_error(&self, role: &str, error: &Error) {
         let text = match error.reason() {
-            Some(reason) => format!("{who}: {reason}"),
-            None if error.lost_connection() => format!("{who}: no answer or no connection"),
-            None => format!("{who}: {error}"),
+            Some(reason) => format!("{role}: {reason}"),
+            None if error.is_connection_lost() => format!("{role}: timeout or connection failure"),
+            None => format!("{role}: {error}"),
         };
-        *self.told.lock().unwrap().entry(text).or_default() += 1;
+        *self.errors.lock().unwrap().entry(text).or_default() += 1;
     }
 
-    fn complain(&self, what: String) {
-        self.wrong.lock().unwrap().push(what);
+    fn record_violation(&self, violation: String) {
+        self.violations.lock().unwrap().push(violation);
     }
 
-    fn acknowledged(&self, writer: &Writer, confirmed: u64) {
-        writer.confirmed.store(confirmed, Ordering::SeqCst);
+    fn record_ack(&self, writer: &Writer, acked: u64) {
+        writer.acked.store(acked, Ordering::SeqCst);
         let mut pauses = self.pauses.lock().unwrap();
         let pause = pauses.get_mut(&writer.topic).expect("one for each topic");
         pause.longest = pause.longest.max(pause.last.elapsed());
@@ -216,16 +215,16 @@ impl Shared {
     fn options(&self, node: usize) -> Options {
         let mut options = Options::new(&self.addresses[node], "admin", "admin123");
         options.connect_timeout = Duration::from_secs(2);
-        options.request_timeout = PATIENCE;
-        // Clients here go to another node instead.
-        options.reconnect_for = Duration::ZERO;
+        options.request_timeout = REQUEST_TIMEOUT;
+        // Drill clients fail over to another node instead of reconnecting.
+        options.reconnect_timeout = Duration::ZERO;
         options
     }
 
-    /// What was acknowledged of a topic.
-    fn confirmed_of(&self, topic: &str) -> Vec<(Arc<Writer>, u64)> {
-        let of_topic = self.writers.iter().filter(|writer| writer.topic == topic);
-        of_topic.map(|writer| (Arc::clone(writer), writer.confirmed())).collect()
+    /// Returns the topic's writers with their acknowledged counts.
+    fn acked_in(&self, topic: &str) -> Vec<(Arc<Writer>, u64)> {
+        let writers = self.writers.iter().filter(|writer| writer.topic == topic);
+        writers.map(|writer| (Arc::clone(writer), writer.acked())).collect()
     }
 }
 
@@ -233,32 +232,33 @@ fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-fn write(shared: &Shared, writer: &Writer, home: usize, mut log: File) {
+fn write(shared: &Shared, writer: &Writer, first_node: usize, mut log: File) {
     let runtime = runtime();
-    let mut node = home;
+    let mut node = first_node;
     let mut sent_up_to = 0;
-    let mut over_since = None;
-    // At the end a writer goes on until it knows of all it has sent.
-    while !shared.is_over() || writer.confirmed() < sent_up_to {
-        if shared.is_over() {
-            let since = *over_since.get_or_insert_with(Instant::now);
-            if since.elapsed() > CLOSING {
-                return shared.complain(format!("{} could not write what it had begun", writer.name));
+    let mut stopping_since = None;
+    // When stopping, continue until every sent record is acknowledged.
+    while !shared.is_stopping() || writer.acked() < sent_up_to {
+        if shared.is_stopping() {
+            let since = *stopping_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > SHUTDOWN_TIMEOUT {
+                return shared
+                    .record_violation(format!("{} could not finish its in-flight writes", writer.name));
             }
         }
-        let lost = runtime.block_on(async {
+        let result = runtime.block_on(async {
             let client = Client::connect_with(shared.options(node)).await?;
             write_to(shared, writer, &client, &mut sent_up_to, &mut log).await
         });
-        if let Err(error) = lost {
-            shared.tell("writer", &error);
+        if let Err(error) = result {
+            shared.record_error("writer", &error);
         }
         node = (node + 1) % 3;
-        let_be(Duration::from_millis(20));
+        pause_for(Duration::from_millis(20));
     }
 }
 
-/// Writes until something goes wrong or the load is over, from the first number that is not known to be stored.
+/// Writes from the first unacknowledged sequence number until an error occurs or the workload stops.
 async fn write_to(
     shared: &Shared,
     writer: &Writer,
@@ -266,153 +266,161 @@ async fn write_to(
     sent_up_to: &mut u64,
     log: &mut File,
 ) -> Result<(), Error> {
-    let base = writer.confirmed();
+    let base = writer.acked();
     let in_flight = if is_serial(&writer.name) { 1 } else { IN_FLIGHT };
     let mut producer = client.producer(&writer.topic, in_flight);
     let mut next = base;
     loop {
-        let goes_on = !shared.is_over() || next < *sent_up_to;
+        let keep_sending = !shared.is_stopping() || next < *sent_up_to;
         let step = async {
-            if !goes_on {
+            if !keep_sending {
                 return producer.flush().await;
             }
             let mut batch = Batch::default();
-            for number in next..next + RECORDS {
+            for number in next..next + BATCH_RECORDS {
                 let value = value(&writer.name, number);
                 batch.push_parts(Some(writer.name.as_bytes()), &value, number);
             }
             producer.send(batch).await?;
             if in_flight == 1 { producer.flush().await } else { Ok(()) }
         };
-        // A node that was stopped, or cut off, says nothing for long.
-        let done = timeout(PATIENCE, step).await.unwrap_or(Err(Error::TimedOut));
-        let confirmed = base + producer.progress().stored_in_front;
-        if confirmed > writer.confirmed() {
-            writeln!(log, "{confirmed}").and_then(|()| log.sync_data()).unwrap();
-            shared.acknowledged(writer, confirmed);
+        // A paused or partitioned node may not respond for a long time.
+        let done = timeout(REQUEST_TIMEOUT, step).await.unwrap_or(Err(Error::TimedOut));
+        let acked = base + producer.progress().stored_prefix;
+        if acked > writer.acked() {
+            writeln!(log, "{acked}").and_then(|()| log.sync_data()).unwrap();
+            shared.record_ack(writer, acked);
         }
-        if goes_on {
-            next += RECORDS;
+        if keep_sending {
+            next += BATCH_RECORDS;
             if next <= *sent_up_to {
-                shared.sent_again.fetch_add(RECORDS, Ordering::Relaxed);
+                shared.resent.fetch_add(BATCH_RECORDS, Ordering::Relaxed);
             }
             *sent_up_to = next.max(*sent_up_to);
         }
         done?;
-        if !goes_on {
+        if !keep_sending {
             return Ok(());
         }
-        sleep(PACE).await;
+        sleep(BATCH_INTERVAL).await;
     }
 }
 
-/// Reads a topic from the beginning, on one node after the other, until the load is over.
-fn read_again(shared: &Shared, topic: &str, home: usize) {
+/// Scans a topic from the beginning on each node in turn, until the workload stops.
+fn scan_repeatedly(shared: &Shared, topic: &str, first_node: usize) {
     let runtime = runtime();
-    let mut node = home;
-    while !shared.is_over() {
+    let mut node = first_node;
+    while !shared.is_stopping() {
         let was_strict = shared.is_strict.load(Ordering::SeqCst);
-        let before = shared.confirmed_of(topic);
-        let read = runtime.block_on(read_to_end(shared.options(node), topic, || shared.is_over()));
+        let before = shared.acked_in(topic);
+        let read = runtime.block_on(read_to_end(shared.options(node), topic, || shared.is_stopping()));
         match read {
-            Ok(Some(seen)) => {
-                shared.ends_read.fetch_add(1, Ordering::Relaxed);
+            Ok(Some(checker)) => {
+                shared.full_scans.fetch_add(1, Ordering::Relaxed);
                 let is_strict = was_strict && shared.is_strict.load(Ordering::SeqCst);
-                for (writer, confirmed) in before.into_iter().filter(|_| is_strict) {
-                    let lacks = seen.lacks(&writer.name);
-                    if lacks < confirmed {
+                for (writer, acked) in before.into_iter().filter(|_| is_strict) {
+                    let first_missing = checker.first_missing(&writer.name);
+                    if first_missing < acked {
                         let name = &writer.name;
-                        shared.complain(format!(
-                            "node {node} showed an end of {topic} without number {lacks} of {name}, acknowledged \
-                             up to {confirmed} before"
+                        shared.record_violation(format!(
+                            "scan of {topic} on node {node} ended without record {first_missing} of \
+                             {name}, although {acked} were acknowledged before it started"
                         ));
                     }
                 }
             }
             Ok(None) => {}
-            Err(Unread::Refused(error)) => shared.tell("reader", &error),
-            Err(Unread::Wrong(what)) => {
-                shared.complain(format!("a reader of {topic} on node {node}: {what}"))
+            Err(ReadError::Client(error)) => shared.record_error("reader", &error),
+            Err(ReadError::Violation(violation)) => {
+                shared.record_violation(format!("a reader of {topic} on node {node}: {violation}"))
             }
         }
         node = (node + 1) % 3;
-        let_be(Duration::from_millis(200));
+        pause_for(Duration::from_millis(200));
     }
 }
 
-/// Why a topic was not read to its end.
 #[derive(Debug)]
-pub(crate) enum Unread {
-    Refused(Error),
-    Wrong(String),
+pub(crate) enum ReadError {
+    Client(Error),
+    Violation(String),
 }
 
-impl From<Error> for Unread {
+impl From<Error> for ReadError {
     fn from(error: Error) -> Self {
-        Self::Refused(error)
+        Self::Client(error)
     }
 }
 
-/// Reads from the beginning to where a node says that there is no more; `None` when it is to stop before.
+/// Reads a topic from the beginning to the first empty page. Returns `None` if stopped early.
 pub(crate) async fn read_to_end(
     options: Options,
     topic: &str,
-    mut stops: impl FnMut() -> bool,
-) -> Result<Option<Seen>, Unread> {
+    mut should_stop: impl FnMut() -> bool,
+) -> Result<Option<ReadChecker>, ReadError> {
     let client = Client::connect_with(options).await?;
     let consumer = client.consumer(topic).max(1000).wait(Duration::from_millis(300));
     let mut consumer = consumer.open().await?;
-    let mut seen = Seen::default();
-    while !stops() {
-        // Refusals that pass are repeated without end inside.
-        let page = timeout(4 * PATIENCE, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
+    let mut checker = ReadChecker::default();
+    while !should_stop() {
+        // `poll` retries transient errors indefinitely, so it needs an outer timeout.
+        let page = timeout(4 * REQUEST_TIMEOUT, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
         if page.count == 0 {
-            return Ok(Some(seen));
+            return Ok(Some(checker));
         }
-        seen.take(&page).map_err(Unread::Wrong)?;
+        checker.check_page(&page).map_err(ReadError::Violation)?;
     }
     Ok(None)
 }
 
-/// Reads a topic as a group that commits what it was given, until it was given all there is.
-fn read_along(shared: &Shared, topic: &str, home: usize) {
+/// Consumes and commits as a group until the workload has stopped and every record is read.
+fn run_group_consumer(shared: &Shared, topic: &str, first_node: usize) {
     let runtime = runtime();
-    let mut seen = Seen::default();
-    let mut node = home;
-    let mut over_since = None;
+    let mut checker = ReadChecker::default();
+    let mut node = first_node;
+    let mut stopping_since = None;
     loop {
-        let read = runtime.block_on(read_as_group(shared, topic, node, &mut seen));
+        let read = runtime.block_on(read_as_group(shared, topic, node, &mut checker));
         match read {
             Ok(true) => return,
             Ok(false) => {}
-            Err(Unread::Refused(error)) => shared.tell("group", &error),
-            Err(Unread::Wrong(what)) => return shared.complain(format!("the group of {topic}: {what}")),
+            Err(ReadError::Client(error)) => shared.record_error("group", &error),
+            Err(ReadError::Violation(violation)) => {
+                return shared.record_violation(format!("the group of {topic}: {violation}"));
+            }
         }
-        if shared.is_over() {
-            let since = *over_since.get_or_insert_with(Instant::now);
-            if since.elapsed() > CLOSING {
-                return shared.complain(format!("the group of {topic} was not given all there is"));
+        if shared.is_stopping() {
+            let since = *stopping_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > SHUTDOWN_TIMEOUT {
+                return shared
+                    .record_violation(format!("the consumer group of {topic} did not receive every record"));
             }
         }
         node = (node + 1) % 3;
-        let_be(Duration::from_millis(50));
+        pause_for(Duration::from_millis(50));
     }
 }
 
-/// Whether the group was given everything that was acknowledged, and nothing is written any more.
-async fn read_as_group(shared: &Shared, topic: &str, node: usize, seen: &mut Seen) -> Result<bool, Unread> {
+/// Consumes through one node until the workload stops. Returns whether every acknowledged record was
+/// received.
+async fn read_as_group(
+    shared: &Shared,
+    topic: &str,
+    node: usize,
+    checker: &mut ReadChecker,
+) -> Result<bool, ReadError> {
     let client = Client::connect_with(shared.options(node)).await?;
     let consumer = client.consumer(topic).group("drill").max(1000).wait(Duration::from_millis(500));
     let mut consumer = consumer.open().await?;
     loop {
-        let is_over = shared.is_over();
-        let page = timeout(4 * PATIENCE, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
-        seen.take(&page).map_err(Unread::Wrong)?;
+        let is_stopping = shared.is_stopping();
+        let page = timeout(4 * REQUEST_TIMEOUT, consumer.poll()).await.unwrap_or(Err(Error::TimedOut))?;
+        checker.check_page(&page).map_err(ReadError::Violation)?;
         if page.count > 0 {
-            timeout(4 * PATIENCE, consumer.commit()).await.unwrap_or(Err(Error::TimedOut))?;
-        } else if is_over {
-            let all = shared.confirmed_of(topic);
-            return Ok(all.iter().all(|(writer, confirmed)| seen.lacks(&writer.name) >= *confirmed));
+            timeout(4 * REQUEST_TIMEOUT, consumer.commit()).await.unwrap_or(Err(Error::TimedOut))?;
+        } else if is_stopping {
+            let all = shared.acked_in(topic);
+            return Ok(all.iter().all(|(writer, acked)| checker.first_missing(&writer.name) >= *acked));
         }
     }
 }

@@ -1,56 +1,51 @@
-//! What drills share: how they are asked for, chance that can be repeated, and the story they tell.
+//! Shared drill infrastructure: configuration, seeded randomness and polling.
 //!
-//! A drill starts three brokers ([`rig`]), puts clients on them that remember what was acknowledged ([`load`]), does
-//! things to them one after the other, waits after each until all is well again, and at the end looks at every record
-//! and at every copy on every disk ([`copies`]). Whatever does not hold ends it with a panic.
+//! A drill starts three brokers ([`rig`]) and clients that track acknowledgements ([`load`]). It injects
+//! faults one at a time and waits for recovery after each. At the end it verifies every record and every
+//! on-disk replica ([`replicas`]). Any violation panics.
 
 pub(crate) mod chaos;
-pub(crate) mod copies;
+pub(crate) mod checker;
 pub(crate) mod load;
-pub(crate) mod reading;
-pub(crate) mod record;
+pub(crate) mod replicas;
+pub(crate) mod report;
 pub(crate) mod rig;
 pub(crate) mod storage;
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// What somebody wants of a drill.
+/// Drill settings, read from the environment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
-    /// Decides what happens in which order; what processes do in between is their own.
+pub(crate) struct DrillConfig {
+    /// Determines the fault sequence. Process timing remains nondeterministic.
     pub(crate) seed: u64,
-    /// How long things are done to the cluster at least.
-    pub(crate) lasting: Duration,
-    /// Whether the outcome goes into the documents.
-    pub(crate) is_recorded: bool,
+    /// Minimum time spent injecting faults.
+    pub(crate) duration: Duration,
+    /// Whether to write the results to `docs/internals/drills.md`.
+    pub(crate) write_report: bool,
 }
 
-impl Asked {
-    /// `None`, with a line that says so, when nobody asked for this one.
-    pub(crate) fn of(name: &str) -> Option<Self> {
-        if std::env::var("DRILL").is_ok_and(|asked| asked == name) {
-            let seed = number("DRILL_SEED").unwrap_or_else(|| u64::from(std::process::id()));
-            let lasting = Duration::from_secs(number("DRILL_SECONDS").unwrap_or(90));
-            let is_recorded = std::env::var("RECORD").is_ok_and(|value| value == "1");
-            return Some(Self { seed, lasting, is_recorded });
-        }
-        say(&format!("skipped: the drill is not asked for, see `make drill-{name}`"));
-        None
+impl DrillConfig {
+    pub(crate) fn from_env() -> Self {
+        let seed = env_number("DRILL_SEED").unwrap_or_else(|| u64::from(std::process::id()));
+        let duration = Duration::from_secs(env_number("DRILL_SECONDS").unwrap_or(90));
+        let write_report = std::env::var("RECORD").is_ok_and(|value| value == "1");
+        Self { seed, duration, write_report }
     }
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok().filter(|text| !text.is_empty())?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
-/// To whoever watches.
-pub(crate) fn say(text: &str) {
+/// Writes a line to standard error, bypassing the test harness's capture.
+pub(crate) fn log(text: &str) {
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
-/// The same seed gives the same numbers (SplitMix64).
+/// A seeded SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
@@ -66,43 +61,45 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a number in `0..bound`. `bound` must be nonzero.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.next() % bound as u64).unwrap()
     }
 
-    /// A while between the two, milliseconds.
-    pub(crate) fn between(&mut self, least: u64, most: u64) -> Duration {
-        Duration::from_millis(least + self.next() % (most - least + 1))
+    /// Returns a duration of `min..=max` milliseconds.
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> Duration {
+        Duration::from_millis(min + self.next() % (max - min + 1))
     }
 
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
-        for at in (1..items.len()).rev() {
-            items.swap(at, self.below(at + 1));
+        for index in (1..items.len()).rev() {
+            items.swap(index, self.below(index + 1));
         }
     }
 }
 
-/// Looks until `problem` finds none, or gives back what it found last.
-pub(crate) fn settled_within(
-    longest: Duration,
+/// Polls until `problem` returns `None`. Returns the elapsed time, or the last problem on timeout.
+pub(crate) fn wait_until_clear(
+    timeout: Duration,
     mut problem: impl FnMut() -> Option<String>,
 ) -> Result<Duration, String> {
     let began = Instant::now();
     while let Some(found) = problem() {
-        if began.elapsed() > longest {
+        if began.elapsed() > timeout {
             return Err(found);
         }
-        // Looking at a cluster costs it something.
+        // Polling adds load to the cluster.
         std::thread::park_timeout(Duration::from_millis(50));
     }
     Ok(began.elapsed())
 }
 
-/// Lets the cluster be for a while.
-pub(crate) fn let_be(lasting: Duration) {
-    let until = Instant::now() + lasting;
-    while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
-        std::thread::park_timeout(left);
+/// Blocks the current thread for `duration`.
+pub(crate) fn pause_for(duration: Duration) {
+    let deadline = Instant::now() + duration;
+    while let Some(remaining) =
+        deadline.checked_duration_since(Instant::now()).filter(|remaining| !remaining.is_zero())
+    {
+        std::thread::park_timeout(remaining);
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster of a drill: three brokers on three hosts, what is done to them, and whether all is well again.
+//! A drill's three-node cluster, with fault injection and recovery checks.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,61 +7,64 @@ use std::time::{Duration, Instant};
 use client::Options;
 use tokio::runtime::Runtime;
 
-use super::copies::{self, Totals};
-use super::load::{Addresses, Load, Outcome, Unread, read_to_end};
-use super::record::Happened;
-use super::{Asked, say, settled_within};
-use crate::process::hosts::{By, Hosts};
-use crate::process::node::{Node, create, runtime, sees, settled};
+use super::load::{Addresses, Load, Outcome, ReadError, read_to_end};
+use super::replicas::{self, Totals};
+use super::report::FaultRecord;
+use super::{DrillConfig, log, wait_until_clear};
+use crate::process::hosts::{Addressing, Hosts};
+use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
 use crate::process::{Broker, wait_for};
 
-/// After anything that is done to it, a cluster is well again within this.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(120);
-/// Small, so that many segments end within a drill.
+/// The cluster must recover from any fault within this time.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Small, so that many segments are sealed during a drill.
 const SEGMENT_BYTES: &str = "1048576";
 const TOPICS: usize = 3;
 
-/// What all nodes are told besides the usual; what a document says of a drill.
+/// Non-default settings for all nodes. The report lists them.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("MALACHI_SEGMENT_MAX_BYTES", SEGMENT_BYTES),
     ("MALACHI_SCRUB_INTERVAL_MS", "500"),
     ("MALACHI_SCRUB_SEGMENTS_PER_TICK", "20"),
     ("MALACHI_LOG_FOLLOWER_LAG_MS", "3000"),
-    // A node that is killed may leave the copy of a segment that never began, which is only reported unless this is set.
+    // A killed node may leave a replica of a segment that never opened. By default, orphans are only
+    // reported.
     ("MALACHI_RETENTION_ORPHAN_SWEEP", "delete"),
     ("MALACHI_RETENTION_ORPHAN_SWEEP_INTERVAL_MS", "2000"),
     ("MALACHI_RETENTION_ORPHAN_MIN_AGE_MS", "10000"),
 ];
 
 pub(crate) struct Rig {
-    // Processes end before their hosts, and volumes are free before their directories go.
+    // Drop order matters: processes stop before their hosts, and volumes unmount before their directories are
+    // removed.
     brokers: [Option<Broker>; 3],
     _volumes: Vec<Volume>,
     pub(crate) nodes: [Node; 3],
     pub(crate) runtime: Runtime,
     pub(crate) hosts: Hosts,
     pub(crate) topics: Vec<String>,
-    /// Lines of these kinds are what a drill leads to.
+    /// Substrings of the warnings and errors that the drill is expected to cause.
     expected: Vec<&'static str>,
     began: Instant,
-    happened: Vec<Happened>,
+    faults: Vec<FaultRecord>,
 }
 
 impl Rig {
-    /// Starts the cluster; `expected` are parts of lines that are no failure. With a `small` one, that node's log lies
-    /// on a volume of so many MiB.
-    pub(crate) fn start(expected: &[&'static str], small: Option<(usize, u32)>) -> Self {
-        let hosts = Hosts::new(&["a", "b", "c"]).expect("a drill needs network namespaces");
+    /// Starts the cluster. Log lines that contain one of `expected` do not fail the drill. `small_volume` is
+    /// a node index and a size in MiB for that node's log volume.
+    pub(crate) fn start(expected: &[&'static str], small_volume: Option<(usize, u32)>) -> Self {
+        let hosts = Hosts::new(&["a", "b", "c"]);
         let with_settings = |mut node: Node| {
-            node.place.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            node.fixture.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
             node
         };
-        let a = with_settings(hosts.node(0, By::Ipv4));
-        let list = a.entry();
-        let others = [1, 2].map(|at| with_settings(hosts.node(at, By::Ipv4)).seeded(&list));
+        let a = with_settings(hosts.node(0, Addressing::Ipv4));
+        let seeds = a.seed_entry();
+        let others =
+            [1, 2].map(|index| with_settings(hosts.node(index, Addressing::Ipv4)).with_seeds(&seeds));
         let [b, c] = others;
         let nodes = [a, b, c];
-        let volumes = small.map(|(at, mib)| Volume::new(&nodes[at].place.log_dir(), mib));
+        let volumes = small_volume.map(|(index, mib)| Volume::new(&nodes[index].fixture.log_dir(), mib));
         let expected = [&[" WARN "], expected].concat();
         let mut rig = Self {
             brokers: [None, None, None],
@@ -69,205 +72,232 @@ impl Rig {
             nodes,
             runtime: runtime(),
             hosts,
-            topics: (0..TOPICS).map(|at| format!("drill-{at}")).collect(),
+            topics: (0..TOPICS).map(|index| format!("drill-{index}")).collect(),
             expected,
             began: Instant::now(),
-            happened: Vec::new(),
+            faults: Vec::new(),
         };
         rig.start_nodes(&[0, 1, 2]);
-        settled(&[&rig.nodes[0], &rig.nodes[1], &rig.nodes[2]]);
+        wait_converged(&[&rig.nodes[0], &rig.nodes[1], &rig.nodes[2]]);
         for topic in rig.topics.clone() {
-            create(&rig.nodes[0], &topic, &rig.runtime);
-            rig.nodes.iter().for_each(|node| sees(node, &topic, &rig.runtime));
+            create_topic(&rig.nodes[0], &topic, &rig.runtime);
+            rig.nodes.iter().for_each(|node| wait_for_topic(node, &topic, &rig.runtime));
         }
         rig
     }
 
     pub(crate) fn load(&self) -> Load {
-        let addresses: Addresses = [0, 1, 2].map(|at| self.nodes[at].place.address());
+        let addresses: Addresses = [0, 1, 2].map(|index| self.nodes[index].fixture.address());
         let load = Load::start(addresses, &self.topics);
-        wait_for("every client to be at work", || load.stands_since(&[0; TOPICS * 3]).is_none());
+        wait_for("every writer to make progress", || load.stalled_writer(&[0; TOPICS * 3]).is_none());
         load
     }
 
-    pub(crate) fn start_node(&mut self, at: usize) {
-        self.start_nodes(&[at]);
+    pub(crate) fn start_node(&mut self, index: usize) {
+        self.start_nodes(&[index]);
     }
 
-    /// Starts some, and waits for them: none of them may be able to serve without the others.
+    /// Starts all of `nodes` before waiting for any, because each may need the others for a quorum.
     pub(crate) fn start_nodes(&mut self, nodes: &[usize]) {
-        for at in nodes {
-            let mut broker = self.nodes[*at].spawn();
-            self.expected.iter().for_each(|part| broker.expect(part));
-            self.brokers[*at] = Some(broker);
+        for index in nodes {
+            let mut broker = self.nodes[*index].spawn();
+            self.expected.iter().for_each(|pattern| broker.allow_log(pattern));
+            self.brokers[*index] = Some(broker);
         }
-        for at in nodes {
-            wait_for(&format!("{} to be ready", self.nodes[*at].name), || self.nodes[*at].is_ready());
+        for index in nodes {
+            wait_for(&format!("{} to be ready", self.nodes[*index].name), || self.nodes[*index].is_ready());
         }
     }
 
-    pub(crate) fn kill(&mut self, at: usize) {
-        self.brokers[at].take().expect("it runs").kill();
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.brokers[index].take().expect("the node is running").kill();
     }
 
-    /// Asks it to stop; it has to do so in order.
-    pub(crate) fn stop(&mut self, at: usize) {
-        let status = self.brokers[at].take().expect("it runs").stop();
-        assert!(status.success(), "{} ended with {status}", self.nodes[at].name);
+    /// Stops a node gracefully and checks its exit status.
+    pub(crate) fn stop(&mut self, index: usize) {
+        let status = self.brokers[index].take().expect("the node is running").stop();
+        assert!(status.success(), "{} exited with {status}", self.nodes[index].name);
     }
 
-    pub(crate) fn freeze(&self, at: usize) {
-        self.brokers[at].as_ref().expect("it runs").signal("-STOP");
+    pub(crate) fn freeze(&self, index: usize) {
+        self.brokers[index].as_ref().expect("the node is running").signal("-STOP");
     }
 
-    pub(crate) fn thaw(&self, at: usize) {
-        self.brokers[at].as_ref().expect("it runs").signal("-CONT");
+    pub(crate) fn thaw(&self, index: usize) {
+        self.brokers[index].as_ref().expect("the node is running").signal("-CONT");
     }
 
-    /// Who leads the group that has all topics; the first node when nobody says so.
+    /// The leader of the only vnode, or node 0 if there is none.
     pub(crate) fn leader(&self) -> usize {
         self.nodes.iter().position(|node| node.leads_vnode(&self.runtime)).unwrap_or(0)
     }
 
-    /// Who is the primary of most segments that take records.
+    /// The node that is primary for the most active segments.
     pub(crate) fn busiest(&self) -> usize {
-        let count = |at: &usize| self.nodes[*at].series("malachi_open_segments").unwrap_or(0);
-        (0..3).max_by_key(count).expect("there are three")
+        let count = |index: &usize| self.nodes[*index].metric("malachi_open_segments").unwrap_or(0);
+        (0..3).max_by_key(count).expect("the cluster has three nodes")
     }
 
     pub(crate) fn log_dirs(&self) -> Vec<PathBuf> {
-        self.nodes.iter().map(|node| node.place.log_dir()).collect()
+        self.nodes.iter().map(|node| node.fixture.log_dir()).collect()
     }
 
-    /// A number of a node with labels, summed up.
-    pub(crate) fn sum(&self, at: usize, name: &str) -> Option<u64> {
-        let text = self.nodes[at].place.http("/metrics")?;
-        let of_name = text.lines().filter(|line| line.starts_with(&format!("{name}{{")));
-        of_name.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    /// Sums a node's metric over all label values.
+    pub(crate) fn metric_sum(&self, index: usize, name: &str) -> Option<u64> {
+        let text = self.nodes[index].fixture.http("/metrics")?;
+        let series = text.lines().filter(|line| line.starts_with(&format!("{name}{{")));
+        series.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 
-    /// What keeps the cluster from being well.
+    /// Describes why the cluster is unhealthy, if it is.
     fn problem(&self) -> Option<String> {
         for node in &self.nodes {
             if !node.is_ready() {
                 return Some(format!("{} is not ready", node.name));
             }
-            let wanted = [
+            let expected = [
                 ("malachi_peers_up", 2),
                 ("malachi_raft_groups_leaderless", 0),
                 ("malachi_segments_unavailable", 0),
                 ("malachi_stopped_ranges", 0),
             ];
-            for (name, value) in wanted {
-                let told = node.series(name);
-                if told != Some(value) {
-                    return Some(format!("{}: {name} is {told:?}", node.name));
+            for (name, value) in expected {
+                let actual = node.metric(name);
+                if actual != Some(value) {
+                    return Some(format!("{}: {name} is {actual:?}", node.name));
                 }
             }
         }
         None
     }
 
-    /// Waits until all is well and every writer was told of something new, and remembers how long that took; some of
-    /// that has been waited for already.
+    /// Waits until the cluster is healthy and every writer has a new acknowledgement, then records the fault.
+    /// `repair_time` is recovery time that the caller has already waited.
     #[track_caller]
-    pub(crate) fn recovered(&mut self, load: &Load, what: String, lasted: Duration, mended: Duration) {
-        let before = load.confirmed();
-        let took = settled_within(RECOVERY, || {
-            load.assert_right();
-            self.problem().or_else(|| load.stands_since(&before).map(|name| format!("{name} writes nothing")))
+    pub(crate) fn await_recovery(
+        &mut self,
+        load: &Load,
+        description: String,
+        duration: Duration,
+        repair_time: Duration,
+    ) {
+        let before = load.acked();
+        let took = wait_until_clear(RECOVERY_TIMEOUT, || {
+            load.assert_no_violations();
+            self.problem()
+                .or_else(|| load.stalled_writer(&before).map(|name| format!("writer {name} is stalled")))
         });
-        let took = took.unwrap_or_else(|problem| panic!("after {what}: {problem}"));
-        self.remember(load, what, lasted, mended + took);
+        let took = took.unwrap_or_else(|problem| panic!("after {description}: {problem}"));
+        self.record_fault(load, description, duration, repair_time + took);
     }
 
-    fn remember(&mut self, load: &Load, what: String, lasted: Duration, recovered: Duration) {
+    fn record_fault(
+        &mut self,
+        load: &Load,
+        description: String,
+        duration: Duration,
+        recovery_time: Duration,
+    ) {
         let at = self.began.elapsed();
-        let pause = load.longest_pause();
-        say(&format!(
-            "{:6.1} s: {what}, for {lasted:.1?}; pause {pause:.2?}, well after {recovered:.2?}",
+        let pause = load.take_longest_pause();
+        log(&format!(
+            "{:6.1} s: {description}, for {duration:.1?}; write pause {pause:.2?}, recovered after \
+             {recovery_time:.2?}",
             at.as_secs_f64()
         ));
-        self.happened.push(Happened { at, what, lasted, pause, recovered });
+        self.faults.push(FaultRecord { at, description, duration, pause, recovery_time });
     }
 
-    /// Ends the load and looks at everything: clients, records on every node, copies on every disk.
-    pub(crate) fn close(mut self, load: Load, name: &str, asked: Asked) {
+    /// Stops the workload and verifies the clients' observations, the records on every node and the replicas
+    /// on disk.
+    pub(crate) fn finish(mut self, load: Load, name: &str, config: DrillConfig) {
         let outcome = load.stop();
         let dirs = self.log_dirs();
-        let took = settled_within(RECOVERY, || self.problem().or_else(|| copies::whole(&dirs).err()));
-        let took = took.unwrap_or_else(|problem| panic!("the cluster does not become whole: {problem}"));
-        say(&format!("whole after {took:.1?}; refusals: {:?}", outcome.told));
-        let (records, again) = self.read_back(&outcome);
-        for at in 0..3 {
-            self.stop(at);
+        let convergence_time = wait_until_clear(RECOVERY_TIMEOUT, || {
+            self.problem().or_else(|| replicas::verify_all(&dirs).err())
+        });
+        let convergence_time =
+            convergence_time.unwrap_or_else(|problem| panic!("the cluster did not converge: {problem}"));
+        log(&format!("converged after {convergence_time:.1?}; client errors: {:?}", outcome.errors));
+        let (records, duplicates) = self.read_back(&outcome);
+        for index in 0..3 {
+            self.stop(index);
         }
-        let totals = copies::whole(&dirs).unwrap_or_else(|problem| panic!("once all are stopped: {problem}"));
-        let confirmed: u64 = outcome.writers.iter().map(|writer| writer.confirmed()).sum();
-        say(&format!(
-            "{confirmed} records acknowledged, {records} stored, {again} of them again; {totals:?}"
-        ));
-        if asked.is_recorded {
+        let totals =
+            replicas::verify_all(&dirs).unwrap_or_else(|problem| panic!("after shutdown: {problem}"));
+        let acked: u64 = outcome.writers.iter().map(|writer| writer.acked()).sum();
+        log(&format!("{acked} records acknowledged, {records} stored, {duplicates} duplicates; {totals:?}"));
+        if config.write_report {
             let totals: Totals = totals;
-            let closing = super::record::Closing { outcome, took, records, again, totals };
-            super::record::write(name, asked, &self.happened, &closing);
+            let final_check =
+                super::report::FinalCheck { outcome, convergence_time, records, duplicates, totals };
+            super::report::write(name, config, &self.faults, &final_check);
         }
     }
 
-    /// Everything acknowledged is there, on whichever node one asks; gives records stored, and stored again.
+    /// Checks that every node serves every acknowledged record. Returns the counts of stored and duplicate
+    /// records.
     fn read_back(&self, outcome: &Outcome) -> (u64, u64) {
-        let mut told = (0, 0);
+        let mut totals = (0, 0);
         for node in &self.nodes {
-            told = (0, 0);
+            totals = (0, 0);
             for topic in &self.topics {
-                let options = Options::new(node.place.address(), "admin", "admin123");
-                let seen = match self.runtime.block_on(read_to_end(options, topic, || false)) {
-                    Ok(seen) => seen.expect("nobody stops it"),
-                    Err(Unread::Refused(error)) => panic!("{topic} on {}: {error}", node.name),
-                    Err(Unread::Wrong(what)) => panic!("{topic} on {}: {what}", node.name),
+                let options = Options::new(node.fixture.address(), "admin", "admin123");
+                let checker = match self.runtime.block_on(read_to_end(options, topic, || false)) {
+                    Ok(checker) => checker.expect("the scan is never stopped early"),
+                    Err(ReadError::Client(error)) => panic!("{topic} on {}: {error}", node.name),
+                    Err(ReadError::Violation(description)) => {
+                        panic!("{topic} on {}: {description}", node.name)
+                    }
                 };
                 for writer in outcome.writers.iter().filter(|writer| writer.topic == *topic) {
-                    let (lacks, confirmed) = (seen.lacks(&writer.name), writer.confirmed());
+                    let (first_missing, acked) = (checker.first_missing(&writer.name), writer.acked());
                     assert!(
-                        lacks >= confirmed,
-                        "{} has no number {lacks} of {}, acknowledged up to {confirmed}",
+                        first_missing >= acked,
+                        "{} is missing record {first_missing} of {}, although {acked} were acknowledged",
                         node.name,
                         writer.name
                     );
                 }
-                told = (told.0 + seen.records, told.1 + seen.again);
+                totals = (totals.0 + checker.records, totals.1 + checker.duplicates);
             }
         }
-        told
+        totals
     }
 }
 
-/// A small file system of its own over a directory.
+/// A size-limited tmpfs mounted over a directory.
 pub(crate) struct Volume {
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Volume {
-    /// All that is made on the machine is named so, with the process that made it.
+    /// Mounts are named with this prefix and the owning process id.
     const PREFIX: &str = "malachi-volume-";
 
-    pub(crate) fn new(at: &Path, mib: u32) -> Self {
-        Self::sweep();
-        std::fs::create_dir_all(at).unwrap();
+    pub(crate) fn new(mount_point: &Path, mib: u32) -> Self {
+        Self::remove_stale();
+        std::fs::create_dir_all(mount_point).unwrap();
         let (name, size) = (format!("{}{}", Self::PREFIX, std::process::id()), format!("size={mib}m"));
-        let mount = Command::new("mount").args(["-t", "tmpfs", "-o", &size, &name]).arg(at).status().unwrap();
-        assert!(mount.success(), "a drill of volumes has to be permitted to make one");
-        Self { at: at.to_owned() }
+        let mount = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, &name])
+            .arg(mount_point)
+            .status()
+            .unwrap();
+        assert!(mount.success(), "this test needs permission to mount a tmpfs");
+        Self { mount_point: mount_point.to_owned() }
     }
 
-    /// Takes away what processes left behind that were killed.
-    fn sweep() {
+    /// Unmounts volumes left behind by killed test processes.
+    fn remove_stale() {
         let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
         for line in mounts.lines() {
             let mut words = line.split(' ');
             let id = words.next().and_then(|name| name.strip_prefix(Self::PREFIX)?.parse::<u32>().ok());
             if id.is_some_and(|id| !Path::new(&format!("/proc/{id}")).exists()) {
-                drop(words.next().map(|at| Command::new("umount").args(["-l", at]).status()));
+                drop(
+                    words.next().map(|mount_point| Command::new("umount").args(["-l", mount_point]).status()),
+                );
             }
         }
     }
@@ -275,6 +305,6 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        drop(Command::new("umount").arg("-l").arg(&self.at).status());
+        drop(Command::new("umount").arg("-l").arg(&self.mount_point).status());
     }
 }

@@ -1,7 +1,7 @@
-//! Copies that are cut, removed and rot, of followers and of primaries, and a volume that is full.
+//! The storage drill: truncated, deleted and corrupt replicas on followers and primaries, and a full volume.
 //!
-//! One node is damaged at a time, and the next thing happens once all is whole again: what two disks lose at the same
-//! time is lost. Readers are held to the truth all the while: what is damaged on one node is given by another.
+//! One node is damaged at a time and repaired before the next fault, because data lost on two disks at once
+//! may be unrecoverable. Reads are checked strictly throughout: another node must serve whatever is damaged.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,47 +9,53 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::copies::{self, Damage};
 use super::load::Load;
-use super::rig::{RECOVERY, Rig};
-use super::{Asked, Random, let_be, say, settled_within};
+use super::replicas::{self, Damage};
+use super::rig::{RECOVERY_TIMEOUT, Rig};
+use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 
-/// What is done to the files of a process that has them open.
-const LIVE: [Damage; 5] =
-    [Damage::Rotten, Damage::RottenLength, Damage::Halved, Damage::Removed, Damage::RottenMeta];
-/// Ended copies that are damaged at a time, at most.
-const ENDED: usize = 3;
-/// The node whose log lies on a small volume, and its MiB.
-const SMALL: (usize, u32) = (2, 384);
-/// How long the volume stays full at least.
-const FULL: Duration = Duration::from_secs(8);
+/// Damage that is also injected while the broker is running.
+const LIVE_DAMAGE: [Damage; 5] =
+    [Damage::CorruptRecord, Damage::CorruptLength, Damage::Halved, Damage::Removed, Damage::CorruptMeta];
+/// Maximum sealed replicas damaged per fault.
+const SEALED_REPLICAS_MAX: usize = 3;
+/// The node whose log is on a small volume, and that volume's size in MiB.
+const SMALL_VOLUME: (usize, u32) = (2, 384);
+/// Minimum time that the volume stays full.
+const FULL_DURATION: Duration = Duration::from_secs(8);
 
-/// Said of damaged copies and of a full volume.
-const EXPECTED: [&str; 4] =
-    ["segment copy", "segment failed in storage", "segment could not be opened", "read failed"];
+/// Log messages caused by corrupt replicas and a full volume.
+const EXPECTED_LOGS: [&str; 6] = [
+    "segment replica",
+    "replica metadata is",
+    "only replica of a segment",
+    "segment failed in storage",
+    "failed to open segment",
+    "read failed",
+];
 
-pub(crate) fn run(asked: Asked) {
-    let mut random = Random::new(asked.seed);
-    let mut rig = Rig::start(&EXPECTED, Some(SMALL));
+pub(crate) fn run(config: DrillConfig) {
+    let mut random = Random::new(config.seed);
+    let mut rig = Rig::start(&EXPECTED_LOGS, Some(SMALL_VOLUME));
     let load = rig.load();
     let began = Instant::now();
     let mut damages: Vec<(Damage, bool)> = Damage::ALL.map(|damage| (damage, false)).to_vec();
-    damages.extend(LIVE.map(|damage| (damage, true)));
+    damages.extend(LIVE_DAMAGE.map(|damage| (damage, true)));
     random.shuffle(&mut damages);
-    say(&format!("storage drill, DRILL_SEED={}: {damages:?} first", asked.seed));
+    log(&format!("storage drill, DRILL_SEED={}: {damages:?} first", config.seed));
     let all = damages.clone();
     let mut damages = damages.into_iter();
-    let mut more = |random: &mut Random| {
-        damages.next().or_else(|| (began.elapsed() < asked.lasting).then(|| all[random.below(all.len())]))
+    let mut next_damage = |random: &mut Random| {
+        damages.next().or_else(|| (began.elapsed() < config.duration).then(|| all[random.below(all.len())]))
     };
-    while let Some((damage, is_live)) = more(&mut random) {
-        // Something to damage.
-        let ended: usize = rig.log_dirs().iter().map(|dir| copies::sealed(dir).len()).min().unwrap_or(0);
-        if ended < ENDED {
-            let_be(Duration::from_secs(4));
+    while let Some((damage, is_live)) = next_damage(&mut random) {
+        // Give the workload time to seal enough segments.
+        let sealed: usize = rig.log_dirs().iter().map(|dir| replicas::sealed(dir).len()).min().unwrap_or(0);
+        if sealed < SEALED_REPLICAS_MAX {
+            pause_for(Duration::from_secs(4));
         }
-        load.longest_pause();
-        // Every other time it is the copies of a primary.
+        load.take_longest_pause();
+        // Target the busiest primary half of the time.
         let target = if random.below(2) == 0 { rig.busiest() } else { random.below(3) };
         if is_live {
             damage_live(&mut rig, &load, damage, target, &mut random);
@@ -57,69 +63,69 @@ pub(crate) fn run(asked: Asked) {
             damage_stopped(&mut rig, &load, damage, target, &mut random);
         }
     }
-    fill(&mut rig, &load);
-    rig.close(load, "Storage", asked);
+    run_full_volume(&mut rig, &load);
+    rig.finish(load, "Storage", config);
 }
 
-/// Kills a node, damages copies of ended segments and all that took records, those it was the primary of included, and
-/// starts it again.
+/// Kills a node, damages some sealed replicas and all active ones (including its primaries), and restarts it.
 fn damage_stopped(rig: &mut Rig, load: &Load, damage: Damage, target: usize, random: &mut Random) {
     let began = Instant::now();
     rig.kill(target);
-    // What was under way is answered at first, and counts for nothing.
-    let_be(Duration::from_millis(200));
-    let before = load.confirmed();
-    let took = settled_within(RECOVERY, || load.waits_since(&before));
-    took.unwrap_or_else(|topic| panic!("{topic} takes no records without a node"));
-    let dir = rig.nodes[target].place.log_dir();
-    let active = copies::active(&dir);
-    let mut names = some(copies::sealed(&dir), random);
+    // Wait first, so that acknowledgements of requests sent before the kill do not count.
+    pause_for(Duration::from_millis(200));
+    let before = load.acked();
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
+    took.unwrap_or_else(|topic| panic!("{topic} accepts no writes with one node down"));
+    let dir = rig.nodes[target].fixture.log_dir();
+    let active = replicas::active(&dir);
+    let mut names = sample(replicas::sealed(&dir), random);
     names.extend(active.iter().cloned());
-    names.retain(|name| damage.inflict(&dir.join(name), random));
-    let taking = names.iter().filter(|name| active.contains(*name)).count();
+    names.retain(|name| damage.inject(&dir.join(name), random));
+    let active_count = names.iter().filter(|name| active.contains(*name)).count();
     rig.start_node(target);
-    let what = format!(
-        "{damage:?}: {} copies of {}, {taking} of which took records, while it was down",
+    let description = format!(
+        "{damage:?}: {} replicas on {} ({active_count} active), node stopped",
         names.len(),
         rig.nodes[target].name
     );
-    mended(rig, load, what, began, &names);
+    await_repair(rig, load, description, began, &names);
 }
 
-/// Damages copies of ended segments under a running process.
+/// Damages sealed replicas while the broker is running.
 fn damage_live(rig: &mut Rig, load: &Load, damage: Damage, target: usize, random: &mut Random) {
     let began = Instant::now();
-    let dir = rig.nodes[target].place.log_dir();
-    let mut names = some(copies::sealed(&dir), random);
-    names.retain(|name| damage.inflict(&dir.join(name), random));
-    let what = format!("{damage:?}: {} copies of {}, while it ran", names.len(), rig.nodes[target].name);
-    mended(rig, load, what, began, &names);
+    let dir = rig.nodes[target].fixture.log_dir();
+    let mut names = sample(replicas::sealed(&dir), random);
+    names.retain(|name| damage.inject(&dir.join(name), random));
+    let description =
+        format!("{damage:?}: {} replicas on {}, node running", names.len(), rig.nodes[target].name);
+    await_repair(rig, load, description, began, &names);
 }
 
-/// A few of them.
-fn some(names: BTreeSet<String>, random: &mut Random) -> Vec<String> {
+/// Picks up to `SEALED_REPLICAS_MAX` names at random.
+fn sample(names: BTreeSet<String>, random: &mut Random) -> Vec<String> {
     let mut names: Vec<String> = names.into_iter().collect();
     random.shuffle(&mut names);
-    names.truncate(ENDED);
+    names.truncate(SEALED_REPLICAS_MAX);
     names
 }
 
-/// Waits until these, and whatever else has ended, are whole on every node.
+/// Waits until the damaged segments and all other sealed ones are complete on every node.
 #[track_caller]
-fn mended(rig: &mut Rig, load: &Load, what: String, began: Instant, names: &[String]) {
-    let lasted = began.elapsed();
+fn await_repair(rig: &mut Rig, load: &Load, description: String, began: Instant, names: &[String]) {
+    let duration = began.elapsed();
     let dirs = rig.log_dirs();
-    let mut open: BTreeSet<String> = dirs.iter().flat_map(|dir| copies::sealed(dir)).collect();
-    open.extend(names.iter().cloned());
-    let took = settled_within(RECOVERY, || {
-        load.assert_right();
+    let mut pending: BTreeSet<String> = dirs.iter().flat_map(|dir| replicas::sealed(dir)).collect();
+    pending.extend(names.iter().cloned());
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || {
+        load.assert_no_violations();
         let mut problem = None;
-        open.retain(|name| match copies::same(&dirs, name) {
-            Ok(copy) => {
-                // One that takes records may lie there well and be damaged in what is to come.
-                let is_active = copy.meta.sealed_at.is_none();
+        pending.retain(|name| match replicas::verify_segment(&dirs, name) {
+            Ok(replica) => {
+                // An active replica can look intact now and reveal damage later, so wait until it is sealed.
+                let is_active = replica.meta.sealed_at.is_none();
                 if is_active {
-                    problem = Some(format!("{name} still takes records"));
+                    problem = Some(format!("{name} is still active"));
                 }
                 is_active
             }
@@ -130,53 +136,53 @@ fn mended(rig: &mut Rig, load: &Load, what: String, began: Instant, names: &[Str
         });
         problem
     });
-    let took = took.unwrap_or_else(|problem| panic!("after {what}: {problem}"));
-    rig.recovered(load, what, lasted, took);
+    let took = took.unwrap_or_else(|problem| panic!("after {description}: {problem}"));
+    rig.await_recovery(load, description, duration, took);
 }
 
-/// Fills a node's volume under it and frees it again.
-fn fill(rig: &mut Rig, load: &Load) {
-    let (target, _) = SMALL;
-    load.longest_pause();
-    let failures = |rig: &Rig| rig.sum(target, "malachi_disk_failures_total").unwrap_or(0);
+/// Fills a running node's volume, then frees it.
+fn run_full_volume(rig: &mut Rig, load: &Load) {
+    let (target, _) = SMALL_VOLUME;
+    load.take_longest_pause();
+    let failures = |rig: &Rig| rig.metric_sum(target, "malachi_disk_failures_total").unwrap_or(0);
     let (began, before) = (Instant::now(), failures(rig));
-    let filler = rig.nodes[target].place.log_dir().join("filler");
+    let filler = rig.nodes[target].fixture.log_dir().join("filler");
     let mut file = File::create(&filler).unwrap();
-    let took = settled_within(RECOVERY, || {
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || {
         fill_up(&mut file);
-        (failures(rig) == before).then(|| "a full volume fails nobody".to_owned())
+        (failures(rig) == before).then(|| "the full volume caused no disk failure".to_owned())
     });
     took.unwrap();
-    let served = load.confirmed();
-    while began.elapsed() < FULL {
-        // What the node gives back is taken at once.
+    let acked = load.acked();
+    while began.elapsed() < FULL_DURATION {
+        // Immediately consume any space that the node frees.
         fill_up(&mut file);
-        let_be(Duration::from_millis(100));
+        pause_for(Duration::from_millis(100));
     }
-    let took = settled_within(RECOVERY, || load.stands_since(&served));
-    took.unwrap_or_else(|name| panic!("while a volume is full, {name} writes nothing"));
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_writer(&acked));
+    took.unwrap_or_else(|name| panic!("writer {name} is stalled while a volume is full"));
     drop(file);
     std::fs::remove_file(&filler).unwrap();
-    let lasted = began.elapsed();
-    // The process that ran all the while takes copies again: all that is at work now comes to be whole there.
+    let duration = began.elapsed();
+    // The node must accept and complete a new replica without a restart.
     let dirs = rig.log_dirs();
-    let mut here = copies::names(&dirs[target]);
-    let took = settled_within(RECOVERY, || {
-        load.assert_right();
-        let now = copies::names(&dirs[target]);
-        let is_new = now.difference(&here).any(|name| is_whole(&dirs[target], name));
-        here = here.intersection(&now).cloned().collect();
-        (!is_new).then(|| "the node takes no copies again".to_owned())
+    let mut existing = replicas::names(&dirs[target]);
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || {
+        load.assert_no_violations();
+        let current = replicas::names(&dirs[target]);
+        let is_new = current.difference(&existing).any(|name| is_complete(&dirs[target], name));
+        existing = existing.intersection(&current).cloned().collect();
+        (!is_new).then(|| "the node accepts no new replicas".to_owned())
     });
-    let took = took.unwrap_or_else(|problem| panic!("after the volume had room again: {problem}"));
-    rig.recovered(load, format!("{}: full volume", rig.nodes[target].name), lasted, took);
+    let took = took.unwrap_or_else(|problem| panic!("after freeing the volume: {problem}"));
+    rig.await_recovery(load, format!("{}: full volume", rig.nodes[target].name), duration, took);
 }
 
-fn is_whole(dir: &Path, name: &str) -> bool {
-    copies::same(&[dir.to_owned()], name).is_ok_and(|copy| copy.meta.sealed_at.is_some())
+fn is_complete(dir: &Path, name: &str) -> bool {
+    replicas::verify_segment(&[dir.to_owned()], name).is_ok_and(|replica| replica.meta.sealed_at.is_some())
 }
 
-/// Writes until there is no room at all.
+/// Writes until the volume is completely full.
 fn fill_up(file: &mut File) {
     let chunk = vec![0x5a; 1 << 20];
     for bytes in [1 << 20, 1 << 12, 1] {

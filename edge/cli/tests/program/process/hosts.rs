@@ -1,27 +1,26 @@
-//! Hosts of their own for the nodes of a test: network namespaces on one switch, whose links can be cut.
+//! Gives each node its own network namespace on a shared bridge, so that tests can partition them.
 //!
-//! Each host has an IPv4 and an IPv6 number on the switch, where nodes meet, and another network that leads to the
-//! test alone: a host that is cut off from the others is still asked what it thinks of that. All there is ends with
-//! the value, and what a test that was killed left behind is taken away by the next.
+//! Each host has an IPv4 and an IPv6 address on the bridge for peer traffic. A separate link to the test
+//! keeps a partitioned host reachable for queries. Everything is removed on drop, and the next run removes
+//! leftovers of a killed test.
 //!
-//! A way is cut by making one host believe that the other has an address nobody has. Packets leave and arrive nowhere,
-//! and nobody is told: unlike a route that refuses, that is what a broken switch looks like. Neighbours are all given
-//! by hand, so that looking for one never needs the other way.
+//! A partition points the sender's neighbour entry at an unused MAC address. Unlike a reject route, this
+//! drops packets silently, as a broken switch does. All neighbour entries are static, so address resolution
+//! never depends on the reverse direction.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::Place;
+use super::Fixture;
 use super::node::{Node, SECRET};
 
-/// All that is made on the machine is named so, with the process that made it.
+/// Namespaces are named with this prefix and the owning process id.
 const PREFIX: &str = "malachi";
-/// The name of a host's end of its cable to the switch.
-const CABLE: &str = "data";
-/// Nobody has it.
-const NOBODY: &str = "02:00:00:00:00:ff";
+/// Each host's interface on the bridge.
+const PEER_INTERFACE: &str = "data";
+/// A MAC address that no host has.
+const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";
 
 /// The hosts of one test.
 pub(crate) struct Hosts {
@@ -29,215 +28,218 @@ pub(crate) struct Hosts {
     names: Vec<&'static str>,
 }
 
-/// How nodes are told where others are.
+/// The kind of peer address that nodes advertise.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum By {
+pub(crate) enum Addressing {
     Ipv4,
     Ipv6,
-    /// Looked up in the host's own file of names.
+    /// A host name, resolved through the namespace's hosts file.
     Name,
 }
 
 impl Hosts {
-    /// `None`, with a line that says so, unless they were asked for: they need permission, and a quiet machine.
-    pub(crate) fn new(names: &[&'static str]) -> Option<Self> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        if std::env::var_os("E2E_HOSTS").is_none() {
-            drop(writeln!(std::io::stderr(), "skipped: hosts are not asked for, see `make e2e`"));
-            return None;
-        }
-        sweep();
+    /// Creates one host per name. Mark the calling test `#[ignore = "needs netns"]`.
+    pub(crate) fn new(names: &[&'static str]) -> Self {
+        static NEXT_ID: AtomicU32 = AtomicU32::new(0);
+        remove_stale();
         let id = std::process::id();
         let hosts = Self {
-            tag: format!("{PREFIX}-{id}-{}", MADE.fetch_add(1, Ordering::Relaxed)),
+            tag: format!("{PREFIX}-{id}-{}", NEXT_ID.fetch_add(1, Ordering::Relaxed)),
             names: names.to_vec(),
         };
-        if let Err(why) = hosts.make() {
-            panic!("hosts were asked for, and cannot be made here: {why}");
+        if let Err(error) = hosts.create() {
+            panic!("cannot create network namespaces (needs root and iproute2): {error}");
         }
-        Some(hosts)
+        hosts
     }
 
-    fn make(&self) -> Result<(), String> {
-        let switch = self.space("switch");
+    fn create(&self) -> Result<(), String> {
+        let switch = self.namespace("switch");
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add name switch type bridge mcast_snooping 0"))?;
         ip(&format!("-n {switch} link set switch up"))?;
-        for (at, name) in self.names.iter().enumerate() {
-            let space = self.space(name);
-            ip(&format!("netns add {space}"))?;
-            ip(&format!("-n {space} link set lo up"))?;
-            ip(&format!("-n {switch} link add name port-{name} type veth peer name {CABLE} netns {space}"))?;
+        for (index, name) in self.names.iter().enumerate() {
+            let namespace = self.namespace(name);
+            ip(&format!("netns add {namespace}"))?;
+            ip(&format!("-n {namespace} link set lo up"))?;
+            ip(&format!(
+                "-n {switch} link add name port-{name} type veth peer name {PEER_INTERFACE} netns {namespace}"
+            ))?;
             ip(&format!("-n {switch} link set port-{name} master switch up"))?;
-            ip(&format!("-n {space} link set {CABLE} address {} up", mac(at)))?;
-            ip(&format!("-n {space} addr add {}/24 dev {CABLE}", v4(at)))?;
-            ip(&format!("-n {space} addr add {}/64 dev {CABLE} nodad", v6(at)))?;
-            // To the test: a name and a network that nobody else on this machine has.
-            let (outside, inside) = self.to_test(at);
-            let end = self.end(at);
-            ip(&format!("link add name {end} type veth peer name test netns {space}"))?;
-            ip(&format!("link set {end} up"))?;
-            ip(&format!("addr add {outside}/64 dev {end} nodad"))?;
-            ip(&format!("-n {space} link set test up"))?;
-            ip(&format!("-n {space} addr add {inside}/64 dev test nodad"))?;
-            self.write_names(at, &[])?;
+            ip(&format!("-n {namespace} link set {PEER_INTERFACE} address {} up", mac(index)))?;
+            ip(&format!("-n {namespace} addr add {}/24 dev {PEER_INTERFACE}", v4(index)))?;
+            ip(&format!("-n {namespace} addr add {}/64 dev {PEER_INTERFACE} nodad", v6(index)))?;
+            // The link to the test needs an interface name and subnet that are unique on this machine.
+            let (outside, inside) = self.test_addresses(index);
+            let test_interface = self.test_interface(index);
+            ip(&format!("link add name {test_interface} type veth peer name test netns {namespace}"))?;
+            ip(&format!("link set {test_interface} up"))?;
+            ip(&format!("addr add {outside}/64 dev {test_interface} nodad"))?;
+            ip(&format!("-n {namespace} link set test up"))?;
+            ip(&format!("-n {namespace} addr add {inside}/64 dev test nodad"))?;
+            self.write_hosts_file(index, &[])?;
         }
         for from in 0..self.names.len() {
             for to in (0..self.names.len()).filter(|to| *to != from) {
-                self.point(from, to, &mac(to))?;
+                self.set_neighbour(from, to, &mac(to))?;
             }
         }
         Ok(())
     }
 
-    /// A node on the host of that place, that tells others to reach it there.
-    pub(crate) fn node(&self, at: usize, by: By) -> Node {
-        let mut place = Place::new();
-        (place.port, place.dashboard) = (4040, 4041);
-        place.reached_at = self.to_test(at).1;
-        place.within = ["ip", "netns", "exec", &self.space(self.names[at])].map(str::to_owned).to_vec();
-        let host = match by {
-            By::Ipv4 => v4(at),
-            By::Ipv6 => format!("[{}]", v6(at)),
-            By::Name => format!("{}.test", self.names[at]),
+    /// Configures a node that runs on host `index` and advertises that host's address.
+    pub(crate) fn node(&self, index: usize, addressing: Addressing) -> Node {
+        let mut fixture = Fixture::new();
+        (fixture.port, fixture.http_port) = (4040, 4041);
+        fixture.host = self.test_addresses(index).1;
+        fixture.command_prefix =
+            ["ip", "netns", "exec", &self.namespace(self.names[index])].map(str::to_owned).to_vec();
+        let host = match addressing {
+            Addressing::Ipv4 => v4(index),
+            Addressing::Ipv6 => format!("[{}]", v6(index)),
+            Addressing::Name => format!("{}.test", self.names[index]),
         };
-        let place = place
-            .with("MALACHI_NODE_NAME", self.names[at])
+        let fixture = fixture
+            .with("MALACHI_NODE_NAME", self.names[index])
             .with("MALACHI_PEER_ADDRESS", &format!("{host}:4043"))
             .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
             .with("MALACHI_CLUSTER_SECRET", SECRET);
-        Node { place, name: self.names[at], host, peer: 4043 }
+        Node { fixture, name: self.names[index], host, peer_port: 4043 }
     }
 
-    /// Nothing gets from the one to the other any more; the other way is as it was.
-    pub(crate) fn cut_way(&self, from: usize, to: usize) {
-        self.point(from, to, NOBODY).unwrap();
+    /// Drops packets from `from` to `to`. The reverse direction is unaffected.
+    pub(crate) fn partition_one_way(&self, from: usize, to: usize) {
+        self.set_neighbour(from, to, BLACKHOLE_MAC).unwrap();
     }
 
-    /// Nothing gets from either to the other.
-    pub(crate) fn cut(&self, one: usize, other: usize) {
-        self.cut_way(one, other);
-        self.cut_way(other, one);
+    /// Drops packets between two hosts in both directions.
+    pub(crate) fn partition(&self, one: usize, other: usize) {
+        self.partition_one_way(one, other);
+        self.partition_one_way(other, one);
     }
 
-    /// As it was at first, whatever was cut between the two.
-    pub(crate) fn mend(&self, one: usize, other: usize) {
-        self.point(one, other, &mac(other)).unwrap();
-        self.point(other, one, &mac(one)).unwrap();
+    /// Restores both directions between two hosts.
+    pub(crate) fn heal(&self, one: usize, other: usize) {
+        self.set_neighbour(one, other, &mac(other)).unwrap();
+        self.set_neighbour(other, one, &mac(one)).unwrap();
     }
 
-    /// Pulls the host's cable, or puts it back.
-    pub(crate) fn plug(&self, at: usize, is_in: bool) {
-        let space = self.space(self.names[at]);
-        ip(&format!("-n {space} link set {CABLE} {}", if is_in { "up" } else { "down" })).unwrap();
-        if !is_in {
+    /// Brings the host's peer interface up or down.
+    pub(crate) fn set_link_up(&self, index: usize, is_up: bool) {
+        let namespace = self.namespace(self.names[index]);
+        ip(&format!("-n {namespace} link set {PEER_INTERFACE} {}", if is_up { "up" } else { "down" }))
+            .unwrap();
+        if !is_up {
             return;
         }
-        // What was set by hand went with it.
-        ip(&format!("-n {space} addr replace {}/64 dev {CABLE} nodad", v6(at))).unwrap();
-        for to in (0..self.names.len()).filter(|to| *to != at) {
-            self.point(at, to, &mac(to)).unwrap();
+        // Taking the link down removed its IPv6 address and static neighbours.
+        ip(&format!("-n {namespace} addr replace {}/64 dev {PEER_INTERFACE} nodad", v6(index))).unwrap();
+        for to in (0..self.names.len()).filter(|to| *to != index) {
+            self.set_neighbour(index, to, &mac(to)).unwrap();
         }
     }
 
-    /// The host has another IPv4 number from now on, and everybody's file of names says so.
-    pub(crate) fn move_house(&self, at: usize) {
-        let space = self.space(self.names[at]);
-        ip(&format!("-n {space} addr flush dev {CABLE}")).unwrap();
-        ip(&format!("-n {space} addr add {}/24 dev {CABLE}", moved(at))).unwrap();
+    /// Gives the host a new IPv4 address and updates every hosts file.
+    pub(crate) fn change_address(&self, index: usize) {
+        let namespace = self.namespace(self.names[index]);
+        ip(&format!("-n {namespace} addr flush dev {PEER_INTERFACE}")).unwrap();
+        ip(&format!("-n {namespace} addr add {}/24 dev {PEER_INTERFACE}", alternate_v4(index))).unwrap();
         for host in 0..self.names.len() {
-            self.write_names(host, &[at]).unwrap();
-            if host != at {
-                self.point(at, host, &mac(host)).unwrap();
+            self.write_hosts_file(host, &[index]).unwrap();
+            if host != index {
+                self.set_neighbour(index, host, &mac(host)).unwrap();
             }
         }
     }
 
-    /// What one host takes for the other's address below IP.
-    fn point(&self, from: usize, to: usize, mac: &str) -> Result<(), String> {
-        for number in [v4(to), v6(to), moved(to)] {
-            let space = self.space(self.names[from]);
-            ip(&format!("-n {space} neigh replace {number} lladdr {mac} dev {CABLE} nud permanent"))?;
+    /// Sets the MAC address that host `from` uses for host `to`.
+    fn set_neighbour(&self, from: usize, to: usize, mac: &str) -> Result<(), String> {
+        for address in [v4(to), v6(to), alternate_v4(to)] {
+            let namespace = self.namespace(self.names[from]);
+            ip(&format!(
+                "-n {namespace} neigh replace {address} lladdr {mac} dev {PEER_INTERFACE} nud permanent"
+            ))?;
         }
         Ok(())
     }
 
-    /// The host's own file of names, in place: a process that runs there sees what is written into it.
-    fn write_names(&self, host: usize, moved_ones: &[usize]) -> Result<(), String> {
-        let number = |at: usize| if moved_ones.contains(&at) { moved(at) } else { v4(at) };
-        let line = |(at, name): (usize, &&str)| format!("{} {name}.test\n", number(at));
+    /// Rewrites the namespace's hosts file in place, so that running processes see the change.
+    fn write_hosts_file(&self, host: usize, readdressed: &[usize]) -> Result<(), String> {
+        let address =
+            |index: usize| if readdressed.contains(&index) { alternate_v4(index) } else { v4(index) };
+        let line = |(index, name): (usize, &&str)| format!("{} {name}.test\n", address(index));
         let lines: String = self.names.iter().enumerate().map(line).collect();
-        let dir = settings_of(&self.space(self.names[host]));
+        let dir = config_dir(&self.namespace(self.names[host]));
         std::fs::create_dir_all(&dir).map_err(|error| error.to_string())?;
         std::fs::write(dir.join("hosts"), lines).map_err(|error| error.to_string())
     }
 
-    fn space(&self, name: &str) -> String {
+    fn namespace(&self, name: &str) -> String {
         format!("{}-{name}", self.tag)
     }
 
-    /// The name of the test's end of the network it shares with the host.
-    fn end(&self, at: usize) -> String {
-        format!("m{:x}-{}-{at}", std::process::id(), self.number())
+    /// The test-side interface of the link to a host.
+    fn test_interface(&self, index: usize) -> String {
+        format!("m{:x}-{}-{index}", std::process::id(), self.instance_id())
     }
 
-    fn number(&self) -> &str {
+    fn instance_id(&self) -> &str {
         self.tag.rsplit('-').next().unwrap()
     }
 
-    /// The numbers of the test and of the host on the network between the two.
-    fn to_test(&self, at: usize) -> (String, String) {
+    /// The test's and the host's addresses on the link between them.
+    fn test_addresses(&self, index: usize) -> (String, String) {
         let id = std::process::id();
-        let net = format!("fd6d:{:x}:{:x}:{}{at:02x}", id >> 16, id & 0xffff, self.number());
+        let net = format!("fd6d:{:x}:{:x}:{}{index:02x}", id >> 16, id & 0xffff, self.instance_id());
         (format!("{net}::1"), format!("{net}::2"))
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for (at, name) in self.names.iter().enumerate() {
-            // A namespace lasts as long as a connection in it that nobody closed.
-            drop(ip(&format!("link del {}", self.end(at))));
-            remove(&self.space(name));
+        for (index, name) in self.names.iter().enumerate() {
+            // Delete the link explicitly, because a lingering connection keeps its namespace alive.
+            drop(ip(&format!("link del {}", self.test_interface(index))));
+            remove(&self.namespace(name));
         }
-        remove(&self.space("switch"));
+        remove(&self.namespace("switch"));
     }
 }
 
-fn v4(at: usize) -> String {
-    format!("10.77.0.{}", at + 1)
+fn v4(index: usize) -> String {
+    format!("10.77.0.{}", index + 1)
 }
 
-fn moved(at: usize) -> String {
-    format!("10.77.0.{}", at + 101)
+fn alternate_v4(index: usize) -> String {
+    format!("10.77.0.{}", index + 101)
 }
 
-fn v6(at: usize) -> String {
-    format!("fd77::{}", at + 1)
+fn v6(index: usize) -> String {
+    format!("fd77::{}", index + 1)
 }
 
-fn mac(at: usize) -> String {
-    format!("02:00:00:00:00:{:02x}", at + 1)
+fn mac(index: usize) -> String {
+    format!("02:00:00:00:00:{:02x}", index + 1)
 }
 
-fn settings_of(space: &str) -> PathBuf {
-    PathBuf::from("/etc/netns").join(space)
+fn config_dir(namespace: &str) -> PathBuf {
+    PathBuf::from("/etc/netns").join(namespace)
 }
 
-/// Takes away a namespace with everything in it; its processes have ended.
-fn remove(space: &str) {
-    drop(ip(&format!("netns del {space}")));
-    drop(std::fs::remove_dir_all(settings_of(space)));
+/// Deletes a namespace and its configuration. Its processes must have exited.
+fn remove(namespace: &str) {
+    drop(ip(&format!("netns del {namespace}")));
+    drop(std::fs::remove_dir_all(config_dir(namespace)));
 }
 
-/// Takes away what processes left behind that were killed.
-fn sweep() {
+/// Deletes namespaces left behind by killed test processes.
+fn remove_stale() {
     let Ok(listed) = Command::new("ip").args(["netns", "list"]).output() else { return };
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-    for space in listed.lines().filter_map(|line| line.split_whitespace().next()) {
-        let id = space.strip_prefix(PREFIX).and_then(|rest| rest.split('-').nth(1)?.parse::<u32>().ok());
+    for namespace in listed.lines().filter_map(|line| line.split_whitespace().next()) {
+        let id = namespace.strip_prefix(PREFIX).and_then(|rest| rest.split('-').nth(1)?.parse::<u32>().ok());
         if id.is_some_and(|id| !PathBuf::from(format!("/proc/{id}")).exists()) {
-            remove(space);
+            remove(namespace);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A real broker process on ports and directories of its own.
+//! Runs a real broker process with its own ports and directories.
 
 #![allow(dead_code)]
 
@@ -14,42 +14,42 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest wait for anything.
+/// Timeout for every wait.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Of a broker's output, when a test fails.
+/// Lines of broker output printed when a test fails.
 const SHOWN_LINES: usize = 60;
 
-/// Where a broker keeps its data and listens; outlives the processes that serve it.
-pub(crate) struct Place {
+/// A broker's directories, ports and settings. They persist across restarts.
+pub(crate) struct Fixture {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) port: u16,
-    pub(crate) dashboard: u16,
-    /// Where the test reaches it, as a number; IPv6 without brackets.
-    pub(crate) reached_at: String,
-    /// What the program is started by, in front of it.
-    pub(crate) within: Vec<String>,
-    /// Further variables.
+    pub(crate) http_port: u16,
+    /// The broker's IP address as seen from the test. IPv6 has no brackets.
+    pub(crate) host: String,
+    /// A wrapper command such as `ip netns exec`.
+    pub(crate) command_prefix: Vec<String>,
+    /// Additional environment variables.
     pub(crate) env: Vec<(String, String)>,
 }
 
-/// A running broker.
+/// A running broker. Dropping it kills the process and fails the test on unexpected warnings or errors.
 pub(crate) struct Broker {
     child: Child,
     log: PathBuf,
-    /// Lines of WARN or ERROR that are no failure of the test.
-    expected: Vec<&'static str>,
+    /// Substrings of WARN and ERROR lines that do not fail the test.
+    allowed_logs: Vec<&'static str>,
 }
 
-impl Place {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        let [port, dashboard] = ports::free();
+        let [port, http_port] = ports::allocate();
         Self {
             dir: tempfile::tempdir().unwrap(),
             port,
-            dashboard,
-            reached_at: "127.0.0.1".to_owned(),
-            within: Vec::new(),
+            http_port,
+            host: "127.0.0.1".to_owned(),
+            command_prefix: Vec::new(),
             env: Vec::new(),
         }
     }
@@ -68,17 +68,17 @@ impl Place {
     }
 
     pub(crate) fn address(&self) -> String {
-        let host = &self.reached_at;
+        let host = &self.host;
         if host.contains(':') { format!("[{host}]:{}", self.port) } else { format!("{host}:{}", self.port) }
     }
 
-    fn command(&self) -> Command {
-        self.command_of(&["server"])
+    fn server_command(&self) -> Command {
+        self.command(&["server"])
     }
 
-    /// The program with this place's settings in its environment.
-    pub(crate) fn command_of(&self, arguments: &[&str]) -> Command {
-        let mut words = self.within.iter().map(String::as_str).chain([env!("CARGO_BIN_EXE_malachi")]);
+    /// Builds a `malachi` command with this fixture's settings in its environment.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut words = self.command_prefix.iter().map(String::as_str).chain([env!("CARGO_BIN_EXE_malachi")]);
         let mut command = Command::new(words.next().unwrap());
         command.args(words).args(arguments).stdin(Stdio::null());
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
@@ -87,96 +87,97 @@ impl Place {
         command
             .env_remove("RUST_LOG")
             .env("MALACHI_CONFIG_ENV", "test")
-            // A test logs in more often than people do.
+            // Tests log in far more often than the default limit allows.
             .env("MALACHI_AUTH_RATE_LIMIT", "100000")
-            // Both ways to run, whatever this machine would choose; the nodes of a cluster mostly differ.
+            // Cover both threading modes regardless of the CPU count. Nodes of one cluster usually differ.
             .env("MALACHI_CONNECTION_THREADS", if (self.port / 2).is_multiple_of(3) { "2" } else { "0" })
             .env("MALACHI_TCP_PORT", self.port.to_string())
-            .env("MALACHI_DASHBOARD_PORT", self.dashboard.to_string())
+            .env("MALACHI_DASHBOARD_PORT", self.http_port.to_string())
             .env("MALACHI_LOG_DATA_DIR", self.log_dir())
             .env("MALACHI_RA_DATA_DIR", self.raft_dir())
             .envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }
 
-    /// Turns over a bit of the record that holds `mark`, in every copy here and behind the back of the process.
-    pub(crate) fn rot(&self, mark: &[u8]) {
+    /// Flips one bit in the record that contains `marker`, directly on disk, in every local replica.
+    pub(crate) fn corrupt_record(&self, marker: &[u8]) {
         let dirs = std::fs::read_dir(self.log_dir()).unwrap().flatten();
         let files = dirs.filter_map(|dir| std::fs::read_dir(dir.path()).ok()).flatten().flatten();
-        let mut rotten = 0;
-        for path in
-            files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "log"))
+        let mut corrupted = 0;
+        for path in files
+            .map(|file| file.path())
+            .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
         {
             let bytes = std::fs::read(&path).unwrap();
-            if let Some(at) = bytes.windows(mark.len()).position(|there| there == mark) {
+            if let Some(position) = bytes.windows(marker.len()).position(|window| window == marker) {
                 let file = std::fs::File::options().write(true).open(path).unwrap();
-                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-                rotten += 1;
+                file.write_all_at(&[bytes[position] ^ 1], position as u64).unwrap();
+                corrupted += 1;
             }
         }
-        assert!(rotten > 0, "the copy is there");
+        assert!(corrupted > 0, "no replica contains the marker");
     }
 
-    /// Starts a broker and waits until it serves.
+    /// Starts a broker and waits until it is ready.
     pub(crate) fn start(&self) -> Broker {
         let mut broker = self.spawn();
         wait_for("the broker to be ready", || {
             if let Some(status) = broker.child.try_wait().unwrap() {
-                panic!("the broker ended with {status}:\n{}", broker.output());
+                panic!("the broker exited with {status}:\n{}", broker.output());
             }
-            self.http("/ready").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
+            self.http("/ready").is_some_and(|response| response.starts_with("HTTP/1.1 200"))
         });
         broker
     }
 
-    /// Starts a broker and waits for nothing.
+    /// Starts a broker without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
         let log = self.dir.path().join(format!("output-{}", std::process::id()));
         let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
-        let child = self.command().stdout(Stdio::null()).stderr(file).spawn().unwrap();
-        Broker { child, log, expected: Vec::new() }
+        let child = self.server_command().stdout(Stdio::null()).stderr(file).spawn().unwrap();
+        Broker { child, log, allowed_logs: Vec::new() }
     }
 
-    /// Starts a broker that must not serve; gives its exit status and the last line it said.
-    pub(crate) fn refused(&self) -> (Option<i32>, String) {
-        let output = self.command().output().unwrap();
+    /// Runs a broker that must fail to start. Returns its exit status and last line of stderr.
+    pub(crate) fn start_expecting_failure(&self) -> (Option<i32>, String) {
+        let output = self.server_command().output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
         (output.status.code(), text.lines().last().unwrap_or_default().to_owned())
     }
 
-    /// The whole answer to a GET on the dashboard's port.
+    /// Sends a GET to the HTTP port and returns the raw response.
     pub(crate) fn http(&self, path: &str) -> Option<String> {
         self.http_with(path, "")
     }
 
-    /// The same with further headers, a line each.
+    /// Sends a GET with extra headers, each terminated by CRLF.
     pub(crate) fn http_with(&self, path: &str, headers: &str) -> Option<String> {
-        let mut stream = TcpStream::connect((self.reached_at.as_str(), self.dashboard)).ok()?;
+        let mut stream = TcpStream::connect((self.host.as_str(), self.http_port)).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Connection: close\r\n\r\n")
             .ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 }
 
 impl Broker {
-    pub(crate) fn expect(&mut self, part: &'static str) {
-        self.expected.push(part);
+    pub(crate) fn allow_log(&mut self, pattern: &'static str) {
+        self.allowed_logs.push(pattern);
     }
 
     pub(crate) fn output(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// What a power loss does to a process.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Asks it to stop and waits for that.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn stop(mut self) -> ExitStatus {
         self.terminate();
         self.wait()
@@ -192,12 +193,12 @@ impl Broker {
     }
 
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        let mut ended = None;
-        wait_for("the broker to end", || {
-            ended = self.child.try_wait().unwrap();
-            ended.is_some()
+        let mut status = None;
+        wait_for("the broker to exit", || {
+            status = self.child.try_wait().unwrap();
+            status.is_some()
         });
-        ended.unwrap()
+        status.unwrap()
     }
 }
 
@@ -207,31 +208,31 @@ impl Drop for Broker {
         drop(self.child.wait());
         let output = self.output();
         if std::thread::panicking() {
-            // Every look at a broker leaves a line that somebody was let in.
+            // Omit the audit lines, since every status poll logs a login.
             let lines: Vec<&str> = output.lines().filter(|line| !line.contains(" audit: ")).collect();
             let from = lines.len().saturating_sub(SHOWN_LINES);
             let (log, last) = (self.log.display(), lines[from..].join("\n"));
-            drop(writeln!(std::io::stderr(), "{log} said last:\n{last}"));
+            drop(writeln!(std::io::stderr(), "last lines of {log}:\n{last}"));
             return;
         }
-        let loud =
+        let is_problem =
             |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
         let unexpected: Vec<&str> = output
             .lines()
-            .filter(loud)
-            .filter(|line| !self.expected.iter().any(|part| line.contains(part)))
+            .filter(is_problem)
+            .filter(|line| !self.allowed_logs.iter().any(|pattern| line.contains(pattern)))
             .collect();
         assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
     }
 }
 
-/// Looks again and again until `condition` holds; panics when it takes too long.
+/// Polls until `condition` holds. Panics after `DEADLINE`.
 #[track_caller]
-pub(crate) fn wait_for(what: &str, condition: impl FnMut() -> bool) {
-    assert!(wait_until(condition), "waited too long for {what}");
+pub(crate) fn wait_for(description: &str, condition: impl FnMut() -> bool) {
+    assert!(wait_until(condition), "timed out waiting for {description}");
 }
 
-/// The same; `false` when it takes too long.
+/// Polls until `condition` holds. Returns `false` after `DEADLINE`.
 pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
@@ -243,7 +244,6 @@ pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Makes a file of this content.
 pub(crate) fn write(path: &Path, content: &str) {
     std::fs::write(path, content).unwrap();
 }

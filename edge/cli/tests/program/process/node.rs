@@ -1,97 +1,98 @@
-//! A node of a cluster, as a process, and what the tests want to know of one.
+//! A cluster node running as a real process, with helpers to query it.
 
 use std::time::Duration;
 
 use client::{Client, ClusterStatus, Options};
 use tokio::runtime::Runtime;
 
-use super::{Broker, Place, ports, wait_for, wait_until};
+use super::{Broker, Fixture, ports, wait_for, wait_until};
 
-/// Of every cluster of the tests.
-pub(crate) const SECRET: &str = "what all nodes of this cluster know";
-/// Said of a node that was killed or is not there yet.
-const NOT_REACHED: &str = "node not reached";
+/// The shared secret of all test clusters.
+pub(crate) const SECRET: &str = "shared secret of the test cluster";
+/// Logged for a peer that was killed or has not started yet.
+const PEER_UNREACHABLE: &str = "failed to connect to peer";
 
-/// A node of a cluster; `host` and `peer` are where others reach it.
+/// A cluster node. Peers reach it at `host` and `peer_port`.
 pub(crate) struct Node {
-    pub(crate) place: Place,
+    pub(crate) fixture: Fixture,
     pub(crate) name: &'static str,
     pub(crate) host: String,
-    pub(crate) peer: u16,
+    pub(crate) peer_port: u16,
 }
 
 impl Node {
     pub(crate) fn new(name: &'static str) -> Self {
-        let [peer] = ports::free();
-        let place = Place::new()
+        let [peer_port] = ports::allocate();
+        let fixture = Fixture::new()
             .with("MALACHI_NODE_NAME", name)
-            .with("MALACHI_PEER_PORT", &peer.to_string())
-            .with("MALACHI_PEER_ADDRESS", &format!("127.0.0.1:{peer}"))
+            .with("MALACHI_PEER_PORT", &peer_port.to_string())
+            .with("MALACHI_PEER_ADDRESS", &format!("127.0.0.1:{peer_port}"))
             .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")
             .with("MALACHI_CLUSTER_SECRET", SECRET);
-        Self { place, name, host: "127.0.0.1".to_owned(), peer }
+        Self { fixture, name, host: "127.0.0.1".to_owned(), peer_port }
     }
 
-    /// It looks for these.
-    pub(crate) fn seeded(self, list: &str) -> Self {
-        Self { place: self.place.with("MALACHI_LOG_NODES", list), ..self }
+    /// Sets the comma-separated seed list.
+    pub(crate) fn with_seeds(self, seeds: &str) -> Self {
+        Self { fixture: self.fixture.with("MALACHI_LOG_NODES", seeds), ..self }
     }
 
-    pub(crate) fn entry(&self) -> String {
-        format!("{}@{}:{}", self.name, self.host, self.peer)
+    pub(crate) fn seed_entry(&self) -> String {
+        format!("{}@{}:{}", self.name, self.host, self.peer_port)
     }
 
-    /// Starts it, without waiting for anything.
+    /// Starts the node without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
-        let mut broker = self.place.spawn();
-        broker.expect(NOT_REACHED);
+        let mut broker = self.fixture.spawn();
+        broker.allow_log(PEER_UNREACHABLE);
         broker
     }
 
     pub(crate) fn start(&self) -> Broker {
-        let mut broker = self.place.start();
-        broker.expect(NOT_REACHED);
+        let mut broker = self.fixture.start();
+        broker.allow_log(PEER_UNREACHABLE);
         broker
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.place.http("/ready").is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
+        self.fixture.http("/ready").is_some_and(|response| response.starts_with("HTTP/1.1 200"))
     }
 
-    /// The line of its Raft directory that says which cluster it is of.
-    pub(crate) fn cluster(&self) -> Option<String> {
-        let text = std::fs::read_to_string(self.place.raft_dir().join("malachi.cluster")).ok()?;
+    /// Reads the cluster identity line from the Raft directory.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        let text = std::fs::read_to_string(self.fixture.raft_dir().join("malachi.cluster")).ok()?;
         text.lines().nth(1).map(str::to_owned)
     }
 
     pub(crate) async fn admin(&self) -> Client {
-        Client::connect(&self.place.address(), "admin", "admin123").await.unwrap()
+        Client::connect(&self.fixture.address(), "admin", "admin123").await.unwrap()
     }
 
-    /// The same, of a node that may not be able to let anybody in, with a bound of its own for each request.
-    pub(crate) async fn admin_within(&self, patience: Duration) -> Option<Client> {
-        let mut options = Options::new(self.place.address(), "admin", "admin123");
-        (options.connect_timeout, options.request_timeout) = (patience, patience);
+    /// Connects as admin with a custom connect and request timeout. Returns `None` if the node does not
+    /// accept the login.
+    pub(crate) async fn try_admin(&self, timeout: Duration) -> Option<Client> {
+        let mut options = Options::new(self.fixture.address(), "admin", "admin123");
+        (options.connect_timeout, options.request_timeout) = (timeout, timeout);
         Client::connect_with(options).await.ok()
     }
 
-    /// What it knows of its cluster.
+    /// The cluster status as seen by this node.
     pub(crate) fn status(&self, runtime: &Runtime) -> ClusterStatus {
         runtime.block_on(async { self.admin().await.cluster().await.unwrap() })
     }
 
-    /// Whether it leads the first vnode's group, as it says itself.
+    /// Whether this node considers itself the leader of the first vnode.
     pub(crate) fn leads_vnode(&self, runtime: &Runtime) -> bool {
         let (status, ring) = runtime.block_on(async {
             let admin = self.admin().await;
             (admin.cluster().await.unwrap(), admin.ring().await.unwrap())
         });
-        ring.vnodes.first().is_some_and(|vnode| vnode.leader == Some(status.asked))
+        ring.vnodes.first().is_some_and(|vnode| vnode.leader == Some(status.responder))
     }
 
-    /// A series without labels.
-    pub(crate) fn series(&self, name: &str) -> Option<u64> {
-        let text = self.place.http("/metrics")?;
+    /// Reads one metric series by its exact name.
+    pub(crate) fn metric(&self, name: &str) -> Option<u64> {
+        let text = self.fixture.http("/metrics")?;
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?.parse().ok()
     }
 
@@ -101,17 +102,17 @@ impl Node {
     }
 }
 
-/// Three nodes of one cluster to be; two of them look for the first.
-pub(crate) fn three() -> [Node; 3] {
+/// Configures three nodes, with the first as the seed of the other two.
+pub(crate) fn three_nodes() -> [Node; 3] {
     let a = Node::new("a");
-    let list = a.entry();
-    [a, Node::new("b").seeded(&list), Node::new("c").seeded(&list)]
+    let seeds = a.seed_entry();
+    [a, Node::new("b").with_seeds(&seeds), Node::new("c").with_seeds(&seeds)]
 }
 
-/// All of them running and settled, each in a place of its own so that it can be killed.
-pub(crate) fn started(nodes: &[Node; 3]) -> [Option<Broker>; 3] {
+/// Starts all nodes and waits for convergence. Tests `take` a broker from its `Option` to kill it.
+pub(crate) fn start_cluster(nodes: &[Node; 3]) -> [Option<Broker>; 3] {
     let brokers = nodes.each_ref().map(|node| Some(node.start()));
-    settled(&nodes.each_ref());
+    wait_converged(&nodes.each_ref());
     brokers
 }
 
@@ -119,15 +120,15 @@ pub(crate) fn runtime() -> Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
-pub(crate) fn ready(nodes: &[&Node]) {
+pub(crate) fn wait_ready(nodes: &[&Node]) {
     for node in nodes {
         wait_for(&format!("{} to be ready", node.name), || node.is_ready());
     }
 }
 
-/// Both groups have all their members, a vote each, and one leader.
+/// Waits until both Raft groups have one leader and every node as a voter.
 #[track_caller]
-pub(crate) fn settled(nodes: &[&Node]) {
+pub(crate) fn wait_converged(nodes: &[&Node]) {
     const SERIES: [&str; 4] = [
         "malachi_raft_groups",
         "malachi_raft_groups_led",
@@ -135,30 +136,30 @@ pub(crate) fn settled(nodes: &[&Node]) {
         "malachi_raft_groups_leaderless",
     ];
     let count = nodes.len() as u64;
-    let mut told = Vec::new();
-    let is_so = wait_until(|| {
-        told = nodes.iter().map(|node| SERIES.map(|name| node.series(name))).collect();
-        let sum = |at: usize| told.iter().map(|of_node| of_node[at]).sum::<Option<u64>>();
-        let all_members = told.iter().all(|of_node| of_node[0] == Some(2));
+    let mut metrics = Vec::new();
+    let converged = wait_until(|| {
+        metrics = nodes.iter().map(|node| SERIES.map(|name| node.metric(name))).collect();
+        let sum = |index: usize| metrics.iter().map(|values| values[index]).sum::<Option<u64>>();
+        let all_members = metrics.iter().all(|values| values[0] == Some(2));
         all_members && [0, 1, 2, 3].map(sum) == [Some(2 * count), Some(2), Some(0), Some(0)]
     });
-    assert!(is_so, "every group has all its members: {SERIES:?} are {told:?}");
+    assert!(converged, "Raft groups did not converge: {SERIES:?} are {metrics:?}");
 }
 
-pub(crate) fn create(node: &Node, topic: &str, runtime: &Runtime) {
-    wait_for(&format!("{topic} to be made on {}", node.name), || {
+pub(crate) fn create_topic(node: &Node, topic: &str, runtime: &Runtime) {
+    wait_for(&format!("{topic} to be created on {}", node.name), || {
         runtime.block_on(async {
-            // A node without a quorum may keep who asks waiting.
-            let Some(admin) = node.admin_within(Duration::from_secs(3)).await else { return false };
-            // An attempt without an answer may have been one with success.
+            // A node without a quorum may not respond.
+            let Some(admin) = node.try_admin(Duration::from_secs(3)).await else { return false };
+            // An attempt that timed out may have succeeded.
             admin.create_topic(topic, 0).await.is_ok()
                 || admin.topics(topic).await.is_ok_and(|topics| !topics.is_empty())
         })
     });
 }
 
-pub(crate) fn sees(node: &Node, topic: &str, runtime: &Runtime) {
-    wait_for(&format!("{topic} to be seen on {}", node.name), || {
+pub(crate) fn wait_for_topic(node: &Node, topic: &str, runtime: &Runtime) {
+    wait_for(&format!("{topic} to be visible on {}", node.name), || {
         node.topics(runtime).iter().any(|name| name == topic)
     });
 }

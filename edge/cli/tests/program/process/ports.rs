@@ -1,47 +1,46 @@
-//! Ports for the brokers of one test process, so that nobody else is given them between two starts.
+//! Allocates broker ports that stay reserved across restarts.
 //!
-//! A port that the system gives for the asking is free the moment it is let go, and the next that asks may be given it
-//! again: two listeners of one broker, or a broker that is down and somebody's outgoing connection. So a process takes
-//! a block of ports below those the system gives out, holds the block by its first port for as long as it lives, and
-//! hands out the others once each.
+//! An ephemeral port can be reassigned as soon as it is released, either to another listener or to an
+//! outgoing connection while its broker is down. Each test process therefore claims a block below the
+//! ephemeral range, locks it by listening on its first port, and hands out each other port once.
 
 use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Below what systems give to outgoing connections.
+/// Below the ephemeral port range.
 const PORTS: Range<u16> = 12_000..28_000;
-/// One that holds the block, and those that it is for.
-const BLOCK: u16 = 200;
+/// Ports per block, including the lock port.
+const BLOCK_SIZE: u16 = 200;
 
 struct Block {
-    /// Nobody else takes the block while this listens.
-    _held: TcpListener,
-    left: Range<u16>,
+    /// Keeps other processes from claiming the block.
+    _lock: TcpListener,
+    remaining: Range<u16>,
 }
 
 impl Block {
-    /// The first one that nobody holds; the search begins somewhere else in every process.
+    /// Claims the first unlocked block, starting at a position derived from the process id.
     fn claim() -> Self {
-        let count = (PORTS.end - PORTS.start) / BLOCK;
+        let count = (PORTS.end - PORTS.start) / BLOCK_SIZE;
         let first = u16::try_from(std::process::id() % u32::from(count)).unwrap();
-        let mut starts = (0..count).map(|at| PORTS.start + (first + at) % count * BLOCK);
+        let mut starts = (0..count).map(|index| PORTS.start + (first + index) % count * BLOCK_SIZE);
         let claimed = starts.find_map(|start| {
-            let held = TcpListener::bind(("127.0.0.1", start)).ok()?;
-            Some(Self { _held: held, left: start + 1..start + BLOCK })
+            let lock = TcpListener::bind(("127.0.0.1", start)).ok()?;
+            Some(Self { _lock: lock, remaining: start + 1..start + BLOCK_SIZE })
         });
         claimed.expect("a block of ports is free")
     }
 }
 
-/// Free ports that no other call gives, here or in another process.
-pub(crate) fn free<const N: usize>() -> [u16; N] {
+/// Returns free ports that no other call returns, in this or any concurrent test process.
+pub(crate) fn allocate<const N: usize>() -> [u16; N] {
     static BLOCKS: Mutex<Vec<Block>> = Mutex::new(Vec::new());
     let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     std::array::from_fn(|_| {
         loop {
-            match blocks.last_mut().and_then(|block| block.left.find(is_free)) {
+            match blocks.last_mut().and_then(|block| block.remaining.find(is_free)) {
                 Some(port) => return port,
                 None => blocks.push(Block::claim()),
             }

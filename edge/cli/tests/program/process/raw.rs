@@ -1,4 +1,4 @@
-//! A connection that says exactly what it is told to, and the frames tests say.
+//! A frame-level test client and request builders.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,21 +10,21 @@ use wire::request::{Fetch, Produce, StreamAck, Subscribe};
 use wire::response::{Page, Reply};
 use wire::{ApiKey, Payload, Reason, Request, Response};
 
-use super::Place;
+use super::Fixture;
 
-/// A connection that says exactly what it is told to.
-pub(crate) struct Raw(pub(crate) TcpStream);
+/// A blocking connection that sends exactly the bytes it is given.
+pub(crate) struct RawClient(pub(crate) TcpStream);
 
-impl Raw {
-    pub(crate) fn open(place: &Place) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", place.port)).unwrap();
+impl RawClient {
+    pub(crate) fn open(fixture: &Fixture) -> Self {
+        let stream = TcpStream::connect(("127.0.0.1", fixture.port)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         stream.set_nodelay(true).unwrap();
         Self(stream)
     }
 
-    pub(crate) fn logged_in(place: &Place, user: &str) -> Self {
-        let mut raw = Self::open(place);
+    pub(crate) fn logged_in(fixture: &Fixture, user: &str) -> Self {
+        let mut raw = Self::open(fixture);
         raw.request(1, &auth(user, &format!("{user}123")));
         let reply = raw.reply();
         let Ok(Response::Ok(Payload::Token(token))) = reply.clone().decode(ApiKey::Auth) else {
@@ -51,14 +51,14 @@ impl Raw {
     }
 
     #[track_caller]
-    pub(crate) fn refused(&mut self, correlation_id: u32, reason: Reason) {
+    pub(crate) fn expect_error(&mut self, correlation_id: u32, reason: Reason) {
         let reply = self.reply();
         assert_eq!(reply.correlation_id, correlation_id);
         assert_eq!(reply.decode_error().unwrap(), Response::Error(reason));
     }
 
     #[track_caller]
-    pub(crate) fn closed(&mut self) {
+    pub(crate) fn expect_closed(&mut self) {
         let mut rest = Vec::new();
         assert_eq!(self.0.read_to_end(&mut rest).unwrap(), 0, "{rest:?}");
     }
@@ -90,7 +90,7 @@ pub(crate) fn produce(topic: &str, values: &[&str]) -> Request {
         headers: Vec::new(),
     };
     let records: Vec<Record> = values.iter().map(record).collect();
-    Request::Produce(Produce::of(topic.as_bytes(), &records))
+    Request::Produce(Produce::new(topic.as_bytes(), &records))
 }
 
 pub(crate) fn fetch(topic: &str, wait_ms: u32) -> Request {
@@ -107,15 +107,15 @@ pub(crate) fn stream_ack(topic: &str, group: &str, cursor: Option<Bytes>, count:
     Request::StreamAck(StreamAck { topic, group, member: None, cursor, count })
 }
 
-/// The page a fetch answered or a stream pushed.
+/// Decodes a fetch response or a stream push.
 #[track_caller]
 pub(crate) fn page(reply: Reply) -> Page {
-    let answer = reply.clone().decode(ApiKey::Fetch);
-    let Ok(Response::Ok(Payload::Page(page))) = answer else { panic!("no page: {reply:?}") };
+    let response = reply.clone().decode(ApiKey::Fetch);
+    let Ok(Response::Ok(Payload::Page(page))) = response else { panic!("no page: {reply:?}") };
     page
 }
 
-/// Its values.
+/// Returns the page's record values as strings.
 pub(crate) fn values(page: &Page) -> Vec<String> {
     let records = page.decode_records().unwrap().into_iter();
     records.map(|record| String::from_utf8(record.value.to_vec()).unwrap()).collect()

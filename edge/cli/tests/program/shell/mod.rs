@@ -1,4 +1,4 @@
-//! Running commands as a shell does, against a scripted broker.
+//! Runs the `malachi` binary against a scripted broker.
 
 #![allow(dead_code)]
 
@@ -8,9 +8,9 @@ pub(crate) mod fake;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use fake::Fake;
+use fake::FakeBroker;
 
-pub(crate) fn malachi(fake: &Fake, args: &[&str]) -> Command {
+pub(crate) fn malachi(fake: &FakeBroker, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for name in ["MALACHI_USER", "MALACHI_PASS", "MALACHI_TOPIC"] {
@@ -20,14 +20,14 @@ pub(crate) fn malachi(fake: &Fake, args: &[&str]) -> Command {
     command
 }
 
-pub(crate) fn run(fake: &Fake, args: &[&str], input: Option<&[u8]>) -> Output {
+pub(crate) fn run(fake: &FakeBroker, args: &[&str], input: Option<&[u8]>) -> Output {
     let mut command = malachi(fake, args);
     let Some(input) = input else { return command.output().unwrap() };
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
-        // A command that stops reading early is judged by what it says.
+        // The command may stop reading early. The test checks its output instead.
         let _ = stdin.write_all(&input);
     });
     let output = child.wait_with_output().unwrap();
@@ -35,17 +35,17 @@ pub(crate) fn run(fake: &Fake, args: &[&str], input: Option<&[u8]>) -> Output {
     output
 }
 
-/// What a command that must succeed says on standard output.
+/// Runs a command that must succeed, and returns its stdout.
 #[track_caller]
-pub(crate) fn said(fake: &Fake, args: &[&str]) -> String {
+pub(crate) fn run_ok(fake: &FakeBroker, args: &[&str]) -> String {
     let output = run(fake, args, None);
     assert_ok(&output);
     text(&output.stdout)
 }
 
-/// What a command that must fail says on standard error; its exit status is 1.
+/// Runs a command that must exit with status 1, and returns its stderr.
 #[track_caller]
-pub(crate) fn refused(fake: &Fake, args: &[&str]) -> String {
+pub(crate) fn run_err(fake: &FakeBroker, args: &[&str]) -> String {
     let output = run(fake, args, None);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     text(&output.stderr)

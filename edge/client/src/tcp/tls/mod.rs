@@ -1,6 +1,4 @@
-//! Whom the client believes, and what it shows of itself.
-//!
-//! Owns the files and the handshake. Without an authority of the caller's own, the system's are believed.
+//! Client TLS: certificate loading, server verification and the handshake.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,23 +15,23 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 
-/// Where it says whom to believe and what to show. The default is the system's authorities and nothing to show.
+/// TLS certificate settings. The default trusts the system's root CAs and presents no client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Authorities, PEM: believed instead of the system's.
-    pub authorities: Option<PathBuf>,
-    /// Certificate chain and private key of the client, PEM; for brokers that ask for them.
+    /// PEM file of trusted CA certificates, used instead of the system's.
+    pub ca_file: Option<PathBuf>,
+    /// PEM files of the client's certificate chain and private key, for mutual TLS.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// Believe whoever answers. What is said stays secret from those who only listen, and from nobody else.
+    /// Skips server certificate verification. Traffic is then protected only against passive eavesdropping.
     pub insecure: bool,
 }
 
-/// Why TLS cannot be spoken: one line for a person, naming the file.
+/// An invalid TLS configuration. The message names the offending file, if there is one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct TlsUnusable(String);
+pub struct TlsConfigError(String);
 
-/// TLS, ready to be spoken. Cheap to clone.
+/// A loaded TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
@@ -44,32 +42,33 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificates and the key.
     ///
     /// # Errors
-    /// Fails when a file cannot be read or does not hold what it should, when the key is another certificate's, and
-    /// when the system has no authorities and none are given.
-    pub fn open(files: &TlsFiles) -> Result<Self, TlsUnusable> {
+    ///
+    /// Fails if a file is unreadable or malformed, if the key does not match the certificate, or if no CA
+    /// certificates are available.
+    pub fn open(files: &TlsFiles) -> Result<Self, TlsConfigError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .map_err(|error| TlsUnusable(format!("TLS versions: {error}")))?;
+            .map_err(|error| TlsConfigError(format!("TLS versions: {error}")))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier(files, provider)?);
         let config = match &files.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let chain = certificates(certificate)?;
-                let private = PrivateKeyDer::from_pem_file(key);
-                let private = private.map_err(|error| unusable(key, &error))?;
+                let chain = load_certificates(certificate)?;
+                let private_key = PrivateKeyDer::from_pem_file(key);
+                let private_key = private_key.map_err(|error| file_error(key, &error))?;
                 builder
-                    .with_client_auth_cert(chain, private)
-                    .map_err(|error| unusable(certificate, &error))?
+                    .with_client_auth_cert(chain, private_key)
+                    .map_err(|error| file_error(certificate, &error))?
             }
         };
         Ok(Self(Arc::new(config)))
     }
 
-    /// Shakes hands with whoever answers at `host:port`.
+    /// Performs the handshake, using the host of `address` (`host:port`) as the server name.
     pub(super) async fn connect(
         &self,
         address: &str,
@@ -78,11 +77,11 @@ impl Tls {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host);
-        let name = name.map_err(|_| Error::Misuse("the address has no name a certificate could have"))?;
+        let name = name.map_err(|_| Error::InvalidUsage("the host is not a valid TLS server name"))?;
         TlsConnector::from(Arc::clone(&self.0)).connect(name, stream).await.map_err(|error| {
-            let of_tls = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+            let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
             let error = Arc::new(error);
-            if of_tls { Error::Tls(error) } else { Error::Unconnected(error) }
+            if is_tls_error { Error::Tls(error) } else { Error::ConnectFailed(error) }
         })
     }
 }
@@ -90,52 +89,52 @@ impl Tls {
 fn verifier(
     files: &TlsFiles,
     provider: Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>, TlsUnusable> {
+) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {
     if files.insecure {
-        return Ok(Arc::new(Anybody(provider)));
+        return Ok(Arc::new(InsecureVerifier(provider)));
     }
-    let roots = match &files.authorities {
-        Some(path) => given_roots(path)?,
+    let roots = match &files.ca_file {
+        Some(path) => load_roots(path)?,
         None => system_roots()?,
     };
     let built = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    Ok(built.map_err(|error| TlsUnusable(format!("authorities: {error}")))?)
+    Ok(built.map_err(|error| TlsConfigError(format!("CA certificates: {error}")))?)
 }
 
-fn given_roots(path: &Path) -> Result<RootCertStore, TlsUnusable> {
+fn load_roots(path: &Path) -> Result<RootCertStore, TlsConfigError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| unusable(path, &error))?;
+    for certificate in load_certificates(path)? {
+        roots.add(certificate).map_err(|error| file_error(path, &error))?;
     }
     Ok(roots)
 }
 
-fn system_roots() -> Result<RootCertStore, TlsUnusable> {
+fn system_roots() -> Result<RootCertStore, TlsConfigError> {
     let mut roots = RootCertStore::empty();
-    // Systems carry certificates that nobody can use any more; those that can be used count.
+    // System trust stores often include unparsable certificates. Skip them.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
-        return Err(TlsUnusable("this system has no certificate authorities: name one".to_owned()));
+        return Err(TlsConfigError("no system CA certificates found; specify a CA file".to_owned()));
     }
     Ok(roots)
 }
 
-/// The certificates of a file, at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsUnusable> {
-    let chain = CertificateDer::pem_file_iter(path).map_err(|error| unusable(path, &error))?;
-    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| unusable(path, &error))?;
-    if chain.is_empty() { Err(unusable(path, &"no certificate in PEM")) } else { Ok(chain) }
+/// Loads a PEM file that must contain at least one certificate.
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
+    let chain = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, &error))?;
+    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| file_error(path, &error))?;
+    if chain.is_empty() { Err(file_error(path, &"no PEM certificate found")) } else { Ok(chain) }
 }
 
-fn unusable(path: &Path, why: &dyn std::fmt::Display) -> TlsUnusable {
-    TlsUnusable(format!("{}: {why}", path.display()))
+fn file_error(path: &Path, cause: &dyn std::fmt::Display) -> TlsConfigError {
+    TlsConfigError(format!("{}: {cause}", path.display()))
 }
 
-/// Believes everybody. That the other side has the key of the certificate it shows is still looked at.
+/// Accepts any certificate, but still verifies that the server holds its private key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct InsecureVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -15,7 +15,7 @@ use crate::{Options, Transport};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// An authority, a broker's certificate and a client's.
+/// A CA with one broker certificate and one client certificate.
 struct Pki {
     dir: tempfile::TempDir,
     server: Arc<ServerConfig>,
@@ -27,7 +27,7 @@ impl Pki {
     }
 
     fn files(&self) -> TlsFiles {
-        TlsFiles { authorities: Some(self.file("ca.pem")), ..TlsFiles::default() }
+        TlsFiles { ca_file: Some(self.file("ca.pem")), ..TlsFiles::default() }
     }
 
     fn files_with_identity(&self) -> TlsFiles {
@@ -35,29 +35,28 @@ impl Pki {
     }
 }
 
-/// `asks`: whether the broker wants a client's certificate.
-fn pki(asks: bool) -> Pki {
+fn pki(require_client_cert: bool) -> Pki {
     let dir = tempfile::tempdir().unwrap();
-    let authority_key = KeyPair::generate().unwrap();
+    let ca_key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = params.self_signed(&authority_key).unwrap();
-    let issuer = Issuer::new(params, authority_key);
+    let ca = params.self_signed(&ca_key).unwrap();
+    let issuer = Issuer::new(params, ca_key);
     let signed = |name: &str| {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         (params.signed_by(&key, &issuer).unwrap(), key)
     };
     let ((server, server_key), (client, client_key)) = (signed("localhost"), signed("client"));
-    std::fs::write(dir.path().join("ca.pem"), authority.pem()).unwrap();
+    std::fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
     std::fs::write(dir.path().join("client.pem"), client.pem()).unwrap();
     std::fs::write(dir.path().join("client.key"), client_key.serialize_pem()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
-    let builder = if asks {
+    let builder = if require_client_cert {
         let mut roots = RootCertStore::empty();
-        roots.add(authority.der().clone()).unwrap();
+        roots.add(ca.der().clone()).unwrap();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         builder.with_client_cert_verifier(verifier.build().unwrap())
     } else {
@@ -68,14 +67,14 @@ fn pki(asks: bool) -> Pki {
     Pki { dir, server: Arc::new(server) }
 }
 
-/// A port on which one connection is echoed.
+/// Starts an echo server for one connection and returns its port.
 async fn echo(pki: &Pki) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let acceptor = TlsAcceptor::from(Arc::clone(&pki.server));
     tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
-        // A client that is not content leaves.
+        // The handshake fails if the client rejects the certificate.
         let Ok(stream) = acceptor.accept(stream).await else { return };
         let (mut read, mut write) = tokio::io::split(stream);
         let _ = tokio::io::copy(&mut read, &mut write).await;
@@ -84,7 +83,7 @@ async fn echo(pki: &Pki) -> u16 {
 }
 
 fn options(port: u16, files: &TlsFiles) -> Options {
-    // A name, because the certificate is for one.
+    // The certificate is issued for a host name, not an IP address.
     let tls = Some(Tls::open(files).unwrap());
     Options { tls, ..Options::new(format!("localhost:{port}"), "u", "p") }
 }
@@ -93,8 +92,8 @@ async fn open(port: u16, files: &TlsFiles) -> Result<Transport, Error> {
     timeout(DEADLINE, Transport::open(&options(port, files))).await.unwrap()
 }
 
-/// Sends so much and waits until it came back.
-async fn through(transport: &mut Transport, bytes: usize) {
+/// Sends `bytes` bytes and checks that they are echoed.
+async fn assert_echoes(transport: &mut Transport, bytes: usize) {
     let sent: Vec<u8> = (0..bytes).map(|n| n as u8).collect();
     let (mut outgoing, mut incoming) = (BytesMut::from(&sent[..]), BytesMut::new());
     let work = async {
@@ -107,35 +106,35 @@ async fn through(transport: &mut Transport, bytes: usize) {
 }
 
 #[tokio::test]
-async fn both_ways_go_on_side_by_side() {
+async fn transfer_is_full_duplex() {
     let pki = pki(false);
     let mut transport = open(echo(&pki).await, &pki.files()).await.unwrap();
-    // Far more than sockets and TLS keep: whoever only sent would wait for ever.
+    // 32 MiB exceeds the socket and TLS buffers, so writing without reading would deadlock.
     for bytes in [1, 100, 32 * 1024 * 1024, 3] {
-        through(&mut transport, bytes).await;
+        assert_echoes(&mut transport, bytes).await;
     }
 }
 
-/// TLS takes more than the socket does: the rest leaves without another byte to send.
+/// TLS accepts more bytes than the socket does. The excess must be sent even if nothing else is written.
 #[tokio::test]
-async fn what_was_taken_leaves_by_itself() {
+async fn buffered_tls_data_is_flushed() {
     let pki = pki(false);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let acceptor = TlsAcceptor::from(Arc::clone(&pki.server));
-    let (tell, told) = tokio::sync::oneshot::channel::<usize>();
+    let (size_tx, size_rx) = tokio::sync::oneshot::channel::<usize>();
     tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = acceptor.accept(stream).await.unwrap();
-        let mut received = vec![0; told.await.unwrap()];
+        let mut received = vec![0; size_rx.await.unwrap()];
         stream.read_exact(&mut received).await.unwrap();
         stream.write_all(&[1]).await.unwrap();
         stream.flush().await.unwrap();
     });
     let mut transport = open(port, &pki.files()).await.unwrap();
     let (mut outgoing, mut incoming) = (BytesMut::new(), BytesMut::new());
-    let mut taken = 0;
-    // Until neither the socket nor TLS takes more.
+    let mut written = 0;
+    // Fill both the socket buffer and the TLS buffer.
     loop {
         outgoing.resize(16 * 1024, 7);
         if timeout(Duration::from_millis(500), transport.transfer(&mut outgoing, &mut incoming))
@@ -144,10 +143,10 @@ async fn what_was_taken_leaves_by_itself() {
         {
             break;
         }
-        taken += 16 * 1024 - outgoing.len();
+        written += 16 * 1024 - outgoing.len();
     }
     outgoing.clear();
-    tell.send(taken).unwrap();
+    size_tx.send(written).unwrap();
     let work = async {
         while incoming.is_empty() {
             assert_ne!(transport.transfer(&mut outgoing, &mut incoming).await.unwrap(), Some(0));
@@ -157,16 +156,16 @@ async fn what_was_taken_leaves_by_itself() {
 }
 
 #[tokio::test]
-async fn an_authority_nobody_named_is_not_believed_unless_one_asks_for_that() {
+async fn unknown_ca_is_rejected_unless_insecure() {
     let (pki, other) = (pki(false), self::pki(false));
     let error = open(echo(&pki).await, &other.files()).await.unwrap_err();
     assert!(matches!(error, Error::Tls(_)) && error.effect() == Effect::None, "{error}");
     let insecure = TlsFiles { insecure: true, ..TlsFiles::default() };
-    through(&mut open(echo(&pki).await, &insecure).await.unwrap(), 10).await;
+    assert_echoes(&mut open(echo(&pki).await, &insecure).await.unwrap(), 10).await;
 }
 
 #[tokio::test]
-async fn a_certificate_is_for_the_name_that_was_asked_for() {
+async fn hostname_mismatch_is_rejected() {
     let pki = pki(false);
     let port = echo(&pki).await;
     let tls = Some(Tls::open(&pki.files()).unwrap());
@@ -176,52 +175,52 @@ async fn a_certificate_is_for_the_name_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_broker_that_asks_is_shown_who_it_is() {
+async fn client_certificate_is_presented_when_required() {
     let pki = pki(true);
-    through(&mut open(echo(&pki).await, &pki.files_with_identity()).await.unwrap(), 10).await;
-    // Whether the refusal comes with the handshake or after it is the version's to say.
-    let told = async {
+    assert_echoes(&mut open(echo(&pki).await, &pki.files_with_identity()).await.unwrap(), 10).await;
+    // Depending on the TLS version, the rejection arrives during or after the handshake.
+    let attempt = async {
         let mut transport = open(echo(&pki).await, &pki.files()).await?;
-        let mut answer = [0];
-        let read = transport.read_exact(&mut answer).await;
+        let mut reply = [0];
+        let read = transport.read_exact(&mut reply).await;
         read.map(drop).map_err(|error| Error::Tls(Arc::new(error)))
     };
-    assert!(told.await.is_err());
+    assert!(attempt.await.is_err());
 }
 
 #[tokio::test]
-async fn plaintext_is_told_from_a_bad_connection() {
+async fn plaintext_server_is_distinguished_from_connect_failure() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.write_all(&[0, 0, 0, 9, 0, 0, 0, 0, 0, 1, 1]).await.unwrap();
-        // Until the client has read it.
+        // Keep the socket open until the client has read the bytes.
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest).await;
-        // The next one is closed without a word.
+        // Close the second connection without sending anything.
         drop(listener.accept().await);
     });
     let pki = pki(false);
     let error = open(port, &pki.files()).await.unwrap_err();
     assert!(matches!(error, Error::Tls(_)), "{error}");
     let error = open(port, &pki.files()).await.unwrap_err();
-    assert!(matches!(error, Error::Unconnected(_)), "{error}");
+    assert!(matches!(error, Error::ConnectFailed(_)), "{error}");
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_named() {
+fn config_error_names_the_file() {
     let pki = pki(false);
     let empty = pki.file("empty.pem");
     std::fs::write(&empty, "nothing").unwrap();
     let (missing, client) = (pki.file("missing.pem"), pki.file("client.pem"));
-    for (files, named) in [
-        (TlsFiles { authorities: Some(missing.clone()), ..TlsFiles::default() }, &missing),
-        (TlsFiles { authorities: Some(empty.clone()), ..TlsFiles::default() }, &empty),
+    for (files, path) in [
+        (TlsFiles { ca_file: Some(missing.clone()), ..TlsFiles::default() }, &missing),
+        (TlsFiles { ca_file: Some(empty.clone()), ..TlsFiles::default() }, &empty),
         (TlsFiles { identity: Some((client.clone(), missing.clone())), ..pki.files() }, &missing),
         (TlsFiles { identity: Some((client.clone(), empty.clone())), ..pki.files() }, &empty),
     ] {
         let error = Tls::open(&files).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("{}: ", named.display())), "{error}");
+        assert!(error.starts_with(&format!("{}: ", path.display())), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The fake's topics, ranges, groups, users and rights, as they are managed.
+//! The fake broker's admin API for topics, ranges, consumer groups, users and ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +14,20 @@ use super::State;
 
 const KEYSPACE: u64 = 1 << 16;
 
-/// What it knows besides records and positions.
+/// Admin state other than records and committed positions.
 #[derive(Default)]
 pub struct Admin {
-    /// Ranges of topics where something was split.
+    /// Ranges by topic, created on first use.
     pub ranges: BTreeMap<Bytes, Vec<RangeInfo>>,
-    /// Topics that take no records.
+    /// Read-only topics.
     pub sealed: BTreeSet<Bytes>,
     /// Users by name.
-    pub users: BTreeMap<Bytes, Person>,
-    /// Rights by user.
+    pub users: BTreeMap<Bytes, Account>,
+    /// ACL grants (operation and pattern) by user.
     pub grants: BTreeMap<Bytes, BTreeSet<(Bytes, Bytes)>>,
 }
 
-/// A user.
-pub struct Person {
+pub struct Account {
     pub password: Bytes,
     pub permissions: Vec<Str>,
     pub role: Str,
@@ -41,28 +40,28 @@ impl Admin {
 }
 
 pub(super) fn handle(request: Request, state: &mut State) -> Response {
-    answer(request, state).map_or_else(Response::Error, Response::Ok)
+    execute(request, state).map_or_else(Response::Error, Response::Ok)
 }
 
-fn answer(request: Request, state: &mut State) -> Result<Payload, Reason> {
+fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
     match request {
         Request::ListTopics { prefix, after, max } => {
             let prefix = prefix.unwrap_or_default();
-            let wanted = |name: &&Bytes| name.starts_with(&prefix) && Some(*name) > after.as_ref();
-            let mut names: Vec<Bytes> = state.topics.keys().filter(wanted).cloned().collect();
-            let more = cut(&mut names, max);
+            let is_match = |name: &&Bytes| name.starts_with(&prefix) && Some(*name) > after.as_ref();
+            let mut names: Vec<Bytes> = state.topics.keys().filter(is_match).cloned().collect();
+            let more = truncate_page(&mut names, max);
             let topics = names.into_iter().map(|name| summary(name, state)).collect();
             Ok(Payload::Topics(TopicSummaries { topics, more }))
         }
         Request::DescribeTopic { topic, from_range, max } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             let mut ranges = ranges(&topic, state).clone();
             ranges.retain(|range| range.range >= from_range);
-            let more = cut(&mut ranges, max);
+            let more = truncate_page(&mut ranges, max);
             Ok(Payload::Topic(TopicInfo { summary: summary(topic, state), ranges, more }))
         }
         Request::SealTopic { topic } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             ranges(&topic, state).iter_mut().filter(|range| range.state == RangeState::Active).for_each(
                 |range| {
                     range.state = RangeState::Sealed;
@@ -72,65 +71,71 @@ fn answer(request: Request, state: &mut State) -> Result<Payload, Reason> {
             Ok(Payload::Empty)
         }
         Request::DeleteTopic { topic } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             state.topics.remove(&topic);
             state.admin.ranges.remove(&topic);
             state.admin.sealed.remove(&topic);
-            state.positions.retain(|(of, _), _| *of != topic);
+            state.positions.retain(|(group_topic, _), _| *group_topic != topic);
             Ok(Payload::Empty)
         }
         Request::SplitRange { topic, range } => {
-            let topic = known(topic, state)?;
-            let parent = replace(ranges(&topic, state), range)?;
+            let topic = existing_topic(topic, state)?;
+            let parent = mark_replaced(ranges(&topic, state), range)?;
             let middle = parent.key_start + (parent.key_end - parent.key_start) / 2;
-            let left = add(&topic, state, parent.key_start, middle, vec![range]);
-            let right = add(&topic, state, middle, parent.key_end, vec![range]);
+            let left = add_range(&topic, state, parent.key_start, middle, vec![range]);
+            let right = add_range(&topic, state, middle, parent.key_end, vec![range]);
             Ok(Payload::Split { left, right })
         }
         Request::MergeRanges { topic, a, b } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             let all = ranges(&topic, state);
-            let find = |range| all.iter().find(|one| one.range == range).cloned().ok_or(Reason::NoSuchRange);
+            let find = |range| {
+                all.iter().find(|candidate| candidate.range == range).cloned().ok_or(Reason::NoSuchRange)
+            };
             let (first, second) = (find(a)?, find(b)?);
             if first.key_end != second.key_start {
                 return Err(Reason::NotBuddies);
             }
-            replace(all, a)?;
-            replace(all, b)?;
-            Ok(Payload::Merged(add(&topic, state, first.key_start, second.key_end, vec![a, b])))
+            mark_replaced(all, a)?;
+            mark_replaced(all, b)?;
+            Ok(Payload::Merged(add_range(&topic, state, first.key_start, second.key_end, vec![a, b])))
         }
         Request::ListGroups { topic, after, max } => {
-            let topic = known(topic, state)?;
-            let groups =
-                state.positions.keys().filter(|(of, _)| *of == topic).map(|(_, group)| group.clone());
+            let topic = existing_topic(topic, state)?;
+            let groups = state
+                .positions
+                .keys()
+                .filter(|(group_topic, _)| *group_topic == topic)
+                .map(|(_, group)| group.clone());
             let mut names: Vec<Bytes> = groups.filter(|name| Some(name) > after.as_ref()).collect();
-            let more = cut(&mut names, max);
+            let more = truncate_page(&mut names, max);
             Ok(Payload::Groups(GroupNames { names, more }))
         }
         Request::DescribeGroup { topic, group } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             let group = (topic, group.unwrap_or_default());
-            let at = state.positions.get(&group).copied().unwrap_or(0);
-            let lag = state.topics[&group.0].len().saturating_sub(at) as u64;
+            let offset = state.positions.get(&group).copied().unwrap_or(0);
+            let lag = state.topics[&group.0].len().saturating_sub(offset) as u64;
             let members = vec![MemberInfo { name: "m1".into(), ranges: 1, idle_ms: 5 }];
             Ok(Payload::Group(GroupInfo { generation: 1, members, lag, lag_exact: true }))
         }
         Request::GroupLag { topic, group, from_range, .. } => {
-            let topic = known(topic, state)?;
+            let topic = existing_topic(topic, state)?;
             let group = (topic, group.unwrap_or_default());
-            let at = state.positions.get(&group).copied().unwrap_or(0);
-            let records = state.topics[&group.0].len().saturating_sub(at) as u64;
+            let offset = state.positions.get(&group).copied().unwrap_or(0);
+            let records = state.topics[&group.0].len().saturating_sub(offset) as u64;
             let age = (records > 0).then_some(1500);
-            let one = |range| RangeLag { range, records, exact: true, oldest_ms: age, loses_in_ms: None };
-            // Two ranges, one in each answer.
-            let ranges = vec![one(from_range)];
-            let (pace, loses_in_ms, more) = (Some(2500), Some(60_000), from_range == 0);
+            let range_lag =
+                |range| RangeLag { range, records, exact: true, oldest_ms: age, retention_headroom_ms: None };
+            // Two ranges, one per page.
+            let ranges = vec![range_lag(from_range)];
+            let (commit_rate, retention_headroom_ms, more) = (Some(2500), Some(60_000), from_range == 0);
             Ok(Payload::GroupLag(GroupLag {
                 records,
                 exact: true,
                 oldest_ms: age,
-                pace,
-                loses_in_ms,
+                commit_rate,
+                retention_headroom_ms,
                 ranges,
                 more,
             }))
@@ -140,33 +145,33 @@ fn answer(request: Request, state: &mut State) -> Result<Payload, Reason> {
         | Request::ChangePassword { .. }
         | Request::ListUsers
         | Request::ListUsersV2
-        | Request::SetRole { .. } => users(request, &mut state.admin),
+        | Request::SetRole { .. } => handle_user_request(request, &mut state.admin),
         Request::GrantAcl(acl) => {
-            let (username, right) = parts(acl)?;
-            state.admin.grants.entry(username).or_default().insert(right);
+            let (username, grant) = parse_acl(acl)?;
+            state.admin.grants.entry(username).or_default().insert(grant);
             Ok(Payload::Empty)
         }
         Request::RevokeAcl(acl) => {
-            let (username, right) = parts(acl)?;
-            state.admin.grants.entry(username).or_default().remove(&right);
+            let (username, grant) = parse_acl(acl)?;
+            state.admin.grants.entry(username).or_default().remove(&grant);
             Ok(Payload::Empty)
         }
         Request::ListAcls { username } => {
-            let rights = state.admin.grants.get(&username.unwrap_or_default()).into_iter().flatten().cloned();
+            let grants = state.admin.grants.get(&username.unwrap_or_default()).into_iter().flatten().cloned();
             let grant = |(operation, pattern)| Grant { operation: Some(operation), pattern: Some(pattern) };
-            // Not in order: whoever shows them sorts them.
-            Ok(Payload::Grants(rights.rev().map(grant).collect()))
+            // Reversed, to check that the caller sorts them.
+            Ok(Payload::Grants(grants.rev().map(grant).collect()))
         }
-        _ => unreachable!("it is served elsewhere"),
+        _ => unreachable!("not an admin request"),
     }
 }
 
-fn users(request: Request, admin: &mut Admin) -> Result<Payload, Reason> {
+fn handle_user_request(request: Request, admin: &mut Admin) -> Result<Payload, Reason> {
     match request {
         Request::CreateUser { username, password, permissions } => {
-            let known =
+            let is_valid =
                 |permission: &Str| matches!(permission.as_deref(), Some(b"admin" | b"produce" | b"consume"));
-            if !permissions.iter().all(known) {
+            if !permissions.iter().all(is_valid) {
                 return Err(Reason::InvalidPermissions);
             }
             let username = username.ok_or(Reason::InvalidUsername)?;
@@ -174,7 +179,7 @@ fn users(request: Request, admin: &mut Admin) -> Result<Payload, Reason> {
             if admin.users.contains_key(&username) {
                 return Err(Reason::UserExists);
             }
-            admin.users.insert(username, Person { password, permissions, role: None });
+            admin.users.insert(username, Account { password, permissions, role: None });
             Ok(Payload::Empty)
         }
         Request::DeleteUser { username } => {
@@ -192,25 +197,25 @@ fn users(request: Request, admin: &mut Admin) -> Result<Payload, Reason> {
             Ok(Payload::Empty)
         }
         Request::ListUsers => {
-            let user = |(name, person): (&Bytes, &Person)| User {
+            let user = |(name, account): (&Bytes, &Account)| User {
                 username: Some(name.clone()),
-                permissions: person.permissions.clone(),
+                permissions: account.permissions.clone(),
             };
             Ok(Payload::Users(admin.users.iter().rev().map(user).collect()))
         }
         Request::ListUsersV2 => {
-            let user = |(name, person): (&Bytes, &Person)| UserV2 {
+            let user = |(name, account): (&Bytes, &Account)| UserV2 {
                 username: Some(name.clone()),
-                role: person.role.clone(),
-                permissions: person.permissions.clone(),
+                role: account.role.clone(),
+                permissions: account.permissions.clone(),
             };
             Ok(Payload::UsersV2(admin.users.iter().rev().map(user).collect()))
         }
-        _ => unreachable!("it is served elsewhere"),
+        _ => unreachable!("not a user request"),
     }
 }
 
-fn parts(acl: Acl) -> Result<(Bytes, (Bytes, Bytes)), Reason> {
+fn parse_acl(acl: Acl) -> Result<(Bytes, (Bytes, Bytes)), Reason> {
     let operation = acl.operation.unwrap_or_default();
     if !matches!(&operation[..], b"produce" | b"consume") {
         return Err(Reason::InvalidOperation);
@@ -218,11 +223,11 @@ fn parts(acl: Acl) -> Result<(Bytes, (Bytes, Bytes)), Reason> {
     Ok((acl.username.unwrap_or_default(), (operation, acl.pattern.ok_or(Reason::InvalidAcl)?)))
 }
 
-fn known(topic: Str, state: &State) -> Result<Bytes, Reason> {
+fn existing_topic(topic: Str, state: &State) -> Result<Bytes, Reason> {
     topic.filter(|topic| state.topics.contains_key(topic)).ok_or(Reason::NoSuchTopic)
 }
 
-pub(super) fn cut<T>(items: &mut Vec<T>, max: u32) -> bool {
+pub(super) fn truncate_page<T>(items: &mut Vec<T>, max: u32) -> bool {
     let max = list_max_effective(max) as usize;
     let more = items.len() > max;
     items.truncate(max);
@@ -231,7 +236,7 @@ pub(super) fn cut<T>(items: &mut Vec<T>, max: u32) -> bool {
 
 fn summary(name: Bytes, state: &mut State) -> TopicSummary {
     let bytes = state.topics[&name].iter().map(|record| record.len() as u64).sum();
-    let groups = state.positions.keys().filter(|(of, _)| *of == name).count() as u32;
+    let groups = state.positions.keys().filter(|(group_topic, _)| *group_topic == name).count() as u32;
     let sealed = state.admin.is_sealed(&name);
     let ranges = ranges(&name, state);
     let active = ranges.iter().filter(|range| range.state == RangeState::Active).count();
@@ -256,15 +261,15 @@ fn range(range: u64, key_start: u64, key_end: u64, parents: Vec<u64>) -> RangeIn
     RangeInfo { range, state, key_start, key_end, parents, segments: 1, records: 0, bytes: 0 }
 }
 
-fn add(topic: &Bytes, state: &mut State, key_start: u64, key_end: u64, parents: Vec<u64>) -> u64 {
+fn add_range(topic: &Bytes, state: &mut State, key_start: u64, key_end: u64, parents: Vec<u64>) -> u64 {
     let ranges = ranges(topic, state);
     let number = ranges.len() as u64;
     ranges.push(range(number, key_start, key_end, parents));
     number
 }
 
-/// Takes an active range's place.
-fn replace(ranges: &mut [RangeInfo], number: u64) -> Result<RangeInfo, Reason> {
+/// Marks an active range as replaced and returns it.
+fn mark_replaced(ranges: &mut [RangeInfo], number: u64) -> Result<RangeInfo, Reason> {
     let active = |range: &&mut RangeInfo| range.range == number && range.state == RangeState::Active;
     let range = ranges.iter_mut().find(active).ok_or(Reason::NoSuchRange)?;
     range.state = RangeState::Replaced;

@@ -1,46 +1,46 @@
-//! The fake's cluster: nodes and a ring that tests put there, to be drained, removed and resharded.
+//! The fake broker's cluster API. Tests supply the nodes and the ring.
 
 use wire::request::NodeChange;
 use wire::response::{
-    ClusterNode, ClusterStatus, Flag, FlagEnabled, Flags, GroupMember, GroupState, NodeChanged, NodeHealth,
-    NodeState, Rebalancing, Resharding, RingPage, RingStep, Standing, VnodeInfo, VnodeMove,
+    ClusterNode, ClusterStatus, Flag, FlagEnabled, Flags, NodeChanged, NodeHealth, NodeState,
+    RaftGroupStatus, RaftMemberInfo, RaftMemberState, Rebalancing, Resharding, RingPage, RingStep, VnodeInfo,
+    VnodeMove,
 };
 use wire::{Payload, Reason, Request, Response};
 
-use super::admin::cut;
+use super::admin::truncate_page;
 use types::{NodeId, VnodeId};
 
-/// What it knows of the cluster.
 #[derive(Default)]
 pub struct Cluster {
-    /// By id; the first is the one that is asked.
+    /// Sorted by id. The first node is the fake broker itself.
     pub nodes: Vec<ClusterNode>,
-    /// By token.
+    /// Sorted by token.
     pub ring: Vec<VnodeInfo>,
-    /// Grows by one with each change of the ring, and with each page of it while `restless`.
+    /// Increments on each ring change, and on each page while `unstable_pages` is nonzero.
     pub version: u64,
-    /// Pages of the ring that are told under a version of their own.
-    pub restless: usize,
-    /// Members of vnodes that are to move.
+    /// How many more ring pages each report a new version.
+    pub unstable_pages: usize,
+    /// Pending vnode replica moves.
     pub moves: Vec<VnodeMove>,
-    /// Switches, by name.
+    /// Feature flags, sorted by name.
     pub flags: Vec<Flag>,
-    /// Who changes the ring; the first node when there is none.
+    /// The lease holder. Defaults to the first node.
     pub leader: Option<NodeId>,
-    /// Connected and not listed.
+    /// Nodes that are connected but not registered.
     pub unlisted: Vec<NodeId>,
-    /// How the cluster group stands, where not all is well with it.
-    pub group: Option<GroupState>,
+    /// Overrides the state of the cluster Raft group, which is healthy by default.
+    pub group: Option<RaftGroupStatus>,
 }
 
-/// A member of a group that is as it shall be.
-pub fn follows(node: NodeId) -> GroupMember {
-    GroupMember { node, votes: true, standing: Standing::Follows, held: 9 }
+/// A voter that is in sync with its leader.
+pub fn healthy_follower(node: NodeId) -> RaftMemberInfo {
+    RaftMemberInfo { node, voter: true, state: RaftMemberState::InSync, match_index: 9 }
 }
 
 impl Cluster {
-    /// Puts a node there that has every vnode.
-    pub fn add(&mut self, number: u128, name: &'static str, client: Option<String>) {
+    /// Adds a node that hosts every vnode.
+    pub fn add_node(&mut self, number: u128, name: &'static str, client: Option<String>) {
         self.nodes.push(ClusterNode {
             node: NodeId(number),
             name: name.into(),
@@ -58,19 +58,18 @@ impl Cluster {
     fn status(&self) -> ClusterStatus {
         let leader = self.leader.or(self.nodes.first().map(|node| node.node));
         ClusterStatus {
-            asked: self.nodes[0].node,
+            responder: self.nodes[0].node,
             term: 3,
             leader,
-            group: self.group.clone().unwrap_or_else(|| GroupState {
-                told_by: leader,
+            group: self.group.clone().unwrap_or_else(|| RaftGroupStatus {
+                reported_by: leader,
                 commit: 9,
                 members: self
                     .nodes
                     .iter()
                     .filter(|node| node.vnodes > 0)
-                    // No group has more.
                     .take(types::limits::RAFT_MEMBERS_MAX)
-                    .map(|node| follows(node.node))
+                    .map(|node| healthy_follower(node.node))
                     .collect(),
             }),
             ring_version: self.version,
@@ -87,34 +86,35 @@ impl Cluster {
 }
 
 pub(super) fn handle(request: Request, cluster: &mut Cluster) -> Response {
-    answer(request, cluster).map_or_else(Response::Error, Response::Ok)
+    execute(request, cluster).map_or_else(Response::Error, Response::Ok)
 }
 
-fn answer(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
+fn execute(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
     match request {
         Request::ClusterStatus { after, max } => {
-            // A draining node has one vnode less each time somebody looks.
+            // Each status request moves one vnode off every draining node.
             for node in cluster.nodes.iter_mut().filter(|node| node.state == NodeState::Draining) {
                 node.vnodes = node.vnodes.saturating_sub(1);
             }
             let later = cluster.nodes.iter().filter(|node| Some(node.node) > after);
             let mut nodes: Vec<ClusterNode> = later.cloned().collect();
-            let more = cut(&mut nodes, max);
+            let more = truncate_page(&mut nodes, max);
             Ok(Payload::ClusterStatus(Box::new(ClusterStatus { nodes, more, ..cluster.status() })))
         }
         Request::DescribeRing { from_token, max } => {
-            let behind = cluster.ring.iter().filter(|vnode| vnode.token >= from_token);
-            let mut vnodes: Vec<VnodeInfo> = behind.cloned().collect();
-            let more = cut(&mut vnodes, max);
-            if cluster.restless > 0 {
-                cluster.restless -= 1;
+            let remaining = cluster.ring.iter().filter(|vnode| vnode.token >= from_token);
+            let mut vnodes: Vec<VnodeInfo> = remaining.cloned().collect();
+            let more = truncate_page(&mut vnodes, max);
+            if cluster.unstable_pages > 0 {
+                cluster.unstable_pages -= 1;
                 cluster.version += 1;
             }
             Ok(Payload::Ring(RingPage { version: cluster.version, vnodes, more }))
         }
         Request::ChangeNode { node, change, dry_run } => {
-            let at = cluster.nodes.iter().position(|listed| listed.node == node).ok_or(Reason::NoSuchNode)?;
-            let listed = &mut cluster.nodes[at];
+            let index =
+                cluster.nodes.iter().position(|listed| listed.node == node).ok_or(Reason::NoSuchNode)?;
+            let listed = &mut cluster.nodes[index];
             let found = NodeChanged {
                 refusal: None,
                 vnode_count: listed.vnodes,
@@ -134,7 +134,7 @@ fn answer(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
                 match change {
                     NodeChange::Drain => listed.state = NodeState::Draining,
                     NodeChange::Undrain => listed.state = NodeState::Active,
-                    NodeChange::Remove | NodeChange::ForceRemove => drop(cluster.nodes.remove(at)),
+                    NodeChange::Remove | NodeChange::ForceRemove => drop(cluster.nodes.remove(index)),
                 }
             }
             Ok(Payload::NodeChanged(found))
@@ -146,7 +146,7 @@ fn answer(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
             let from = cluster.ring.len() as u32;
             let source = cluster.ring[0].clone();
             let step = RingStep::Split { vnode: VnodeId(from.into()), source: source.vnode, token: from };
-            // One step each time somebody asks.
+            // Each request completes one step.
             if !dry_run && from < to {
                 cluster.ring.push(VnodeInfo { vnode: VnodeId(from.into()), token: from, ..source });
                 cluster.version += 1;
@@ -161,7 +161,7 @@ fn answer(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
             }
             let move_count = cluster.moves.len() as u32;
             let moves = cluster.moves.clone();
-            // One each time somebody asks.
+            // Each request completes one move.
             if !dry_run && !cluster.moves.is_empty() {
                 cluster.moves.remove(0);
             }
@@ -171,19 +171,19 @@ fn answer(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
         Request::EnableFlag { flag, dry_run } => {
             let found = cluster.flags.iter_mut().find(|listed| Some(&listed.name) == flag.as_ref());
             let Some(found) = found else {
-                let lacking = cluster.nodes.iter().map(|node| node.name.clone()).collect();
+                let unsupported_by = cluster.nodes.iter().map(|node| node.name.clone()).collect();
                 let refusal = Some(Reason::FlagUnsupported.as_str().into());
-                return Ok(Payload::FlagEnabled(FlagEnabled { refusal, lacking }));
+                return Ok(Payload::FlagEnabled(FlagEnabled { refusal, unsupported_by }));
             };
-            let refused = !found.enabled && !found.lacking.is_empty();
+            let refused = !found.enabled && !found.unsupported_by.is_empty();
             let refusal = refused.then(|| Reason::FlagUnsupported.as_str().into());
             match dry_run {
                 false if refused => return Err(Reason::FlagUnsupported),
                 false => found.enabled = true,
                 true => {}
             }
-            Ok(Payload::FlagEnabled(FlagEnabled { refusal, lacking: found.lacking.clone() }))
+            Ok(Payload::FlagEnabled(FlagEnabled { refusal, unsupported_by: found.unsupported_by.clone() }))
         }
-        _ => unreachable!("it is served elsewhere"),
+        _ => unreachable!("not a cluster request"),
     }
 }

@@ -1,7 +1,6 @@
-//! A broker that is only as good as a test needs it: one log for each topic, in memory, and a script that
-//! says which requests it refuses, and how.
+//! A minimal in-memory broker with one log per topic. A script injects faults into individual requests.
 
-#![allow(dead_code, unreachable_pub, clippy::wildcard_enum_match_arm, missing_docs)]
+#![allow(dead_code, unreachable_pub, missing_docs)]
 
 mod admin;
 pub mod cluster;
@@ -15,35 +14,34 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use types::record::Walk;
+use types::record::RecordScanner;
 use wire::request::{Envelope, Fetch, Produce, checksum};
 use wire::response::{Batch, Hello, Routes};
-use wire::{ApiKey, BatchPage, Gather, Page, Payload, Reason, Request, Response, Str, frame};
+use wire::{ApiKey, BatchPage, Page, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
 
 use admin::Admin;
 use cluster::Cluster;
 
-/// What to do with one request.
-pub enum Verdict {
-    /// Serve it.
+/// How the fake broker handles one request.
+pub enum ScriptAction {
+    /// Handle the request normally.
     Serve,
-    /// Answer with a reason; nothing happens.
+    /// Return this error without applying the request.
     Refuse(Reason),
-    /// Say that so many records were stored; nothing happens.
-    Pretend(u32),
-    /// Serve it, but close the connection instead of answering.
+    /// Acknowledge this many records without storing them.
+    AckWithoutStoring(u32),
+    /// Apply the request, then close the connection without responding.
     ServeAndClose,
-    /// Close the connection.
+    /// Close the connection without applying the request.
     Close,
-    /// Say why, to nobody in particular, and close the connection.
-    LastWord(Reason),
-    /// Say nothing.
+    /// Send a connection-level error (correlation id 0) and close the connection.
+    CloseWithError(Reason),
+    /// Never respond.
     Ignore,
-    /// Answer with these bytes.
+    /// Respond with these bytes.
     Raw(Vec<u8>),
 }
 
-/// What the broker holds.
 #[derive(Default)]
 pub struct State {
     /// Records of each topic, each in wire encoding.
@@ -52,49 +50,49 @@ pub struct State {
     pub positions: BTreeMap<(Bytes, Bytes), usize>,
     /// Connections that authenticated.
     pub logins: usize,
-    /// Operations in the order they came in, greetings left out.
+    /// Requests in arrival order, excluding the handshake.
     pub seen: Vec<ApiKey>,
-    /// What it says in its greeting; without, it is too old to know the operation.
+    /// Features advertised in `hello`. `None` imitates a broker that predates `hello`.
     pub features: Option<u64>,
-    /// Names of producers that it gave.
+    /// Number of producer ids issued.
     pub producers: u64,
-    /// Requests with a stamp that it has stored, by name and number.
+    /// Record counts of stored idempotent requests, by producer id and sequence number.
     pub stored: BTreeMap<(u64, u32), u32>,
-    /// Stamps it has seen, in order.
-    pub stamps: Vec<types::Stamp>,
-    /// Where it says that records go.
+    /// Sequence headers in arrival order.
+    pub sequences: Vec<types::ProducerSequence>,
+    /// The response to routing requests.
     pub routes: Option<Routes>,
-    /// Whether the batches it gives are damaged.
-    pub damages: bool,
+    /// Whether fetched batches carry a wrong checksum.
+    pub corrupt_checksums: bool,
     /// Members that left, by name.
-    pub left: Vec<Bytes>,
-    /// Signs of life on streams, by member.
+    pub departed_members: Vec<Bytes>,
+    /// The member name of each stream heartbeat.
     pub heartbeats: Vec<Str>,
-    /// Ranges, users and rights.
+    /// Ranges, users and ACL grants.
     pub admin: Admin,
     /// Nodes and the ring.
     pub cluster: Cluster,
 }
 
-/// A running fake; it ends with the test process.
-pub struct Fake {
+/// A running fake broker. Its threads last until the test process exits.
+pub struct FakeBroker {
     pub address: String,
     pub port: u16,
     pub state: Arc<Mutex<State>>,
 }
 
-type Script = Arc<Mutex<dyn FnMut(&Request) -> Verdict + Send>>;
+type Script = Arc<Mutex<dyn FnMut(&Request) -> ScriptAction + Send>>;
 
-impl Fake {
-    /// One that serves everything.
+impl FakeBroker {
+    /// Starts a broker that serves every request.
     pub fn start() -> Self {
-        Self::scripted(|_| Verdict::Serve)
+        Self::scripted(|_| ScriptAction::Serve)
     }
 
-    /// One that asks `script` about every request after the greeting, in order.
-    pub fn scripted(script: impl FnMut(&Request) -> Verdict + Send + 'static) -> Self {
+    /// Starts a broker that consults `script` for every request after the handshake.
+    pub fn scripted(script: impl FnMut(&Request) -> ScriptAction + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener is bound");
         let state = Arc::new(Mutex::new(State::default()));
         let script: Script = Arc::new(Mutex::new(script));
         let shared = Arc::clone(&state);
@@ -107,28 +105,28 @@ impl Fake {
         Self { address: address.to_string(), port: address.port(), state }
     }
 
-    /// Makes a topic without a client.
+    /// Creates a topic directly in the broker's state.
     pub fn topic(self, name: &'static str) -> Self {
         self.with(|state| state.topics.insert(name.into(), Vec::new()));
         self
     }
 
-    /// Lets it greet, with these features.
+    /// Enables `hello` and advertises these features.
     pub fn features(self, features: u64) -> Self {
         self.with(|state| state.features = Some(features));
         self
     }
 
-    /// Looks at or changes what it holds.
+    /// Runs `change` with the state locked.
     pub fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        change(&mut self.state.lock().expect("no test panics in it"))
+        change(&mut self.state.lock().expect("the state lock is not poisoned"))
     }
 
-    /// Waits until what it holds is as wanted.
-    pub fn wait_until(&self, wanted: impl Fn(&State) -> bool) {
+    /// Waits up to 10 s for `condition` to hold.
+    pub fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
-        while !self.with(|state| wanted(state)) {
-            assert!(Instant::now() < deadline, "it does not come to that");
+        while !self.with(|state| condition(state)) {
+            assert!(Instant::now() < deadline, "timed out waiting for the condition");
             thread::yield_now();
         }
     }
@@ -137,7 +135,7 @@ impl Fake {
     pub fn values(&self, topic: &str) -> Vec<Bytes> {
         let record = |bytes: &Bytes| {
             types::record::Record::decode(&mut types::codec::Reader::new(bytes.clone()))
-                .expect("it was walked")
+                .expect("stored records are valid")
         };
         self.with(|state| state.topics[topic.as_bytes()].iter().map(|bytes| record(bytes).value).collect())
     }
@@ -149,50 +147,52 @@ struct Connection {
 }
 
 impl Connection {
-    /// Serves until it ends; whatever goes wrong ends it.
+    /// Serves requests until the connection closes or any error occurs.
     fn serve(mut self, state: &Mutex<State>, script: &Script) -> Option<()> {
         while !self.login(state)? {}
         loop {
-            let (id, request) = self.next()??;
+            let (id, request) = self.next_request()??;
             if let Request::Hello { .. } = request {
-                self.greet(id, state)?;
+                self.send_hello(id, state)?;
                 continue;
             }
             state.lock().ok()?.seen.push(request.api_key());
-            if let Request::ProduceOnce(once) = &request {
-                state.lock().ok()?.stamps.push(once.stamp);
+            if let Request::ProduceIdempotent(idempotent) = &request {
+                state.lock().ok()?.sequences.push(idempotent.sequence);
             }
-            let verdict = (script.lock().ok()?)(&request);
-            match verdict {
-                Verdict::Serve => {
+            let action = (script.lock().ok()?)(&request);
+            match action {
+                ScriptAction::Serve => {
                     if let Request::Subscribe(subscribe) = request {
                         return self.push(id, subscribe, state, script);
                     }
                     let response = handle(request, &mut *state.lock().ok()?);
-                    self.answer(id, &response)?;
+                    self.respond(id, &response)?;
                 }
-                Verdict::Refuse(reason) => self.answer(id, &Response::Error(reason))?,
-                Verdict::Pretend(count) => self.answer(id, &Response::Ok(Payload::Stored(count)))?,
-                Verdict::ServeAndClose => {
+                ScriptAction::Refuse(reason) => self.respond(id, &Response::Error(reason))?,
+                ScriptAction::AckWithoutStoring(count) => {
+                    self.respond(id, &Response::Ok(Payload::Stored(count)))?
+                }
+                ScriptAction::ServeAndClose => {
                     handle(request, &mut *state.lock().ok()?);
                     return None;
                 }
-                Verdict::Close => return None,
-                Verdict::LastWord(reason) => return self.answer(0, &Response::Error(reason)),
-                Verdict::Ignore => {}
-                Verdict::Raw(bytes) => self.stream.write_all(&bytes).ok()?,
+                ScriptAction::Close => return None,
+                ScriptAction::CloseWithError(reason) => return self.respond(0, &Response::Error(reason)),
+                ScriptAction::Ignore => {}
+                ScriptAction::Raw(bytes) => self.stream.write_all(&bytes).ok()?,
             }
         }
     }
 
     /// The next request; `Some(None)` when the socket's read timeout passed without one.
-    fn next(&mut self) -> Option<Option<(u32, Request)>> {
+    fn next_request(&mut self) -> Option<Option<(u32, Request)>> {
         let body = loop {
             match frame::take(&mut self.buffer, 16 * 1024 * 1024) {
                 Ok(Some(body)) => break body,
                 Ok(None) => {}
                 Err(_) => {
-                    self.answer(0, &Response::Error(Reason::FrameTooLarge));
+                    self.respond(0, &Response::Error(Reason::FrameTooLarge));
                     return None;
                 }
             }
@@ -211,19 +211,19 @@ impl Connection {
         Some(Some((envelope.correlation_id, request)))
     }
 
-    /// Whether it is who it should be; `None` ends the connection.
+    /// Handles the `auth` request. `None` closes the connection.
     fn login(&mut self, state: &Mutex<State>) -> Option<bool> {
-        let (id, Request::Auth { password, .. }) = self.next()?? else { return None };
+        let (id, Request::Auth { password, .. }) = self.next_request()?? else { return None };
         if password.as_deref() == Some(b"wrong") {
-            self.answer(id, &Response::Error(Reason::InvalidCredentials))?;
+            self.respond(id, &Response::Error(Reason::InvalidCredentials))?;
             return None;
         }
         state.lock().ok()?.logins += 1;
-        self.answer(id, &Response::Ok(Payload::Token("token".into())))?;
+        self.respond(id, &Response::Ok(Payload::Token("token".into())))?;
         Some(true)
     }
 
-    fn greet(&mut self, id: u32, state: &Mutex<State>) -> Option<()> {
+    fn send_hello(&mut self, id: u32, state: &Mutex<State>) -> Option<()> {
         let features = state.lock().ok()?.features;
         let hello = features.map(|features| Hello {
             server: "fake/1".into(),
@@ -235,11 +235,11 @@ impl Connection {
         });
         let response =
             hello.map_or(Response::Error(Reason::UnknownApiKey), |h| Response::Ok(Payload::Hello(h)));
-        self.answer(id, &response)
+        self.respond(id, &response)
     }
 
-    fn answer(&mut self, id: u32, response: &Response) -> Option<()> {
-        let mut out = Gather::new();
+    fn respond(&mut self, id: u32, response: &Response) -> Option<()> {
+        let mut out = VectoredBuf::new();
         response.encode(id, &mut out);
         self.stream.write_all(&out.copy_to_bytes(out.remaining())).ok()
     }
@@ -274,8 +274,9 @@ fn handle(request: Request, state: &mut State) -> Response {
             routes
                 .map_or(Response::Error(Reason::NoSuchTopic), |routes| Response::Ok(Payload::Routes(routes)))
         }
-        Request::ProduceOnce(once) => {
-            let (key, batch) = ((once.stamp.producer.0, once.stamp.first), once.batch);
+        Request::ProduceIdempotent(idempotent) => {
+            let (key, batch) =
+                ((idempotent.sequence.producer.0, idempotent.sequence.first), idempotent.batch);
             if let Some(count) = state.stored.get(&key) {
                 return Response::Ok(Payload::Stored(*count));
             }
@@ -295,12 +296,12 @@ fn handle(request: Request, state: &mut State) -> Response {
         },
         Request::FetchBatches(fetch) => match read(&fetch, state) {
             Ok((records, next_cursor)) => {
-                let damage = u32::from(state.damages);
+                let corruption = u32::from(state.corrupt_checksums);
                 let batch = |records: Bytes| Batch {
                     compression: types::Compression::None,
                     append_time: 7,
                     count: 1,
-                    crc: checksum(&records) ^ damage,
+                    crc: checksum(&records) ^ corruption,
                     records,
                 };
                 let batches = records.into_iter().map(batch).collect();
@@ -311,14 +312,14 @@ fn handle(request: Request, state: &mut State) -> Response {
         Request::Commit(commit) => commit_to(commit.topic, commit.group, commit.cursor, state)
             .map_or_else(Response::Error, |()| Response::Ok(Payload::Empty)),
         Request::LeaveGroup { member, .. } => {
-            state.left.extend(member);
+            state.departed_members.extend(member);
             Response::Ok(Payload::Empty)
         }
         Request::SeekTime { topic, at_ms } => {
             let len = state.topics.get(&topic.unwrap_or_default()).map_or(0, Vec::len);
             // The n-th record was appended at n milliseconds.
-            let at = usize::try_from(at_ms).unwrap_or(usize::MAX).min(len);
-            Response::Ok(Payload::Cursor(format!("c{at}").into()))
+            let offset = usize::try_from(at_ms).unwrap_or(usize::MAX).min(len);
+            Response::Ok(Payload::Cursor(format!("c{offset}").into()))
         }
         Request::Auth { .. }
         | Request::MtlsAuth
@@ -328,7 +329,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::StreamAck(_)
         | Request::ListSegments { .. }
         | Request::Explain(_)
-        | Request::MoveGroup(_)
+        | Request::ResetGroup(_)
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }
         | Request::ChangeNode { .. }
@@ -347,20 +348,20 @@ fn append(produce: Produce, state: &mut State) -> Response {
         return Response::Error(Reason::Unroutable);
     }
     let Some(stored) = state.topics.get_mut(&topic) else { return Response::Error(Reason::NoSuchTopic) };
-    for span in Walk::new(&produce.records) {
-        let span = span.expect("it was walked when it was decoded");
+    for span in RecordScanner::new(&produce.records) {
+        let span = span.expect("records were validated during decoding");
         stored.push(produce.records.slice(span.start..span.end));
     }
     Response::Ok(Payload::Stored(produce.count))
 }
 
 fn commit_to(topic: Str, group: Str, cursor: Str, state: &mut State) -> Result<(), Reason> {
-    let at = place(cursor.as_ref()).ok_or(Reason::InvalidCursor)?;
-    state.positions.insert((topic.unwrap_or_default(), group.unwrap_or_default()), at);
+    let offset = parse_cursor(cursor.as_ref()).ok_or(Reason::InvalidCursor)?;
+    state.positions.insert((topic.unwrap_or_default(), group.unwrap_or_default()), offset);
     Ok(())
 }
 
-fn place(cursor: Option<&Bytes>) -> Option<usize> {
+fn parse_cursor(cursor: Option<&Bytes>) -> Option<usize> {
     std::str::from_utf8(cursor?).ok()?.strip_prefix('c')?.parse().ok()
 }
 
@@ -368,7 +369,7 @@ fn read(fetch: &Fetch, state: &State) -> Result<(Vec<Bytes>, Bytes), Reason> {
     let topic = fetch.topic.clone().unwrap_or_default();
     let position = |group: &Bytes| state.positions.get(&(topic.clone(), group.clone())).copied();
     let from = match (&fetch.member, &fetch.cursor, &fetch.group) {
-        (None, Some(cursor), _) => place(Some(cursor)).ok_or(Reason::InvalidCursor)?,
+        (None, Some(cursor), _) => parse_cursor(Some(cursor)).ok_or(Reason::InvalidCursor)?,
         (_, _, Some(group)) => position(group).unwrap_or(0),
         (_, _, None) => 0,
     };

@@ -1,8 +1,8 @@
-//! Shared syncs and failures that need a device that fails: `/dev/full` takes no write, `/dev/null` no
-//! sync, and a sealed memory file nothing past its end.
+//! Tests of fsync sharing and I/O failures. `/dev/full` fails writes, `/dev/null` fails fsyncs, and a sealed
+//! memfd fails writes past its end.
 
-mod chores;
 mod direct;
+mod metadata_io;
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -18,7 +18,7 @@ use super::volume::{Shared, Volume};
 use super::{Options, RealDisk, flush, root};
 
 fn path(name: &str) -> Path {
-    Path { dir: None, name: Name::new(name).expect("test names are names") }
+    Path { dir: None, name: Name::new(name).expect("the name is valid") }
 }
 
 fn write(file: FileId, at: u64, content: &[u8]) -> Step {
@@ -26,44 +26,44 @@ fn write(file: FileId, at: u64, content: &[u8]) -> Step {
 }
 
 fn device(path: &str) -> OwnedFd {
-    rustix::fs::open(path, OFlags::RDWR, Mode::empty()).expect("the device is there")
+    rustix::fs::open(path, OFlags::RDWR, Mode::empty()).expect("the device exists")
 }
 
-/// The largest piece in which a kernel copies a write: it takes or refuses each whole.
-const PIECE: usize = 2 << 20;
+/// The largest unit in which the kernel copies a write. Each unit succeeds or fails as a whole.
+const CHUNK: usize = 2 << 20;
 
-/// A file of two pieces that cannot grow.
+/// A file of two chunks that cannot grow.
 fn sealed_file() -> OwnedFd {
-    let fd = rustix::fs::memfd_create("page", MemfdFlags::ALLOW_SEALING).expect("memory files are there");
-    rustix::fs::ftruncate(&fd, 2 * PIECE as u64).expect("memory is there");
+    let fd = rustix::fs::memfd_create("page", MemfdFlags::ALLOW_SEALING).expect("memfd is supported");
+    rustix::fs::ftruncate(&fd, 2 * CHUNK as u64).expect("the memfd can be resized");
     rustix::fs::fcntl_add_seals(&fd, SealFlags::GROW).expect("sealing was allowed");
     fd
 }
 
-/// What a job gave: an error's kind and step only.
+/// A job's result, with an error reduced to its kind and step index.
 type Outcome = Result<Output, (ErrorKind, usize)>;
 
 const DONE: Outcome = Ok(Output::Done);
 
-/// A volume driven by hand.
-struct Bench {
+/// A volume driven synchronously, without threads.
+struct Fixture {
     volume: Volume,
     root: TempDir,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        Self::writing(false)
+        Self::with_direct_io(false)
     }
 
-    fn writing(direct: bool) -> Self {
-        let root = tempfile::tempdir().expect("a temporary directory can be made");
-        let opened = root::open(root.path()).expect("it can be opened");
+    fn with_direct_io(direct: bool) -> Self {
+        let root = tempfile::tempdir().expect("a temporary directory can be created");
+        let opened = root::open(root.path()).expect("the directory can be opened");
         Self { volume: Volume::new(Arc::new(Shared::new(opened, direct)), 0), root }
     }
 
-    fn hold(&self, file: FileId, fd: OwnedFd) {
-        self.volume.hold(file, OpenFile::new(fd, path(&format!("f{}", file.0)), false));
+    fn register(&self, file: FileId, fd: OwnedFd) {
+        self.volume.register(file, OpenFile::new(fd, path(&format!("f{}", file.0)), false));
     }
 
     fn create(&mut self, file: FileId) {
@@ -71,15 +71,15 @@ impl Bench {
         assert_eq!(outcome, [DONE]);
     }
 
-    /// Runs jobs that all wait at once.
+    /// Runs `jobs` as if they were all queued at once.
     fn run(&mut self, jobs: Vec<Vec<Step>>) -> Vec<Outcome> {
         let numbered = (0..).zip(jobs).map(|(id, steps)| Job { id: JobId(id), steps });
-        let mut waiting: VecDeque<_> = numbered.collect();
+        let mut queued: VecDeque<_> = numbered.collect();
         let done = Mutex::new(Vec::new());
-        while !waiting.is_empty() {
+        while !queued.is_empty() {
             let complete = |completion: Completion| done.lock().expect("no panic").push(completion);
-            let all = waiting.len();
-            flush::run_next(&self.volume, &mut waiting, all, &complete);
+            let count = queued.len();
+            flush::run_next(&self.volume, &mut queued, count, &complete);
         }
         let done = done.into_inner().expect("no panic");
         assert!(done.iter().map(|completion| completion.job.0).eq(0..done.len() as u64), "out of order");
@@ -89,7 +89,7 @@ impl Bench {
     fn content(&mut self, file: FileId) -> Bytes {
         match self.run(vec![vec![Step::Read { file, at: 0, len: 1 << 30 }]]).remove(0) {
             Ok(Output::Data(data)) => data,
-            other => panic!("a read gave {other:?}"),
+            other => panic!("unexpected read result: {other:?}"),
         }
     }
 }
@@ -98,45 +98,45 @@ const A: FileId = FileId(1);
 const B: FileId = FileId(2);
 
 #[test]
-fn waiting_appends_are_one_write_and_one_sync() {
-    let mut bench = Bench::new();
-    bench.create(A);
-    bench.create(B);
-    let before = bench.volume.shared.counters.snapshot();
+fn queued_appends_share_one_write_and_one_fsync() {
+    let mut fixture = Fixture::new();
+    fixture.create(A);
+    fixture.create(B);
+    let before = fixture.volume.shared.counters.snapshot();
     let mut jobs: Vec<_> = (0..50).map(|at| vec![write(A, at * 3, b"abc"), Step::Sync(A)]).collect();
     jobs.insert(20, vec![write(B, 0, b"b"), write(B, 1, b"b"), Step::Sync(B)]);
     jobs.insert(21, vec![Step::Zero { file: B, at: 2, len: 5 }, Step::Sync(B)]);
-    assert!(bench.run(jobs).iter().all(|outcome| *outcome == DONE));
-    let after = bench.volume.shared.counters.snapshot();
+    assert!(fixture.run(jobs).iter().all(|outcome| *outcome == DONE));
+    let after = fixture.volume.shared.counters.snapshot();
     assert_eq!((after.flushes - before.flushes, after.flushed_jobs - before.flushed_jobs), (1, 52));
     assert_eq!((after.write_calls - before.write_calls, after.syncs - before.syncs), (2, 2));
     assert_eq!(after.written_bytes - before.written_bytes, 150 + 2 + 5);
-    assert_eq!(bench.content(A), "abc".repeat(50));
-    assert_eq!(bench.content(B), "bb\0\0\0\0\0");
+    assert_eq!(fixture.content(A), "abc".repeat(50));
+    assert_eq!(fixture.content(B), "bb\0\0\0\0\0");
 }
 
 #[test]
-fn only_flushes_that_make_something_durable_are_timed() {
-    let mut bench = Bench::new();
-    bench.create(A);
-    bench.hold(B, device("/dev/full"));
+fn only_durable_data_flushes_are_timed() {
+    let mut fixture = Fixture::new();
+    fixture.create(A);
+    fixture.register(B, device("/dev/full"));
     for (steps, timed) in [
         (vec![write(A, 0, b"a")], 0),
         (vec![Step::Zero { file: A, at: 1, len: 5 }, Step::Sync(A)], 0),
         (vec![write(B, 0, b"b"), Step::Sync(B)], 0),
         (vec![write(A, 1, b"a"), Step::Sync(A)], 1),
     ] {
-        bench.run(vec![steps]);
-        assert_eq!(bench.volume.shared.counters.snapshot().flush_durations.count(), timed);
+        fixture.run(vec![steps]);
+        assert_eq!(fixture.volume.shared.counters.snapshot().flush_durations.count(), timed);
     }
 }
 
 #[test]
-fn a_full_device_fails_its_jobs_and_no_others() {
-    let mut bench = Bench::new();
-    bench.hold(A, device("/dev/full"));
-    bench.create(B);
-    let outcomes = bench.run(vec![
+fn full_device_fails_only_its_own_jobs() {
+    let mut fixture = Fixture::new();
+    fixture.register(A, device("/dev/full"));
+    fixture.create(B);
+    let outcomes = fixture.run(vec![
         vec![write(B, 0, b"b"), Step::Sync(B)],
         vec![write(A, 0, b"a"), Step::Sync(A)],
         vec![write(A, 1, b"a"), Step::Sync(A)],
@@ -147,37 +147,37 @@ fn a_full_device_fails_its_jobs_and_no_others() {
     let poisoned = |step| Err((ErrorKind::Poisoned, step));
     let expected = [DONE, Err((ErrorKind::Full, 0)), poisoned(0), poisoned(1), poisoned(0), DONE];
     assert_eq!(outcomes, expected);
-    assert_eq!(bench.content(B), "bbb");
+    assert_eq!(fixture.content(B), "bbb");
 }
 
-/// Of writes joined into one call, those whose bytes are in place hold.
+/// When a coalesced write fails midway, the jobs whose bytes were written still succeed.
 #[test]
-fn a_joined_write_that_breaks_off_fails_from_there_on() {
-    breaks_off(false);
+fn partial_buffered_write_fails_only_the_unwritten_jobs() {
+    check_partial_write(false);
 }
 
 #[test]
-fn so_does_a_direct_one() {
-    breaks_off(true);
+fn partial_direct_write_fails_only_the_unwritten_jobs() {
+    check_partial_write(true);
 }
 
-fn breaks_off(direct: bool) {
-    let mut bench = Bench::writing(direct);
-    bench.hold(A, sealed_file());
-    let piece = |n: u64| vec![write(A, n * PIECE as u64, &vec![1; PIECE]), Step::Sync(A)];
-    let outcomes = bench.run((0..4).map(piece).collect());
+fn check_partial_write(direct: bool) {
+    let mut fixture = Fixture::with_direct_io(direct);
+    fixture.register(A, sealed_file());
+    let chunk = |n: u64| vec![write(A, n * CHUNK as u64, &vec![1; CHUNK]), Step::Sync(A)];
+    let outcomes = fixture.run((0..4).map(chunk).collect());
     let failed = [Err((ErrorKind::Other, 0)), Err((ErrorKind::Poisoned, 0))];
     assert_eq!(outcomes, [[DONE, DONE], failed].concat());
-    assert!(bench.content(A).starts_with(&[1; 4096]), "reading stays possible");
-    assert_eq!(bench.run(vec![vec![Step::Sync(A)]]), [Err((ErrorKind::Poisoned, 0))]);
+    assert!(fixture.content(A).starts_with(&[1; 4096]), "reading stays possible");
+    assert_eq!(fixture.run(vec![vec![Step::Sync(A)]]), [Err((ErrorKind::Poisoned, 0))]);
 }
 
-/// One job's own earlier write fails late, when a later one of the same job forces it out.
+/// The first write is issued, and fails, only when the job's second, non-contiguous write forces it out.
 #[test]
-fn a_write_that_fails_late_fails_its_own_step() {
-    let mut bench = Bench::new();
-    bench.hold(A, device("/dev/full"));
-    let outcomes = bench.run(vec![
+fn deferred_write_failure_is_reported_for_its_own_step() {
+    let mut fixture = Fixture::new();
+    fixture.register(A, device("/dev/full"));
+    let outcomes = fixture.run(vec![
         vec![write(A, 0, b"a"), write(A, 100, b"b"), Step::Sync(A)],
         vec![write(A, 0, b"c"), Step::Zero { file: A, at: 0, len: 9 }, Step::Sync(A)],
     ]);
@@ -185,11 +185,11 @@ fn a_write_that_fails_late_fails_its_own_step() {
 }
 
 #[test]
-fn a_failed_sync_fails_every_job_it_was_for() {
-    let mut bench = Bench::new();
-    bench.hold(A, device("/dev/null"));
-    bench.create(B);
-    let outcomes = bench.run(vec![
+fn failed_fsync_fails_every_job_that_shared_it() {
+    let mut fixture = Fixture::new();
+    fixture.register(A, device("/dev/null"));
+    fixture.create(B);
+    let outcomes = fixture.run(vec![
         vec![write(A, 0, b"a"), Step::Sync(A)],
         vec![write(B, 0, b"b"), Step::Sync(B), Step::Sync(A)],
         vec![write(A, 1, b"a"), Step::Sync(A)],
@@ -197,21 +197,21 @@ fn a_failed_sync_fails_every_job_it_was_for() {
     ]);
     let failed = |step| Err((ErrorKind::Other, step));
     assert_eq!(outcomes, [failed(1), failed(2), failed(1), DONE]);
-    assert_eq!(bench.run(vec![vec![Step::Sync(A)]]), [Err((ErrorKind::Poisoned, 0))]);
+    assert_eq!(fixture.run(vec![vec![Step::Sync(A)]]), [Err((ErrorKind::Poisoned, 0))]);
 }
 
-/// Helpers sync beside the storage thread; each job still gets the result of its own file.
+/// Helpers fsync in parallel with the storage thread, and each job gets the result of its own file.
 #[test]
-fn files_synced_side_by_side_keep_their_own_results() {
-    let mut bench = Bench::new();
+fn parallel_fsyncs_report_per_file_results() {
+    let mut fixture = Fixture::new();
     let ids: Vec<_> = (1..=40).map(FileId).collect();
     for (at, id) in ids.iter().enumerate() {
-        if at % 7 == 3 { bench.hold(*id, device("/dev/null")) } else { bench.create(*id) }
+        if at % 7 == 3 { fixture.register(*id, device("/dev/null")) } else { fixture.create(*id) }
     }
-    let (syncers, shared) = (bench.volume.syncers.clone(), bench.volume.shared.clone());
+    let (sync_pool, shared) = (fixture.volume.sync_pool.clone(), fixture.volume.shared.clone());
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| syncers.help(&shared.counters));
+            scope.spawn(|| sync_pool.run_helper(&shared.counters));
         }
         for round in 0..20 {
             let before = shared.counters.snapshot().syncs;
@@ -221,26 +221,26 @@ fn files_synced_side_by_side_keep_their_own_results() {
                 (true, _) => Err((ErrorKind::Poisoned, 0)),
                 (false, _) => DONE,
             });
-            assert!(bench.run(jobs).into_iter().eq(expected), "round {round}");
+            assert!(fixture.run(jobs).into_iter().eq(expected), "round {round}");
             let synced = if round == 0 { 40 } else { 34 };
             assert_eq!(shared.counters.snapshot().syncs - before, synced, "round {round}");
         }
-        syncers.stop();
+        sync_pool.stop();
     });
 }
 
-/// The lookups of a store's start: their directories are synced side by side, each job keeps its own failures.
+/// Mirrors the lookups at store startup, which fsync many directories in parallel.
 #[test]
-fn lookups_that_wait_share_their_syncs_and_not_their_failures() {
-    let mut bench = Bench::new();
+fn queued_lookups_share_fsyncs_and_fail_independently() {
+    let mut fixture = Fixture::new();
     let dir = |number: u64| Name::new(&format!("d{number}")).expect("a name");
     let file = |number: u64| Path { dir: Some(dir(number)), name: Name::new("f").expect("a name") };
     for number in 1..=100 {
         let create = Step::Create { file: FileId(number), path: file(number) };
         let steps = vec![Step::CreateDir(dir(number)), create, write(FileId(number), 0, b"found")];
-        assert_eq!(bench.run(vec![steps, vec![Step::Close(FileId(number))]]), [DONE, DONE]);
+        assert_eq!(fixture.run(vec![steps, vec![Step::Close(FileId(number))]]), [DONE, DONE]);
     }
-    let look = |number: u64| {
+    let lookup = |number: u64| {
         let id = FileId(1000 + number);
         let open = Step::Open { file: id, path: file(number) };
         vec![
@@ -250,104 +250,104 @@ fn lookups_that_wait_share_their_syncs_and_not_their_failures() {
             Step::Read { file: id, at: 0, len: 9 },
         ]
     };
-    let before = bench.volume.shared.counters.snapshot().syncs;
-    let outcomes = bench.run((1..=101).map(look).collect());
+    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let outcomes = fixture.run((1..=101).map(lookup).collect());
     for (outcome, number) in outcomes.into_iter().zip(1..) {
         let missing = Err((ErrorKind::NotFound, 1));
         assert_eq!(outcome, if number <= 100 { Ok(Output::Data("found".into())) } else { missing });
     }
-    assert_eq!(bench.volume.shared.counters.snapshot().syncs - before, 101, "the root and each directory");
+    assert_eq!(fixture.volume.shared.counters.snapshot().syncs - before, 101, "the root and each directory");
 }
 
-/// What makes a file in a directory of its own, as a copy is made.
-fn making(dir: &Name, file: FileId, content: &[u8]) -> Vec<Step> {
+/// The steps that atomically create a file in `dir`, as replica creation does.
+fn create_steps(dir: &Name, file: FileId, content: &[u8]) -> Vec<Step> {
     let at = |name: &str| Path { dir: Some(dir.clone()), name: Name::new(name).expect("a name") };
     vec![
-        Step::Create { file, path: at("aside") },
+        Step::Create { file, path: at("temp") },
         write(file, 0, content),
         Step::Sync(file),
         Step::Close(file),
-        Step::Rename { from: at("aside"), to: at("f") },
+        Step::Rename { from: at("temp"), to: at("f") },
         Step::SyncDir(Some(dir.clone())),
         Step::SyncDir(None),
     ]
 }
 
 #[test]
-fn jobs_with_nothing_in_common_share_the_wait_and_not_their_failures() {
-    let mut bench = Bench::new();
+fn non_conflicting_jobs_share_fsyncs_and_fail_independently() {
+    let mut fixture = Fixture::new();
     let dir = |number: u64| Name::new(&format!("d{number}")).expect("a name");
-    // Somebody was there before.
-    assert_eq!(bench.run(vec![vec![Step::CreateDir(dir(7))]]), [DONE]);
-    let all = |number: u64| {
+    // One directory already exists.
+    assert_eq!(fixture.run(vec![vec![Step::CreateDir(dir(7))]]), [DONE]);
+    let create_job = |number: u64| {
         let mut steps = vec![Step::CreateDir(dir(number))];
-        steps.extend(making(&dir(number), FileId(number), b"made"));
+        steps.extend(create_steps(&dir(number), FileId(number), b"made"));
         steps
     };
-    let before = bench.volume.shared.counters.snapshot().syncs;
-    let outcomes = bench.run((1..=40).map(all).collect());
+    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let outcomes = fixture.run((1..=40).map(create_job).collect());
     for (outcome, number) in outcomes.into_iter().zip(1..) {
         assert_eq!(outcome, if number == 7 { Err((ErrorKind::Exists, 0)) } else { DONE }, "{number}");
     }
-    let syncs = bench.volume.shared.counters.snapshot().syncs - before;
+    let syncs = fixture.volume.shared.counters.snapshot().syncs - before;
     assert_eq!(syncs, 39 + 39 + 1, "each file, each directory, and the root once");
     for number in (1..=40).filter(|number| *number != 7) {
         let path = Path { dir: Some(dir(number)), name: Name::new("f").expect("a name") };
         let id = FileId(100 + number);
-        assert_eq!(bench.run(vec![vec![Step::Open { file: id, path }]]), [Ok(Output::Length(4))]);
-        assert_eq!(bench.content(id), &b"made"[..]);
+        assert_eq!(fixture.run(vec![vec![Step::Open { file: id, path }]]), [Ok(Output::Length(4))]);
+        assert_eq!(fixture.content(id), &b"made"[..]);
     }
 }
 
 #[test]
-fn jobs_that_reach_the_same_run_one_after_the_other() {
-    let mut bench = Bench::new();
+fn conflicting_jobs_run_in_order() {
+    let mut fixture = Fixture::new();
     let dir = |number: u64| Name::new(&format!("d{number}")).expect("a name");
     let mut jobs: Vec<Vec<Step>> = (0..3).map(|number| vec![Step::CreateDir(dir(number))]).collect();
     let path = |number| Path { dir: Some(dir(number)), name: Name::new("f").expect("a name") };
     for round in 0..5 {
         for number in 0..3 {
             let content = format!("{number} {round}");
-            jobs.push(making(&dir(number), FileId(10 * round + number), content.as_bytes()));
+            jobs.push(create_steps(&dir(number), FileId(10 * round + number), content.as_bytes()));
             if round < 4 {
                 jobs.push(vec![Step::Remove(path(number)), Step::SyncDir(Some(dir(number)))]);
             }
         }
     }
     let expected = vec![DONE; jobs.len()];
-    assert_eq!(bench.run(jobs), expected);
+    assert_eq!(fixture.run(jobs), expected);
     for number in 0..3 {
         let id = FileId(1000 + number);
         assert_eq!(
-            bench.run(vec![vec![Step::Open { file: id, path: path(number) }]]),
+            fixture.run(vec![vec![Step::Open { file: id, path: path(number) }]]),
             [Ok(Output::Length(3))]
         );
-        assert_eq!(bench.content(id), format!("{number} 4"));
+        assert_eq!(fixture.content(id), format!("{number} 4"));
     }
 }
 
 #[test]
-fn truncations_share_syncs_and_keep_their_place_among_writes() {
-    let mut bench = Bench::new();
+fn truncations_share_fsyncs_and_stay_ordered_with_writes() {
+    let mut fixture = Fixture::new();
     let (a, b) = (FileId(1), FileId(2));
-    bench.create(a);
-    bench.create(b);
-    let before = bench.volume.shared.counters.snapshot().syncs;
-    let outcomes = bench.run(vec![
+    fixture.create(a);
+    fixture.create(b);
+    let before = fixture.volume.shared.counters.snapshot().syncs;
+    let outcomes = fixture.run(vec![
         vec![write(a, 0, b"abcdef"), Step::Sync(a)],
         vec![Step::Truncate { file: a, len: 2 }, Step::Sync(a)],
         vec![Step::Truncate { file: b, len: 3 }, Step::Sync(b)],
         vec![write(a, 2, b"x"), Step::Sync(a)],
     ]);
     assert_eq!(outcomes, [DONE, DONE, DONE, DONE]);
-    assert_eq!(bench.volume.shared.counters.snapshot().syncs - before, 2, "one for each file");
-    assert_eq!((bench.content(a), bench.content(b)), (Bytes::from("abx"), Bytes::from("\0\0\0")));
+    assert_eq!(fixture.volume.shared.counters.snapshot().syncs - before, 2, "one for each file");
+    assert_eq!((fixture.content(a), fixture.content(b)), (Bytes::from("abx"), Bytes::from("\0\0\0")));
 }
 
-/// While one completion is being handled nothing else completes; all that came meanwhile shares one sync.
+/// The first completion callback blocks, so the jobs submitted meanwhile share one fsync.
 #[test]
-fn jobs_gather_while_the_disk_is_busy() {
-    let root = tempfile::tempdir().expect("a temporary directory can be made");
+fn jobs_are_batched_while_the_disk_is_busy() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let (open_gate, gate) = mpsc::channel::<()>();
     let (done, completions) = mpsc::channel();
     let gate = Mutex::new(gate);
@@ -362,7 +362,7 @@ fn jobs_gather_while_the_disk_is_busy() {
     for id in 1..=100 {
         disk.submit(Job { id: JobId(id), steps: vec![write(A, id, b"x"), Step::Sync(A)] });
     }
-    open_gate.send(()).expect("the disk waits for it");
+    open_gate.send(()).expect("the callback is waiting");
     for id in 0..=100 {
         let completion = completions.recv().expect("the disk is alive");
         assert_eq!((completion.job, completion.result), (JobId(id), Ok(Output::Done)));
@@ -372,8 +372,8 @@ fn jobs_gather_while_the_disk_is_busy() {
 }
 
 #[test]
-fn dropping_a_disk_completes_what_was_submitted() {
-    let root = tempfile::tempdir().expect("a temporary directory can be made");
+fn drop_completes_all_submitted_jobs() {
+    let root = tempfile::tempdir().expect("a temporary directory can be created");
     let (done, completions) = mpsc::channel();
     let disk = RealDisk::open(
         root.path(),
@@ -396,12 +396,12 @@ fn dropping_a_disk_completes_what_was_submitted() {
 }
 
 #[test]
-fn a_directory_that_a_hand_removed_can_be_made_again() {
-    let (mut bench, dir) = (Bench::new(), path("d").name);
+fn externally_removed_directory_can_be_recreated() {
+    let (mut fixture, dir) = (Fixture::new(), path("d").name);
     for number in 1..3 {
         let inside = Path { dir: Some(dir.clone()), ..path("f") };
         let steps = vec![Step::CreateDir(dir.clone()), Step::Create { file: FileId(number), path: inside }];
-        assert_eq!(bench.run(vec![steps]), [DONE]);
-        std::fs::remove_dir_all(bench.root.path().join("d")).expect("it was made");
+        assert_eq!(fixture.run(vec![steps]), [DONE]);
+        std::fs::remove_dir_all(fixture.root.path().join("d")).expect("the directory exists");
     }
 }

@@ -1,14 +1,16 @@
-//! Storage policies between their JSON text and the node's settings.
+//! Converts storage policies to and from JSON.
 //!
-//! Owns the names of the settings and that a text is taken whole or not at all: a setting that is not known here is
-//! refused, because nobody could tell that it does nothing. What a text leaves out is inherited, null switches it off.
+//! A policy is accepted or rejected as a whole. An unknown key is an error, because it would otherwise be
+//! ignored silently. An omitted key inherits the default, and `null` disables the setting.
 
-use broker::{Effective, Form, Policies, Policy, Request, Setting, Source, TopicPolicy};
+use broker::{
+    EffectiveSetting, FetchFormat, Policy, PolicyRequest, Request, Setting, SettingSource, TopicPolicy,
+};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use wire::{Payload, Reason, Str};
 
-use super::Ask;
+use super::Dispatch;
 
 const AGE: &str = "retention.max_age_ms";
 const BYTES: &str = "retention.max_bytes";
@@ -17,34 +19,34 @@ const UNREAD_AGE: &str = "retention.unread_max_age_ms";
 const SPREAD: &str = "spread_by";
 const AUTO_SPLIT: &str = "auto_split";
 
-pub(super) fn define(name: Str, json: &[u8]) -> Ask {
+pub(super) fn define(name: Str, json: &[u8]) -> Dispatch {
     match parse(json) {
-        Some(policy) => node(Policies::Define { name: name.unwrap_or_default(), policy }),
-        None => Ask::Refuse(Reason::InvalidPolicy),
+        Some(policy) => to_core(PolicyRequest::Define { name: name.unwrap_or_default(), policy }),
+        None => Dispatch::Refuse(Reason::InvalidPolicy),
     }
 }
 
-pub(super) fn delete(name: Str, force: bool) -> Ask {
-    node(Policies::Delete { name: name.unwrap_or_default(), force })
+pub(super) fn delete(name: Str, force: bool) -> Dispatch {
+    to_core(PolicyRequest::Delete { name: name.unwrap_or_default(), force })
 }
 
-pub(super) fn bind(topic: Str, name: Str) -> Ask {
-    node(Policies::Bind { topic, name })
+pub(super) fn bind(topic: Str, name: Str) -> Dispatch {
+    to_core(PolicyRequest::Bind { topic, name })
 }
 
-pub(super) fn get(topic: Str) -> Ask {
-    node(Policies::Get { topic })
+pub(super) fn get(topic: Str) -> Dispatch {
+    to_core(PolicyRequest::Get { topic })
 }
 
-pub(super) fn list() -> Ask {
-    node(Policies::List)
+pub(super) fn list() -> Dispatch {
+    to_core(PolicyRequest::List)
 }
 
-fn node(request: Policies) -> Ask {
-    Ask::Node(Request::Policies(request), Form::Records)
+fn to_core(request: PolicyRequest) -> Dispatch {
+    Dispatch::Core(Request::Policies(request), FetchFormat::Records)
 }
 
-/// One object of known settings, and nothing else.
+/// Parses one JSON object that contains only known keys.
 fn parse(json: &[u8]) -> Option<Policy> {
     let Value::Object(settings) = serde_json::from_slice(json).ok()? else { return None };
     let mut policy = Policy::default();
@@ -70,7 +72,7 @@ fn setting<T>(value: &Value, read: impl FnOnce(&Value) -> Option<T>) -> Option<S
     if value.is_null() { Some(Setting::Off) } else { read(value).map(Setting::Value) }
 }
 
-/// What holds for a topic: each setting with its value, null when there is no such rule, and where it is from.
+/// Encodes a topic's effective policy: each setting's value (`null` if disabled) and source.
 pub(super) fn policy(policy: TopicPolicy) -> Payload {
     let TopicPolicy {
         name,
@@ -82,48 +84,50 @@ pub(super) fn policy(policy: TopicPolicy) -> Payload {
         spread_by,
         auto_split,
     } = policy;
-    let spread_by = Effective { value: spread_by.value.map(|key| text(&key)), source: spread_by.source };
-    text_of(&json!({
+    let spread_by =
+        EffectiveSetting { value: spread_by.value.map(|key| text(&key)), source: spread_by.source };
+    to_payload(&json!({
         "policy": name,
         "defined": is_defined,
         "settings": {
-            AGE: told(age_ms_max),
-            BYTES: told(bytes_max),
-            READ_AGE: told(read_age_ms_max),
-            UNREAD_AGE: told(unread_age_ms_max),
-            SPREAD: told(spread_by),
-            AUTO_SPLIT: told(auto_split),
+            AGE: effective_json(age_ms_max),
+            BYTES: effective_json(bytes_max),
+            READ_AGE: effective_json(read_age_ms_max),
+            UNREAD_AGE: effective_json(unread_age_ms_max),
+            SPREAD: effective_json(spread_by),
+            AUTO_SPLIT: effective_json(auto_split),
         },
     }))
 }
 
-fn told<T: Into<Value>>(effective: Effective<T>) -> Value {
+fn effective_json<T: Into<Value>>(effective: EffectiveSetting<T>) -> Value {
     let source = match effective.source {
-        Source::Policy => "policy",
-        Source::Default => "default",
-        Source::Undefined => "undefined",
+        SettingSource::Policy => "policy",
+        SettingSource::Default => "default",
+        SettingSource::Undefined => "undefined",
     };
     json!({ "value": effective.value.map(Into::into), "from": source })
 }
 
-/// Every policy as it was defined.
+/// Encodes all policy definitions.
 pub(super) fn policies(policies: Vec<(String, Policy)>) -> Payload {
     let row = |(name, policy): (String, Policy)| json!({ "name": name, "settings": settings(&policy) });
-    text_of(&json!({ "policies": policies.into_iter().map(row).collect::<Value>() }))
+    to_payload(&json!({ "policies": policies.into_iter().map(row).collect::<Value>() }))
 }
 
-/// The text it was defined with, but for spaces and order.
-fn settings(policy: &Policy) -> Map<String, Value> {
+/// The inverse of [`parse`].
+pub(crate) fn settings(policy: &Policy) -> Map<String, Value> {
     let Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, spread_by, auto_split } = policy;
     let numbers =
         [(AGE, age_ms_max), (BYTES, bytes_max), (READ_AGE, read_age_ms_max), (UNREAD_AGE, unread_age_ms_max)];
-    let numbers = numbers.into_iter().map(|(name, setting)| (name, said(setting, |value| (*value).into())));
-    let spread = (SPREAD, said(spread_by, |key| text(key).into()));
-    let all = numbers.chain([spread, (AUTO_SPLIT, said(auto_split, |on| (*on).into()))]);
+    let numbers =
+        numbers.into_iter().map(|(name, setting)| (name, setting_json(setting, |value| (*value).into())));
+    let spread = (SPREAD, setting_json(spread_by, |key| text(key).into()));
+    let all = numbers.chain([spread, (AUTO_SPLIT, setting_json(auto_split, |on| (*on).into()))]);
     all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-fn said<T>(setting: &Setting<T>, value: impl FnOnce(&T) -> Value) -> Option<Value> {
+fn setting_json<T>(setting: &Setting<T>, value: impl FnOnce(&T) -> Value) -> Option<Value> {
     match setting {
         Setting::Inherit => None,
         Setting::Off => Some(Value::Null),
@@ -135,7 +139,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn text_of(value: &Value) -> Payload {
+fn to_payload(value: &Value) -> Payload {
     Payload::Policies(Bytes::from(value.to_string()))
 }
 
@@ -145,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_is_taken_whole_or_not_at_all() {
+    fn policy_round_trips_and_any_invalid_key_rejects_it() {
         let all = r#"{"retention.max_age_ms":0,"retention.max_bytes":null,"retention.read_max_age_ms":1,
             "retention.unread_max_age_ms":18446744073709551615,"spread_by":"rack","auto_split":false}"#;
         let policy = parse(all.as_bytes()).unwrap();
@@ -159,8 +163,8 @@ mod tests {
         };
         assert_eq!(policy, expected);
         assert_eq!(parse(b"{}"), Some(Policy::default()));
-        let again = Value::Object(settings(&expected)).to_string();
-        assert_eq!(parse(again.as_bytes()), Some(expected));
+        let encoded = Value::Object(settings(&expected)).to_string();
+        assert_eq!(parse(encoded.as_bytes()), Some(expected));
         for bad in [
             "",
             "null",
@@ -177,7 +181,7 @@ mod tests {
         ] {
             assert_eq!(parse(bad.as_bytes()), None, "{bad}");
             let refused = define(Some("p".into()), bad.as_bytes());
-            assert!(matches!(refused, Ask::Refuse(Reason::InvalidPolicy)), "{bad}");
+            assert!(matches!(refused, Dispatch::Refuse(Reason::InvalidPolicy)), "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the node says of topics, ranges and groups.
+//! Converts the core's topic, range and consumer group descriptions to wire payloads.
 
 use broker::{GroupInfo, RangeInfo, RangeState, TopicSummary};
 use bytes::Bytes;

@@ -1,46 +1,46 @@
-//! Users and their rights, for administrators.
+//! Translates the admin operations on users and ACLs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use broker::{Form, Permissions, Request, Right, Role, UserInfo, Users};
+use broker::{AclGrant, FetchFormat, Permissions, Request, Role, UserInfo, UserRequest};
 use bytes::Bytes;
 use wire::request::Acl;
 use wire::response::{Grant, User, UserPage, UserV2};
 use wire::{ApiKey, Payload, Reason, Str};
 
-use super::Ask;
+use super::Dispatch;
 use crate::audit::Change;
 
-/// A change that needs a password hashed.
+/// A user change that is waiting for its password hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::tcp) enum NewPassword {
-    /// Of a user that is made.
+    /// Creates a user.
     Create { username: Bytes, permissions: Permissions },
-    /// Of one there is.
+    /// Changes an existing user's password.
     Change { username: Bytes },
 }
 
 impl NewPassword {
-    /// What an auditor is told of it.
-    pub(in crate::tcp) fn change(&self) -> Change {
+    /// Describes the change for the audit log.
+    pub(in crate::tcp) fn audit_change(&self) -> Change {
         match self {
-            Self::Create { username, permissions } => Change::created(username, *permissions),
-            Self::Change { username } => Change::password(username),
+            Self::Create { username, permissions } => Change::user_created(username, *permissions),
+            Self::Change { username } => Change::password_changed(username),
         }
     }
 
-    /// The request once the password was hashed.
-    pub(in crate::tcp) fn with(self, hash: Arc<str>) -> Request {
+    /// Builds the core request from the finished hash.
+    pub(in crate::tcp) fn into_request(self, hash: Arc<str>) -> Request {
         Request::Users(match self {
-            Self::Create { username, permissions } => Users::Create { username, hash, permissions },
-            Self::Change { username } => Users::ChangePassword { username, hash },
+            Self::Create { username, permissions } => UserRequest::Create { username, hash, permissions },
+            Self::Change { username } => UserRequest::ChangePassword { username, hash },
         })
     }
 }
 
-/// Whether it is for administrators only, whatever it carries.
-pub(super) fn administers(key: ApiKey) -> bool {
+/// Whether the operation requires an administrator regardless of its payload.
+pub(super) fn requires_admin(key: ApiKey) -> bool {
     match key {
         ApiKey::CreateUser
         | ApiKey::DeleteUser
@@ -86,7 +86,7 @@ pub(super) fn administers(key: ApiKey) -> bool {
         | ApiKey::MergeRanges
         | ApiKey::ProduceBatch
         | ApiKey::FetchBatches
-        | ApiKey::FetchPacked
+        | ApiKey::FetchCompressed
         | ApiKey::OpenStream
         | ApiKey::AckStream
         | ApiKey::CloseStream
@@ -94,86 +94,87 @@ pub(super) fn administers(key: ApiKey) -> bool {
         | ApiKey::ListGroups
         | ApiKey::DescribeGroup
         | ApiKey::GroupLag
-        | ApiKey::MoveGroup
+        | ApiKey::ResetGroup
         | ApiKey::DeleteGroup
         | ApiKey::NewProducer
         | ApiKey::Routes
-        | ApiKey::ProduceOnce
+        | ApiKey::ProduceIdempotent
         | ApiKey::ProduceAfter => false,
     }
 }
 
-// Names and patterns are the node's to judge, and null is one that nobody has; what is left is judged here.
+// The core validates names and patterns; a null one becomes empty and matches nothing. Everything else is
+// validated here.
 
-pub(super) fn create(username: Str, password: Str, permissions: &[Str]) -> Ask {
+pub(super) fn create(username: Str, password: Str, permissions: &[Str]) -> Dispatch {
     let Some(permissions) = parse_permissions(permissions) else {
-        return Ask::Refuse(Reason::InvalidPermissions);
+        return Dispatch::Refuse(Reason::InvalidPermissions);
     };
     let username = username.unwrap_or_default();
     with_password(NewPassword::Create { username, permissions }, password)
 }
 
-pub(super) fn change_password(username: Str, password: Str) -> Ask {
+pub(super) fn change_password(username: Str, password: Str) -> Dispatch {
     with_password(NewPassword::Change { username: username.unwrap_or_default() }, password)
 }
 
-pub(super) fn delete(username: Str) -> Ask {
-    node(Users::Delete { username: username.unwrap_or_default() })
+pub(super) fn delete(username: Str) -> Dispatch {
+    to_core(UserRequest::Delete { username: username.unwrap_or_default() })
 }
 
-pub(super) fn list() -> Ask {
-    node(Users::List)
+pub(super) fn list() -> Dispatch {
+    to_core(UserRequest::List)
 }
 
-pub(super) fn list_roles() -> Ask {
-    node(Users::ListRoles)
+pub(super) fn list_roles() -> Dispatch {
+    to_core(UserRequest::ListRoles)
 }
 
-pub(super) fn list_page(after: Str, max: u32) -> Ask {
-    node(Users::ListPage { after, max })
+pub(super) fn list_page(after: Str, max: u32) -> Dispatch {
+    to_core(UserRequest::ListPage { after, max })
 }
 
-pub(super) fn set_role(username: Str, role: Str) -> Ask {
-    node(Users::SetRole { username: username.unwrap_or_default(), role })
+pub(super) fn set_role(username: Str, role: Str) -> Dispatch {
+    to_core(UserRequest::SetRole { username: username.unwrap_or_default(), role })
 }
 
-/// An address is as logins are counted under it.
-pub(super) fn unlock(username: Str, address: Str) -> Ask {
+/// Canonicalizes the address, because failed logins are keyed by that form.
+pub(super) fn unlock(username: Str, address: Str) -> Dispatch {
     let parse = |address: Bytes| std::str::from_utf8(&address).ok()?.parse::<IpAddr>().ok();
     match address.map(|address| parse(address).ok_or(Reason::MalformedRequest)).transpose() {
         Ok(address) => {
             let address = address.map(|address| address.to_canonical().to_string().into());
-            node(Users::Unlock { username: username.unwrap_or_default(), address })
+            to_core(UserRequest::Unlock { username: username.unwrap_or_default(), address })
         }
-        Err(reason) => Ask::Refuse(reason),
+        Err(reason) => Dispatch::Refuse(reason),
     }
 }
 
-pub(super) fn grant(acl: Acl) -> Ask {
-    node(Users::Grant(right(acl)))
+pub(super) fn grant(acl: Acl) -> Dispatch {
+    to_core(UserRequest::Grant(acl_grant(acl)))
 }
 
-pub(super) fn revoke(acl: Acl) -> Ask {
-    node(Users::Revoke(right(acl)))
+pub(super) fn revoke(acl: Acl) -> Dispatch {
+    to_core(UserRequest::Revoke(acl_grant(acl)))
 }
 
-pub(super) fn list_rights(username: Str) -> Ask {
-    node(Users::ListRights { username: username.unwrap_or_default() })
+pub(super) fn list_grants(username: Str) -> Dispatch {
+    to_core(UserRequest::ListGrants { username: username.unwrap_or_default() })
 }
 
-fn node(users: Users) -> Ask {
-    Ask::Node(Request::Users(users), Form::Records)
+fn to_core(users: UserRequest) -> Dispatch {
+    Dispatch::Core(Request::Users(users), FetchFormat::Records)
 }
 
-fn with_password(change: NewPassword, password: Str) -> Ask {
+fn with_password(change: NewPassword, password: Str) -> Dispatch {
     match password {
-        Some(password) => Ask::Hash(change, password),
-        None => Ask::Refuse(Reason::InvalidPassword),
+        Some(password) => Dispatch::HashPassword(change, password),
+        None => Dispatch::Refuse(Reason::InvalidPassword),
     }
 }
 
-fn right(acl: Acl) -> Right {
-    Right {
+fn acl_grant(acl: Acl) -> AclGrant {
+    AclGrant {
         username: acl.username.unwrap_or_default(),
         operation: acl.operation.unwrap_or_default(),
         pattern: acl.pattern.unwrap_or_default(),
@@ -217,7 +218,7 @@ fn with_role(user: UserInfo) -> UserV2 {
     };
     UserV2 {
         username: Some(Bytes::copy_from_slice(user.name.as_bytes())),
-        role: user.role.map(|of| Bytes::from_static(role(of).as_bytes())),
+        role: user.role.map(|value| Bytes::from_static(role(value).as_bytes())),
         permissions: permission_names(user.permissions),
     }
 }
@@ -225,16 +226,16 @@ fn with_role(user: UserInfo) -> UserV2 {
 fn permission_names(permissions: Permissions) -> Vec<Str> {
     let Permissions { admin, produce, consume } = permissions;
     let all = [("admin", admin), ("produce", produce), ("consume", consume)];
-    let given = all.into_iter().filter(|(_, given)| *given);
-    given.map(|(name, _)| Some(Bytes::from_static(name.as_bytes()))).collect()
+    let granted = all.into_iter().filter(|(_, granted)| *granted);
+    granted.map(|(name, _)| Some(Bytes::from_static(name.as_bytes()))).collect()
 }
 
-pub(super) fn rights(rights: Vec<(&'static str, String)>) -> Payload {
+pub(super) fn grants(grants: Vec<(&'static str, String)>) -> Payload {
     let grant = |(operation, pattern): (&'static str, String)| Grant {
         operation: Some(Bytes::from_static(operation.as_bytes())),
         pattern: Some(pattern.into()),
     };
-    Payload::Grants(rights.into_iter().map(grant).collect())
+    Payload::Grants(grants.into_iter().map(grant).collect())
 }
 
 #[cfg(test)]
@@ -242,11 +243,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permissions_are_the_three_words_and_nothing_else() {
-        let parse = |words: &[&'static str]| {
-            let words: Vec<Str> =
-                words.iter().map(|word| Some(Bytes::from_static(word.as_bytes()))).collect();
-            parse_permissions(&words)
+    fn only_the_three_permission_names_parse() {
+        let parse = |names: &[&'static str]| {
+            let names: Vec<Str> =
+                names.iter().map(|name| Some(Bytes::from_static(name.as_bytes()))).collect();
+            parse_permissions(&names)
         };
         let both = Permissions { produce: true, consume: true, ..Permissions::default() };
         assert_eq!(parse(&["produce", "consume", "produce"]), Some(both));
@@ -258,25 +259,29 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_user_is_told_to_administrators_only() {
+    fn validation_errors_go_through_the_admin_check() {
         let create = |password: Option<&'static str>, permission: &'static str| {
             create(Some("u".into()), password.map(Bytes::from), &[Some(permission.into())])
         };
-        assert!(matches!(create(Some("p"), "admin"), Ask::Hash(NewPassword::Create { .. }, _)));
-        assert!(matches!(create(Some("p"), "x"), Ask::Refuse(Reason::InvalidPermissions)));
-        assert!(matches!(create(None, "admin"), Ask::Refuse(Reason::InvalidPassword)));
+        assert!(matches!(create(Some("p"), "admin"), Dispatch::HashPassword(NewPassword::Create { .. }, _)));
+        assert!(matches!(create(Some("p"), "x"), Dispatch::Refuse(Reason::InvalidPermissions)));
+        assert!(matches!(create(None, "admin"), Dispatch::Refuse(Reason::InvalidPassword)));
     }
 
     #[test]
-    fn an_address_is_taken_as_logins_are_counted_under_it() {
+    fn unlock_address_is_canonicalized() {
         let unlock = |address: Option<&'static str>| unlock(Some("u".into()), address.map(Bytes::from));
-        for (given, counted) in [("::ffff:192.0.2.7", "192.0.2.7"), ("2001:DB8::1", "2001:db8::1")] {
-            let Ask::Node(Request::Users(Users::Unlock { address, .. }), _) = unlock(Some(given)) else {
-                panic!("{given}")
+        for (input, canonical) in [("::ffff:192.0.2.7", "192.0.2.7"), ("2001:DB8::1", "2001:db8::1")] {
+            let Dispatch::Core(Request::Users(UserRequest::Unlock { address, .. }), _) = unlock(Some(input))
+            else {
+                panic!("{input}")
             };
-            assert_eq!(address.as_deref(), Some(counted));
+            assert_eq!(address.as_deref(), Some(canonical));
         }
-        assert!(matches!(unlock(Some("somewhere")), Ask::Refuse(Reason::MalformedRequest)));
-        assert!(matches!(unlock(None), Ask::Node(Request::Users(Users::Unlock { address: None, .. }), _)));
+        assert!(matches!(unlock(Some("somewhere")), Dispatch::Refuse(Reason::MalformedRequest)));
+        assert!(matches!(
+            unlock(None),
+            Dispatch::Core(Request::Users(UserRequest::Unlock { address: None, .. }), _)
+        ));
     }
 }

@@ -1,98 +1,105 @@
-//! When everything has healed: every group is given everything, is behind nothing on any node, has given every range to
-//! a member it has, and is gone when its members are.
+//! The heal phase for consumer groups. Each group must receive every record, show no lag on any node, assign
+//! every range to a live member, and become empty once its members leave.
 
 use broker::GroupInfo;
 use types::{NodeId, TopicName};
 
-use super::super::model::shown;
+use super::super::model::record_label;
 use crate::cluster::world::World;
 use crate::invariants::Violation;
 
 impl World {
-    /// Consumers read on, and then leave.
+    /// Lets the consumers catch up and then leave.
     pub(in crate::cluster::records) fn heal_groups(&mut self) -> Result<(), Violation> {
-        if !self.records.groups.is_on() {
+        if !self.records.groups.is_enabled() {
             return Ok(());
         }
-        self.wait_for(|world| Ok(world.ungiven()))?;
-        self.records.leisure = 5;
-        let began = self.now;
-        self.wait_for(|world| Ok(world.lagging(began)))?;
+        self.wait_for(|world| Ok(world.find_undelivered()))?;
+        self.records.slowdown = 5;
+        let since = self.now;
+        self.wait_for(|world| Ok(world.find_lagging_group(since)))?;
         for group in &self.records.groups.groups {
-            group.judge_suspects()?;
+            group.check_suspect_redeliveries()?;
         }
-        self.records.groups.is_ending = true;
+        self.records.groups.is_leaving = true;
         self.wait_for(|world| {
             let mut consumers = world.records.groups.consumers.iter();
-            let left = consumers.position(|consumer| {
-                consumer.stream.is_some() || (consumer.member.is_some() && !consumer.is_gone)
+            let remaining = consumers.position(|consumer| {
+                consumer.stream.is_some() || (consumer.member.is_some() && !consumer.has_left)
             });
-            Ok(left.map(|at| format!("consumer {at} has not left")))
+            Ok(remaining.map(|index| format!("consumer {index} has not left")))
         })?;
-        let began = self.now;
-        self.wait_for(|world| Ok(world.peopled(began)))
+        let since = self.now;
+        self.wait_for(|world| Ok(world.find_nonempty_group(since)))
     }
 
-    /// A record that some group was not given, or a page that a consumer has not committed.
-    fn ungiven(&self) -> Option<String> {
+    /// Describes a required record that some group has not received, if any.
+    fn find_undelivered(&self) -> Option<String> {
         let records = &self.records;
         let missing = records.groups.groups.iter().find_map(|group| {
-            let missing = records.model.due(group.topic).difference(&group.progress.seen).next()?;
+            let missing = records.model.required(group.topic).difference(&group.progress.seen).next()?;
             Some((group, *missing))
         });
-        let told = |group: &super::Group| {
-            let of_it = records
+        let last_replies = |group: &super::Group| {
+            let consumers = records
                 .groups
                 .consumers
                 .iter()
-                .filter(|it| records.groups.groups[it.group].name == group.name);
-            of_it
-                .map(|consumer| format!("{:?} {}", consumer.member, consumer.last))
+                .filter(|consumer| records.groups.groups[consumer.group].name == group.name);
+            consumers
+                .map(|consumer| format!("{:?} {}", consumer.member, consumer.last_reply))
                 .collect::<Vec<_>>()
                 .join("; ")
         };
-        missing.map(|(group, name)| {
+        missing.map(|(group, record)| {
             format!(
-                "nobody of {} is given {} of topic r{}: {}",
+                "group {} has not received {} of topic r{}: {}",
                 group.name,
-                shown(name),
+                record_label(record),
                 group.topic,
-                told(group)
+                last_replies(group)
             )
         })
     }
 
-    /// What every node says of a group since then; an error says which has said nothing.
-    fn told_since(
+    /// Applies `find_problem` to each node's description of each group. A description that is missing or
+    /// older than `since` is also a problem.
+    fn check_descriptions(
         &self,
-        began: u64,
-        is_wrong: impl Fn(usize, NodeId, &GroupInfo) -> Option<String>,
+        since: u64,
+        find_problem: impl Fn(usize, NodeId, &GroupInfo) -> Option<String>,
     ) -> Option<String> {
-        for at in 0..self.records.groups.groups.len() {
+        for index in 0..self.records.groups.groups.len() {
             for id in self.nodes.keys() {
-                match self.records.groups.told.get(&(at, *id)) {
-                    Some((asked, info)) if *asked >= began => {
-                        if let Some(wrong) = is_wrong(at, *id, info) {
-                            return Some(wrong);
+                match self.records.groups.descriptions.get(&(index, *id)) {
+                    Some((sent_at, info)) if *sent_at >= since => {
+                        if let Some(problem) = find_problem(index, *id, info) {
+                            return Some(problem);
                         }
                     }
-                    Some(_) | None => return Some(format!("node {id} says nothing of group {at}")),
+                    Some(_) | None => return Some(format!("node {id} has not described group {index}")),
                 }
             }
         }
         None
     }
 
-    /// A group that is behind, or ranges of its topic that nobody reads.
-    fn lagging(&self, began: u64) -> Option<String> {
-        self.told_since(began, |at, id, info| {
-            let group = &self.records.groups.groups[at];
-            // A stream that passes only records of others is pushed nothing, so it has nothing to commit: the bound stays.
-            let is_pushed = self.records.groups.consumers.iter().any(|it| it.group == at && it.is_pushed);
-            if info.lag > 0 && (info.lag_exact || !is_pushed) {
-                return Some(format!("node {id} says that {} is {} behind", group.name, info.lag));
+    /// Describes a group with lag, wrong members or unassigned ranges, if any.
+    fn find_lagging_group(&self, since: u64) -> Option<String> {
+        self.check_descriptions(since, |index, id, info| {
+            let group = &self.records.groups.groups[index];
+            // A stream that only skips other members' records gets no push to commit, so an inexact lag may
+            // stay above zero.
+            let uses_stream = self
+                .records
+                .groups
+                .consumers
+                .iter()
+                .any(|consumer| consumer.group == index && consumer.uses_stream);
+            if info.lag > 0 && (info.lag_exact || !uses_stream) {
+                return Some(format!("node {id} reports that {} lags by {}", group.name, info.lag));
             }
-            let consumers = self.records.groups.consumers.iter().filter(|consumer| consumer.group == at);
+            let consumers = self.records.groups.consumers.iter().filter(|consumer| consumer.group == index);
             let mut names: Vec<&[u8]> =
                 consumers.filter_map(|consumer| consumer.member.as_ref()).map(String::as_bytes).collect();
             names.sort_unstable();
@@ -100,27 +107,27 @@ impl World {
             members.sort_unstable();
             if names != members {
                 return Some(format!(
-                    "node {id} says that {} has {:?}, not {names:?}",
+                    "node {id} reports that {} has members {:?}, expected {names:?}",
                     group.name, info.members
                 ));
             }
             let topic = TopicName::new(self.records.topics[group.topic].as_bytes()).ok()?;
-            let tables = self.tables_of(&self.records.topics[group.topic])?;
-            let (topic, _) = tables.topic_by_name(&topic)?;
-            let leaves = tables.leaf_ranges_of(topic).count();
+            let state = self.latest_state_of(&self.records.topics[group.topic])?;
+            let (topic, _) = state.topic_by_name(&topic)?;
+            let leaves = state.leaf_ranges_of(topic).count();
             let owned: usize =
                 info.members.iter().map(|member| usize::try_from(member.ranges).unwrap_or(usize::MAX)).sum();
             let is_owned = names.is_empty() || owned == leaves;
             (!is_owned)
-                .then(|| format!("node {id}: {owned} of {leaves} ranges of {} are somebody's", group.name))
+                .then(|| format!("node {id}: {owned} of {leaves} ranges of {} are assigned", group.name))
         })
     }
 
-    /// A group that has members although all have left.
-    fn peopled(&self, began: u64) -> Option<String> {
-        self.told_since(began, |at, id, info| {
+    /// Describes a group that still reports members after all have left, if any.
+    fn find_nonempty_group(&self, since: u64) -> Option<String> {
+        self.check_descriptions(since, |index, id, info| {
             (!info.members.is_empty())
-                .then(|| format!("node {id} says that group {at} has {:?}", info.members))
+                .then(|| format!("node {id} reports that group {index} still has {:?}", info.members))
         })
     }
 }

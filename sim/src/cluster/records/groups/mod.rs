@@ -1,18 +1,19 @@
-//! Consumers that read as groups, on any node: members that come, go, fall silent, crash and come back under their name
-//! or another, and groups of one without members, while ranges split and merge and nodes die.
+//! The consumer group workload. Members join, leave, stall, crash and return under the same or a new name, on
+//! any node, while ranges split and merge and nodes fail. Some groups have one standalone consumer instead of
+//! members.
 //!
-//! Owns the consumers and what each does next; what a group may be given is [`judge`]'s, what must be in the end
-//! [`heal`]'s. Everything is drawn from a stream of its own.
+//! This module drives the consumers with its own RNG. [`checker`] checks deliveries and [`heal`] checks the
+//! final state.
 
+mod checker;
 mod heal;
-mod judge;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::{
-    Admin, Commit, ConnectionId, Event, Fetch, Fetched, Form, GroupInfo, Membership, Reply, Request,
-    RequestId, Subscribe,
+    AdminRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Fetched, GroupInfo, Membership, Reply,
+    Request, RequestId, Subscribe,
 };
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -22,59 +23,58 @@ use types::cursor::Cursor;
 use wire::Reason;
 use wire::reason::Effect;
 
-use self::judge::{Group, Page, View};
+use self::checker::{Group, Page, Responder};
 use self::streams::Stream;
-use super::consume::decoded;
-use super::{Asked, bytes};
-use crate::cluster::world::{Happening, World};
+use super::consume::decode_records;
+use super::{RequestKind, bytes};
+use crate::cluster::world::{SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
-/// What a consumer waits for.
+/// A request that a consumer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
-    Page,
+pub(super) enum ConsumerOp {
+    Fetch,
     Commit,
     Leave,
     Describe,
-    Open,
-    /// With so much credit.
+    OpenStream,
+    /// Acknowledges this many records.
     Ack(u32),
-    Close,
+    CloseStream,
 }
 
-/// Somebody who reads as a group.
+/// A client that reads for a consumer group.
 #[derive(Clone, Debug)]
 struct Consumer {
     group: usize,
-    /// Its name; nobody's when it is its group alone.
+    /// The member name, or `None` for a standalone consumer.
     member: Option<String>,
     node: Option<NodeId>,
     connection: u64,
-    /// It has records pushed, and does not fetch.
-    is_pushed: bool,
+    /// Reads from a push stream instead of fetching.
+    uses_stream: bool,
     stream: Option<Stream>,
-    waits: bool,
-    /// What it was given last and has not committed.
+    in_flight: bool,
+    /// The last page received, until it is committed.
     page: Option<Page>,
-    /// The last cursor that was stored.
-    stored: Option<Bytes>,
+    /// The last committed cursor.
+    committed: Option<Bytes>,
     asleep_until: u64,
-    /// It left for good.
-    is_gone: bool,
-    last: String,
+    /// The consumer has left its group permanently.
+    has_left: bool,
+    last_reply: String,
 }
 
-/// See the module.
 pub(super) struct Groups {
     rng: SmallRng,
     groups: Vec<Group>,
     consumers: Vec<Consumer>,
-    /// What was told of each group by each node last, and when that was asked.
-    told: BTreeMap<(usize, NodeId), (u64, GroupInfo)>,
-    /// Asked on connections that are closed since: an answer may still come, to nobody.
-    forsaken: BTreeSet<(NodeId, RequestId)>,
-    /// Members are to leave.
-    is_ending: bool,
+    /// Each node's latest description of each group, with the time it was requested.
+    descriptions: BTreeMap<(usize, NodeId), (u64, GroupInfo)>,
+    /// Requests on closed connections, whose replies are ignored.
+    abandoned: BTreeSet<(NodeId, RequestId)>,
+    /// The run is ending and all members must leave.
+    is_leaving: bool,
 }
 
 impl Default for Groups {
@@ -83,23 +83,23 @@ impl Default for Groups {
             rng: SmallRng::seed_from_u64(0),
             groups: Vec::new(),
             consumers: Vec::new(),
-            told: BTreeMap::new(),
-            forsaken: BTreeSet::new(),
-            is_ending: false,
+            descriptions: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
+            is_leaving: false,
         }
     }
 }
 
 impl Groups {
-    /// Groups on some of so many topics.
+    /// Creates a few groups, each on a random one of `topics` topics.
     pub(super) fn new(seed: u64, topics: usize) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x6772_6f75_7073_0000);
         let (mut groups, mut consumers) = (Vec::new(), Vec::new());
-        for at in 0..rng.random_range(2..5) {
+        for index in 0..rng.random_range(2..5) {
             let group = groups.len();
-            groups.push(Group::new(rng.random_range(0..topics), format!("g{at}")));
+            groups.push(Group::new(rng.random_range(0..topics), format!("g{index}")));
             let members = [0, 0, 1, 2, 3, 5][rng.random_range(0..6)];
-            let names = (0..members).map(|at| Some(format!("m{at}")));
+            let names = (0..members).map(|index| Some(format!("m{index}")));
             let names: Vec<Option<String>> = if members == 0 { vec![None] } else { names.collect() };
             for member in names {
                 consumers.push(Consumer {
@@ -107,334 +107,357 @@ impl Groups {
                     member,
                     node: None,
                     connection: 0,
-                    is_pushed: rng.random_bool(0.4),
+                    uses_stream: rng.random_bool(0.4),
                     stream: None,
-                    waits: false,
+                    in_flight: false,
                     page: None,
-                    stored: None,
+                    committed: None,
                     asleep_until: 0,
-                    is_gone: false,
-                    last: String::new(),
+                    has_left: false,
+                    last_reply: String::new(),
                 });
             }
         }
         Self { rng, groups, consumers, ..Self::default() }
     }
 
-    /// Whether there are any.
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         !self.groups.is_empty()
     }
 }
 
 impl World {
-    /// Consumers begin, in a run with groups.
-    pub(super) fn begin_groups(&mut self) {
-        if self.records.groups.is_on() {
-            self.later(2_000_000, Happening::Consume);
+    /// Schedules the first consumer action if the run has groups.
+    pub(super) fn start_consumers(&mut self) {
+        if self.records.groups.is_enabled() {
+            self.schedule_in(2_000_000, SimEvent::ConsumerTick);
         }
     }
 
-    /// A consumer does something, and one does a little later.
-    pub(in crate::cluster) fn handle_groups(&mut self) -> Result<(), Violation> {
+    /// Runs one action of a random consumer and schedules the next.
+    pub(in crate::cluster) fn consumer_tick(&mut self) -> Result<(), Violation> {
         let pause = if self.records.groups.rng.random_bool(0.02) { 500_000 } else { 30_000 };
         let pause = self.records.groups.rng.random_range(500..pause);
-        self.later(pause * self.records.leisure, Happening::Consume);
+        self.schedule_in(pause * self.records.slowdown, SimEvent::ConsumerTick);
         if self.records.is_closed {
             return Ok(());
         }
         let groups = &mut self.records.groups;
-        let at = groups.rng.random_range(0..groups.consumers.len());
-        let consumer = &groups.consumers[at];
-        let (is_member, is_over) = (consumer.member.is_some(), self.records.is_over);
-        if consumer.is_gone && groups.is_ending {
-            return self.ask_as(at, What::Describe);
+        let index = groups.rng.random_range(0..groups.consumers.len());
+        let consumer = &groups.consumers[index];
+        let (is_member, is_draining) = (consumer.member.is_some(), self.records.is_draining);
+        if consumer.has_left && groups.is_leaving {
+            return self.send_consumer_op(index, ConsumerOp::Describe);
         }
-        if !consumer.waits && consumer.stream.is_some() && groups.is_ending {
-            return self.ask_of_stream(at, What::Close);
+        if !consumer.in_flight && consumer.stream.is_some() && groups.is_leaving {
+            return self.send_stream_op(index, ConsumerOp::CloseStream);
         }
-        if !consumer.waits && is_member && groups.is_ending {
-            return self.ask_as(at, What::Leave);
+        if !consumer.in_flight && is_member && groups.is_leaving {
+            return self.send_consumer_op(index, ConsumerOp::Leave);
         }
-        if consumer.waits {
-            if is_member && !is_over && groups.rng.random_bool(0.02) {
-                return self.consumer_crashes(at);
+        if consumer.in_flight {
+            if is_member && !is_draining && groups.rng.random_bool(0.02) {
+                return self.crash_consumer(index);
             }
             return Ok(());
         }
-        if self.now < consumer.asleep_until && !is_over {
+        if self.now < consumer.asleep_until && !is_draining {
             return Ok(());
         }
         let roll = groups.rng.random_range(0..100);
-        if consumer.is_pushed {
-            return self.stream_on(at, roll);
+        if consumer.uses_stream {
+            return self.stream_tick(index, roll);
         }
         match (consumer.page.is_some(), roll) {
-            (true, _) if is_over || !is_member => self.ask_as(at, What::Commit),
-            (true, 0..88) => self.ask_as(at, What::Commit),
-            // It goes on without having committed.
+            (true, _) if is_draining || !is_member => self.send_consumer_op(index, ConsumerOp::Commit),
+            (true, 0..88) => self.send_consumer_op(index, ConsumerOp::Commit),
+            // Continue without committing.
             (true, 88..92) => {
-                self.records.groups.consumers[at].page = None;
+                self.records.groups.consumers[index].page = None;
                 Ok(())
             }
-            (_, 92..95) if !is_over => {
-                self.consumer_sleeps(at);
+            (_, 92..95) if !is_draining => {
+                self.pause_consumer(index);
                 Ok(())
             }
-            (true, 95..97) => self.consumer_crashes(at),
-            (true, _) => self.ask_as(at, What::Commit),
-            (false, 95..97) if is_member && !is_over => self.ask_as(at, What::Leave),
-            (false, 90..100) => self.ask_as(at, What::Describe),
-            (false, 50..90) if is_over => self.ask_as(at, What::Describe),
-            (false, _) => self.ask_as(at, What::Page),
+            (true, 95..97) => self.crash_consumer(index),
+            (true, _) => self.send_consumer_op(index, ConsumerOp::Commit),
+            (false, 95..97) if is_member && !is_draining => self.send_consumer_op(index, ConsumerOp::Leave),
+            (false, 90..100) => self.send_consumer_op(index, ConsumerOp::Describe),
+            (false, 50..90) if is_draining => self.send_consumer_op(index, ConsumerOp::Describe),
+            (false, _) => self.send_consumer_op(index, ConsumerOp::Fetch),
         }
     }
 
-    fn consumer_sleeps(&mut self, at: usize) {
+    fn pause_consumer(&mut self, index: usize) {
         let groups = &mut self.records.groups;
-        let most = [500_000, 3_000_000, 20_000_000, 50_000_000][groups.rng.random_range(0..4)];
-        let until = self.now + groups.rng.random_range(0..most);
-        groups.consumers[at].asleep_until = until;
-        self.say(|| format!("consumer {at} is silent until {until}"));
+        let limit = [500_000, 3_000_000, 20_000_000, 50_000_000][groups.rng.random_range(0..4)];
+        let until = self.now + groups.rng.random_range(0..limit);
+        groups.consumers[index].asleep_until = until;
+        self.log(|| format!("consumer {index} is silent until {until}"));
     }
 
-    /// A consumer's process ends, and it comes back, as itself or under another name.
-    fn consumer_crashes(&mut self, at: usize) -> Result<(), Violation> {
-        let is_waiting = |asked: &Asked| matches!(asked, Asked::Group { consumer, .. } if *consumer == at);
-        let waiting = self.records.waiting.iter().find(|(_, waiting)| is_waiting(&waiting.asked));
-        let waiting = waiting.map(|(key, waiting)| (*key, waiting.asked));
-        let number = self.number();
+    /// Crashes a consumer, which restarts under the same or a new member name.
+    fn crash_consumer(&mut self, index: usize) -> Result<(), Violation> {
+        let is_own =
+            |kind: &RequestKind| matches!(kind, RequestKind::Group { consumer, .. } if *consumer == index);
+        let pending = self.records.pending.iter().find(|(_, pending)| is_own(&pending.kind));
+        let pending = pending.map(|(key, pending)| (*key, pending.kind));
+        let number = self.next_number();
         let groups = &mut self.records.groups;
-        let is_other = groups.rng.random_bool(0.4);
-        let consumer = &mut groups.consumers[at];
+        let changes_name = groups.rng.random_bool(0.4);
+        let consumer = &mut groups.consumers[index];
         (consumer.page, consumer.node) = (None, None);
         consumer.connection += 1;
-        if is_other && consumer.member.is_some() {
+        if changes_name && consumer.member.is_some() {
             consumer.member = Some(format!("m{number}"));
         }
-        self.say(|| format!("consumer {at} crashes"));
-        let stream = self.records.groups.consumers[at].stream.take();
-        self.forsake(at, waiting)?;
-        stream.map_or(Ok(()), |stream| self.stream_gone(&stream))
+        self.log(|| format!("consumer {index} crashes"));
+        let stream = self.records.groups.consumers[index].stream.take();
+        self.abandon_request(index, pending)?;
+        stream.map_or(Ok(()), |stream| self.disconnect_stream(&stream))
     }
 
-    /// Nobody waits for what a consumer asked.
-    fn forsake(&mut self, at: usize, waiting: Option<((NodeId, RequestId), Asked)>) -> Result<(), Violation> {
+    /// Abandons a consumer's pending request and closes its connection.
+    fn abandon_request(
+        &mut self,
+        index: usize,
+        pending: Option<((NodeId, RequestId), RequestKind)>,
+    ) -> Result<(), Violation> {
         let now = self.now;
-        let Some(((id, request), asked)) = waiting else { return Ok(()) };
-        self.records.waiting.remove(&(id, request));
+        let Some(((id, request), kind)) = pending else { return Ok(()) };
+        self.records.pending.remove(&(id, request));
         let groups = &mut self.records.groups;
-        groups.consumers[at].waits = false;
-        groups.forsaken.insert((id, request));
-        if matches!(asked, Asked::Group { what: What::Commit | What::Ack(_), .. }) {
-            let group = groups.consumers[at].group;
-            groups.groups[group].doubt(now);
+        groups.consumers[index].in_flight = false;
+        groups.abandoned.insert((id, request));
+        if matches!(kind, RequestKind::Group { op: ConsumerOp::Commit | ConsumerOp::Ack(_), .. }) {
+            let group = groups.consumers[index].group;
+            groups.groups[group].on_unknown_commit(now);
         }
-        self.step(id, Event::Gone(request.connection))
+        self.step(id, Event::Disconnected(request.connection))
     }
 
-    /// A consumer asks a node, the one it asked last as often as not.
-    fn ask_as(&mut self, at: usize, what: What) -> Result<(), Violation> {
-        let stays = self.records.groups.rng.random_bool(0.8);
-        let node = self.records.groups.consumers[at].node.filter(|_| stays && what != What::Describe);
+    /// Sends a consumer's request, usually to the node it used last.
+    fn send_consumer_op(&mut self, index: usize, op: ConsumerOp) -> Result<(), Violation> {
+        let sticky = self.records.groups.rng.random_bool(0.8);
+        let node = self.records.groups.consumers[index].node.filter(|_| sticky && op != ConsumerOp::Describe);
         let now = self.now;
-        let serves = |node: &&crate::cluster::node::Node| {
+        let is_serving = |node: &&crate::cluster::node::Node| {
             node.paused_until <= now && node.process.as_ref().is_some_and(|process| process.ready)
         };
-        let stays = node.filter(|id| self.nodes.get(id).as_ref().is_some_and(serves));
+        let sticky_node = node.filter(|id| self.nodes.get(id).as_ref().is_some_and(is_serving));
         let ids: Vec<NodeId> =
-            self.nodes.iter().filter(|(_, node)| serves(node)).map(|(id, _)| *id).collect();
+            self.nodes.iter().filter(|(_, node)| is_serving(node)).map(|(id, _)| *id).collect();
         if ids.is_empty() {
             return Ok(());
         }
         let groups = &mut self.records.groups;
-        let id = stays.unwrap_or_else(|| ids[groups.rng.random_range(0..ids.len())]);
-        // At the end every node has to say it: whoever did longest ago is asked.
-        let group = groups.consumers[at].group;
-        let said_at = |id: &NodeId| groups.told.get(&(group, *id)).map(|(asked, _)| *asked);
-        let oldest = ids.iter().copied().min_by_key(said_at);
-        let id = oldest.filter(|_| what == What::Describe && self.records.is_over).unwrap_or(id);
+        let id = sticky_node.unwrap_or_else(|| ids[groups.rng.random_range(0..ids.len())]);
+        // The final checks need a description from every node, so query the one with the oldest.
+        let group = groups.consumers[index].group;
+        let described_at = |id: &NodeId| groups.descriptions.get(&(group, *id)).map(|(sent_at, _)| *sent_at);
+        let oldest = ids.iter().copied().min_by_key(described_at);
+        let id = oldest.filter(|_| op == ConsumerOp::Describe && self.records.is_draining).unwrap_or(id);
         let max = [1, 7, 100, 100][groups.rng.random_range(0..4)];
-        let max = if self.records.is_over { 100 } else { max };
+        let max = if self.records.is_draining { 100 } else { max };
         let wait_ms = [0, 0, 300, 3000][groups.rng.random_range(0..4)];
-        let consumer = &mut groups.consumers[at];
+        let consumer = &mut groups.consumers[index];
         let group = &groups.groups[consumer.group];
         let topic = Some(bytes(&self.records.topics[group.topic]));
         let name = Some(bytes(&group.name));
         let member = consumer.member.as_deref().map(bytes);
-        let (request, wait_ms) = match what {
-            What::Page => {
-                let form = Form::Records;
-                let fetch = Fetch { topic, cursor: None, group: name, member, max, wait_ms, form };
+        let (request, wait_ms) = match op {
+            ConsumerOp::Fetch => {
+                let format = FetchFormat::Records;
+                let fetch = Fetch { topic, cursor: None, group: name, member, max, wait_ms, format };
                 (Request::Fetch(fetch), wait_ms)
             }
-            What::Commit => {
+            ConsumerOp::Commit => {
                 let cursor = consumer.page.as_ref().map(|page| page.cursor.clone());
                 (Request::Commit(Commit { topic, group: name, cursor }), 0)
             }
-            What::Open => {
-                let who = Membership { topic, group: name, member };
-                (Request::OpenStream(Subscribe { who, window: streams::WINDOW, max: max.max(20) }), 0)
+            ConsumerOp::OpenStream => {
+                let membership = Membership { topic, group: name, member };
+                (
+                    Request::OpenStream(Subscribe {
+                        consumer: membership,
+                        window: streams::WINDOW,
+                        max: max.max(20),
+                    }),
+                    0,
+                )
             }
-            What::Ack(_) | What::Close => unreachable!("those go where their stream is"),
-            What::Leave => (Request::LeaveGroup(Membership { topic, group: name, member }), 0),
-            What::Describe => (Request::Admin(Admin::DescribeGroup { topic, group: name }), 0),
+            ConsumerOp::Ack(_) | ConsumerOp::CloseStream => {
+                unreachable!("stream requests use send_stream_op")
+            }
+            ConsumerOp::Leave => (Request::LeaveGroup(Membership { topic, group: name, member }), 0),
+            ConsumerOp::Describe => (Request::Admin(AdminRequest::DescribeGroup { topic, group: name }), 0),
         };
-        if what != What::Describe {
+        if op != ConsumerOp::Describe {
             consumer.node = Some(id);
         }
-        consumer.waits = true;
-        self.ask_for(id, Asked::Group { consumer: at, what }, wait_ms, request)
+        consumer.in_flight = true;
+        self.send_record_request(id, RequestKind::Group { consumer: index, op }, wait_ms, request)
     }
 
-    pub(super) fn consumer_connection(&self, at: usize) -> ConnectionId {
-        if let Some(stream) = &self.records.groups.consumers[at].stream {
+    pub(super) fn consumer_connection(&self, index: usize) -> ConnectionId {
+        if let Some(stream) = &self.records.groups.consumers[index].stream {
             return stream.id.connection;
         }
-        let at = u64::try_from(at).unwrap_or(u64::MAX);
+        let index = u64::try_from(index).unwrap_or(u64::MAX);
         let connection = self.records.groups.consumers.iter().map(|consumer| consumer.connection);
         let crashes: u64 = connection.sum();
-        ConnectionId(1_000_000 + crashes * 1000 + at)
+        ConnectionId(1_000_000 + crashes * 1000 + index)
     }
 
-    /// Whether an answer is to whoever has gone meanwhile.
-    pub(super) fn is_forsaken(&mut self, id: NodeId, request: RequestId) -> bool {
-        self.records.groups.forsaken.remove(&(id, request))
+    /// Whether the request was abandoned by a crashed consumer. Removes it if so.
+    pub(super) fn take_abandoned(&mut self, id: NodeId, request: RequestId) -> bool {
+        self.records.groups.abandoned.remove(&(id, request))
     }
 
-    fn view(&self, id: NodeId) -> View {
+    fn responder(&self, id: NodeId) -> Responder {
         let node = &self.nodes[&id];
-        View {
+        Responder {
             node: id,
-            life: node.life,
-            began: node.process.as_ref().map_or(0, |process| process.began),
+            boot_id: node.boot_id,
+            started_at: node.process.as_ref().map_or(0, |process| process.started_at),
             now: self.now,
-            is_calm: self.records.is_over,
+            is_healed: self.records.is_draining,
         }
     }
 
-    /// A node answers a consumer.
-    pub(super) fn consumer_heard(
+    /// Checks a reply to a consumer.
+    pub(super) fn on_consumer_reply(
         &mut self,
         (id, request): (NodeId, RequestId),
-        at: usize,
-        (what, asked_at): (What, u64),
+        index: usize,
+        (op, sent_at): (ConsumerOp, u64),
         reply: &Reply,
     ) -> Result<(), Violation> {
-        self.say(|| format!("node {id} answers consumer {at}, {what:?}: {}", super::consume::brief(reply)));
+        self.log(|| {
+            format!("node {id} replies to consumer {index}, {op:?}: {}", super::consume::summarize(reply))
+        });
         let now = self.now;
-        let view = self.view(id);
+        let responder = self.responder(id);
         let groups = &mut self.records.groups;
-        let consumer = &mut groups.consumers[at];
-        consumer.waits = false;
-        consumer.last = format!("node {id}, {what:?}: {}", super::consume::brief(reply));
+        let consumer = &mut groups.consumers[index];
+        consumer.in_flight = false;
+        consumer.last_reply = format!("node {id}, {op:?}: {}", super::consume::summarize(reply));
         let group = &mut groups.groups[consumer.group];
-        match (what, reply) {
-            (What::Page, Reply::Fetched(fetched)) => self.consumer_given(at, fetched, view),
-            (What::Commit, Reply::Committed) => {
+        match (op, reply) {
+            (ConsumerOp::Fetch, Reply::Fetched(fetched)) => self.on_consumer_page(index, fetched, responder),
+            (ConsumerOp::Commit, Reply::Committed) => {
                 if let Some(page) = consumer.page.take() {
-                    group.committed(&page, view);
-                    consumer.stored = Some(page.cursor);
+                    group.on_commit_acked(&page, responder);
+                    consumer.committed = Some(page.cursor);
                 }
                 self.summary.commits += 1;
                 Ok(())
             }
-            (What::Open, Reply::Subscribed) => {
-                consumer.stream = Some(Stream::new(request, view));
+            (ConsumerOp::OpenStream, Reply::Subscribed) => {
+                consumer.stream = Some(Stream::new(request, responder));
                 Ok(())
             }
-            (What::Ack(count), Reply::Acked) => {
-                if let Some(page) = consumer.stream.as_mut().and_then(|stream| stream.credited(count)) {
-                    group.committed(&page, view);
+            (ConsumerOp::Ack(count), Reply::Acked) => {
+                if let Some(page) = consumer.stream.as_mut().and_then(|stream| stream.acknowledge(count)) {
+                    group.on_commit_acked(&page, responder);
                 } else {
-                    group.doubt(now);
+                    group.on_unknown_commit(now);
                 }
                 self.summary.commits += 1;
                 Ok(())
             }
-            (What::Close, Reply::Done) => {
-                ensure(consumer.stream.is_none(), "ANSWER", || "a closed stream has not ended".to_owned())
+            (ConsumerOp::CloseStream, Reply::Done) => {
+                ensure(consumer.stream.is_none(), "REPLY", || "a closed stream has not ended".to_owned())
             }
-            (What::Leave, Reply::Left) => {
-                consumer.is_gone = groups.is_ending;
-                self.summary.left += 1;
+            (ConsumerOp::Leave, Reply::LeftGroup) => {
+                consumer.has_left = groups.is_leaving;
+                self.summary.members_left += 1;
                 Ok(())
             }
-            (What::Describe, Reply::Group(info)) => {
+            (ConsumerOp::Describe, Reply::Group(info)) => {
                 if info.generation > 0 {
-                    group.saw(info.generation);
+                    group.observe_generation(info.generation);
                 }
-                groups.told.insert((consumer.group, id), (asked_at, info.clone()));
+                groups.descriptions.insert((consumer.group, id), (sent_at, info.clone()));
                 Ok(())
             }
             (_, Reply::Failed(reason)) => {
-                let is_wrong = matches!(
+                let is_illegal = matches!(
                     reason,
                     Reason::InternalError
                         | Reason::PermissionDenied
                         | Reason::InvalidCursor
                         | Reason::InvalidGroup
                         | Reason::TooManyGroups
-                ) || (what == What::Commit && *reason == Reason::NoSuchTopic);
-                ensure(!is_wrong, "READS", || {
-                    format!("node {id} answers a good consumer's {what:?} with {reason:?}")
-                })?;
-                if matches!(what, What::Commit | What::Ack(_)) && reason.effect() == Effect::Unknown {
-                    group.doubt(now);
+                ) || (op == ConsumerOp::Commit && *reason == Reason::NoSuchTopic);
+                ensure(!is_illegal, "READS", || format!("node {id} failed a valid {op:?} with {reason:?}"))?;
+                if matches!(op, ConsumerOp::Commit | ConsumerOp::Ack(_)) && reason.effect() == Effect::Unknown
+                {
+                    group.on_unknown_commit(now);
                 }
-                self.summary.consumers_failed += 1;
+                self.summary.consumer_errors += 1;
                 Ok(())
             }
-            (_, other) => Err(Violation::new(
-                "ANSWER",
-                format!("node {id} answers a consumer's {what:?} with {other:?}"),
-            )),
+            (_, other) => {
+                Err(Violation::new("REPLY", format!("unexpected reply from node {id} to {op:?}: {other:?}")))
+            }
         }
     }
 
-    /// A consumer is given a page.
-    fn consumer_given(&mut self, at: usize, fetched: &Fetched, view: View) -> Result<(), Violation> {
+    /// Checks a fetched or pushed page and decides whether to commit it.
+    fn on_consumer_page(
+        &mut self,
+        index: usize,
+        fetched: &Fetched,
+        responder: Responder,
+    ) -> Result<(), Violation> {
         let cursor = Cursor::decode(&fetched.cursor);
-        let cursor =
-            cursor.map_err(|_| Violation::new("CODEC", format!("consumer {at} is given no cursor")))?;
+        let cursor = cursor
+            .map_err(|_| Violation::new("CODEC", format!("consumer {index} received an invalid cursor")))?;
         let mut records = Vec::new();
-        for run in &fetched.runs {
-            records.extend(decoded(run.compression, &run.records)?);
+        for slice in &fetched.slices {
+            records.extend(decode_records(slice.compression, &slice.records)?);
         }
-        let is_counted = u32::try_from(records.len()) == Ok(fetched.count);
-        ensure(is_counted, "ANSWER", || {
-            format!("{} records come, counted {}", records.len(), fetched.count)
+        let count_matches = u32::try_from(records.len()) == Ok(fetched.count);
+        ensure(count_matches, "REPLY", || {
+            format!("page has {} records but declares {}", records.len(), fetched.count)
         })?;
-        if cursor.is_unborn() {
-            return ensure(records.is_empty(), "ANSWER", || "records of no topic".to_owned());
+        if cursor.is_for_missing_topic() {
+            return ensure(records.is_empty(), "REPLY", || {
+                "received records for a nonexistent topic".to_owned()
+            });
         }
         let groups = &mut self.records.groups;
-        let consumer = &mut groups.consumers[at];
-        let stamp = cursor.member.as_ref().map(|member| member.member.as_bytes());
-        ensure(stamp == consumer.member.as_ref().map(String::as_bytes), "MEMBERS", || {
-            format!("consumer {at}, {:?}, gets a cursor of {:?}", consumer.member, cursor.member)
+        let consumer = &mut groups.consumers[index];
+        let cursor_member = cursor.member.as_ref().map(|member| member.member.as_bytes());
+        ensure(cursor_member == consumer.member.as_ref().map(String::as_bytes), "MEMBERS", || {
+            format!("consumer {index} ({:?}) received a cursor for {:?}", consumer.member, cursor.member)
         })?;
         let group = &mut groups.groups[consumer.group];
-        let who = format!("consumer {at} ({} {:?}) on node {}", group.name, consumer.member, view.node);
-        let before = group.again;
-        let names = group.given(&mut self.records.model, &who, &cursor, &records, view)?;
-        self.summary.given += u64::from(fetched.count);
-        self.summary.given_again += group.again - before;
-        // A page of nothing moves the group past what is not for it.
-        let is_new = consumer.stored.as_ref() != Some(&fetched.cursor);
-        let is_worth = !names.is_empty() || (is_new && (self.records.is_over || groups.rng.random_bool(0.3)));
+        let caller =
+            format!("consumer {index} ({} {:?}) on node {}", group.name, consumer.member, responder.node);
+        let before = group.redelivered;
+        let record_ids = group.check_page(&mut self.records.model, &caller, &cursor, &records, responder)?;
+        self.summary.delivered += u64::from(fetched.count);
+        self.summary.redelivered += group.redelivered - before;
+        // Even an empty page can advance the position past filtered records.
+        let is_new = consumer.committed.as_ref() != Some(&fetched.cursor);
+        let should_commit =
+            !record_ids.is_empty() || (is_new && (self.records.is_draining || groups.rng.random_bool(0.3)));
         let generation = cursor.member.map_or(0, |member| member.generation.0);
-        consumer.page = is_worth.then(|| Page { cursor: fetched.cursor.clone(), generation, names });
+        consumer.page =
+            should_commit.then(|| Page { cursor: fetched.cursor.clone(), generation, record_ids });
         Ok(())
     }
 
-    /// Nobody will answer a consumer.
-    pub(super) fn consumer_unheard(&mut self, at: usize, what: What) {
+    /// Handles a consumer request whose node crashed.
+    pub(super) fn on_consumer_request_lost(&mut self, index: usize, op: ConsumerOp) {
         let groups = &mut self.records.groups;
-        groups.consumers[at].waits = false;
-        if matches!(what, What::Commit | What::Ack(_)) {
-            let group = groups.consumers[at].group;
-            groups.groups[group].doubt(self.now);
+        groups.consumers[index].in_flight = false;
+        if matches!(op, ConsumerOp::Commit | ConsumerOp::Ack(_)) {
+            let group = groups.consumers[index].group;
+            groups.groups[group].on_unknown_commit(self.now);
         }
     }
 }

@@ -1,48 +1,49 @@
-//! Consumers that have records pushed, by any node: they acknowledge some pushes at a time, stop for long, close their
-//! stream or lose it, and open another elsewhere.
+//! Streaming consumers, which acknowledge pushes in batches, stall, close or lose their stream, and reopen it
+//! on any node.
 //!
-//! What they are given is judged like every page of their group; here, that it stays within the window, and that one
-//! push is written before the next comes (INV-51).
+//! Pushed pages go through the usual group checks. This module also checks that pushes respect the window and
+//! that each is written before the next is sent (INV-51).
 
 use std::collections::VecDeque;
 
 use broker::{Event, Fetched, Request, RequestId};
 use types::NodeId;
 
-use super::What;
-use super::judge::{Page, View};
-use crate::cluster::records::Asked;
+use super::ConsumerOp;
+use super::checker::{Page, Responder};
+use crate::cluster::records::RequestKind;
 use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure};
 
-/// Records that may be pushed and not credited.
+/// Maximum number of unacknowledged records.
 pub(super) const WINDOW: u32 = 150;
 
 /// An open stream.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     pub(super) id: RequestId,
-    /// As of its opening: it goes on from where it began, whatever its node learns later.
-    view: View,
-    /// Pushed and not credited.
+    /// The node as of the stream's opening. The stream continues from its initial position regardless of
+    /// later commits.
+    responder: Responder,
+    /// Unacknowledged pages.
     pages: VecDeque<Page>,
-    /// Its last push is not written yet.
+    /// The last push has not been written to the socket yet.
     is_writing: bool,
 }
 
 impl Stream {
-    pub(super) fn new(id: RequestId, view: View) -> Self {
-        Self { id, view, pages: VecDeque::new(), is_writing: false }
+    pub(super) fn new(id: RequestId, responder: Responder) -> Self {
+        Self { id, responder, pages: VecDeque::new(), is_writing: false }
     }
 
-    fn uncredited(&self) -> u32 {
-        u32::try_from(self.pages.iter().map(|page| page.names.len()).sum::<usize>()).unwrap_or(u32::MAX)
+    fn unacked(&self) -> u32 {
+        u32::try_from(self.pages.iter().map(|page| page.record_ids.len()).sum::<usize>()).unwrap_or(u32::MAX)
     }
 
-    /// So many records were acknowledged; gives the page whose cursor that committed.
-    pub(super) fn credited(&mut self, count: u32) -> Option<Page> {
-        let (left, mut last) = (self.uncredited().saturating_sub(count), None);
-        while self.uncredited() > left {
+    /// Acknowledges `count` records and returns the last page covered, whose cursor is the one committed.
+    pub(super) fn acknowledge(&mut self, count: u32) -> Option<Page> {
+        let (remaining, mut last) = (self.unacked().saturating_sub(count), None);
+        while self.unacked() > remaining {
             last = self.pages.pop_front();
         }
         last
@@ -50,100 +51,100 @@ impl Stream {
 }
 
 impl World {
-    /// A consumer that waits for no answer does something.
-    pub(super) fn stream_on(&mut self, at: usize, roll: u32) -> Result<(), Violation> {
-        let (groups, is_over) = (&mut self.records.groups, self.records.is_over);
-        let Some(stream) = &mut groups.consumers[at].stream else {
-            let what = if groups.is_ending { What::Describe } else { What::Open };
-            return self.ask_as(at, what);
+    /// Runs the next action of a streaming consumer that has no request in flight.
+    pub(super) fn stream_tick(&mut self, index: usize, roll: u32) -> Result<(), Violation> {
+        let (groups, is_draining) = (&mut self.records.groups, self.records.is_draining);
+        let Some(stream) = &mut groups.consumers[index].stream else {
+            let op = if groups.is_leaving { ConsumerOp::Describe } else { ConsumerOp::OpenStream };
+            return self.send_consumer_op(index, op);
         };
-        let (node, id) = (stream.view.node, stream.id);
+        let (node, id) = (stream.responder.node, stream.id);
         if self.now < self.nodes[&node].paused_until {
             return Ok(());
         }
-        let count = stream.uncredited();
+        let count = stream.unacked();
         if std::mem::take(&mut stream.is_writing) {
             self.step(node, Event::Pushed { stream: id })?;
         }
         match roll {
-            0..70 if count > 0 => self.ask_of_stream(at, What::Ack(count)),
-            92..95 if !is_over => {
-                self.consumer_sleeps(at);
+            0..70 if count > 0 => self.send_stream_op(index, ConsumerOp::Ack(count)),
+            92..95 if !is_draining => {
+                self.pause_consumer(index);
                 Ok(())
             }
-            95..97 if !is_over => self.ask_of_stream(at, What::Close),
-            97 if !is_over => self.consumer_crashes(at),
-            _ if is_over && count == 0 => self.ask_as(at, What::Describe),
+            95..97 if !is_draining => self.send_stream_op(index, ConsumerOp::CloseStream),
+            97 if !is_draining => self.crash_consumer(index),
+            _ if is_draining && count == 0 => self.send_consumer_op(index, ConsumerOp::Describe),
             _ => Ok(()),
         }
     }
 
-    /// Acknowledges or closes.
-    pub(super) fn ask_of_stream(&mut self, at: usize, what: What) -> Result<(), Violation> {
-        let consumer = &mut self.records.groups.consumers[at];
+    /// Sends an acknowledgement or a close to the stream's node.
+    pub(super) fn send_stream_op(&mut self, index: usize, op: ConsumerOp) -> Result<(), Violation> {
+        let consumer = &mut self.records.groups.consumers[index];
         let Some(open) = &consumer.stream else { return Ok(()) };
-        let (node, stream) = (open.view.node, open.id.number);
-        let request = match what {
-            What::Ack(count) => Request::AckStream {
+        let (node, stream) = (open.responder.node, open.id.number);
+        let request = match op {
+            ConsumerOp::Ack(count) => Request::AckStream {
                 stream,
-                cursor: open.clone().credited(count).map(|page| page.cursor),
+                cursor: open.clone().acknowledge(count).map(|page| page.cursor),
                 count,
             },
             _ => Request::CloseStream { stream },
         };
-        consumer.waits = true;
-        self.ask_for(node, Asked::Group { consumer: at, what }, 0, request)
+        consumer.in_flight = true;
+        self.send_record_request(node, RequestKind::Group { consumer: index, op }, 0, request)
     }
 
-    /// The connection of a stream is closed.
-    pub(super) fn stream_gone(&mut self, stream: &Stream) -> Result<(), Violation> {
-        self.step(stream.view.node, Event::Gone(stream.id.connection))
+    /// Tells the node that the stream's connection has closed.
+    pub(super) fn disconnect_stream(&mut self, stream: &Stream) -> Result<(), Violation> {
+        self.step(stream.responder.node, Event::Disconnected(stream.id.connection))
     }
 
-    fn streaming(&self, id: RequestId) -> Option<usize> {
+    fn consumer_of_stream(&self, id: RequestId) -> Option<usize> {
         let mut consumers = self.records.groups.consumers.iter();
         consumers.position(|consumer| consumer.stream.as_ref().is_some_and(|stream| stream.id == id))
     }
 
-    /// A node pushes.
-    pub(in crate::cluster) fn pushed(&mut self, id: RequestId, fetched: &Fetched) -> Result<(), Violation> {
-        let at = self
-            .streaming(id)
-            .ok_or_else(|| Violation::new("ANSWER", format!("a push for {id:?}, which is not open")))?;
-        self.say(|| {
+    /// Checks a push and its flow control.
+    pub(in crate::cluster) fn on_push(&mut self, id: RequestId, fetched: &Fetched) -> Result<(), Violation> {
+        let index = self
+            .consumer_of_stream(id)
+            .ok_or_else(|| Violation::new("REPLY", format!("a push for {id:?}, which is not open")))?;
+        self.log(|| {
             format!(
-                "consumer {at} is pushed {} records, then {:?}",
+                "consumer {index} receives a push of {} records, next cursor {:?}",
                 fetched.count,
                 types::cursor::Cursor::decode(&fetched.cursor)
             )
         });
-        let mut stream = self.records.groups.consumers[at].stream.take().expect("it was found by it");
-        self.consumer_given(at, fetched, stream.view)?;
-        let consumer = &mut self.records.groups.consumers[at];
+        let mut stream =
+            self.records.groups.consumers[index].stream.take().expect("the consumer was found by its stream");
+        self.on_consumer_page(index, fetched, stream.responder)?;
+        let consumer = &mut self.records.groups.consumers[index];
         stream.pages.extend(consumer.page.take());
         let is_early = std::mem::replace(&mut stream.is_writing, true);
-        ensure(!is_early && stream.uncredited() <= WINDOW, "INV-51", || {
-            format!("consumer {at} is pushed more than it has room for")
+        ensure(!is_early && stream.unacked() <= WINDOW, "INV-51", || {
+            format!("a push to consumer {index} violates flow control")
         })?;
         consumer.stream = Some(stream);
         self.summary.pushes += 1;
         Ok(())
     }
 
-    /// A node ends a stream.
-    pub(in crate::cluster) fn stream_ended(&mut self, id: RequestId) -> Result<(), Violation> {
-        let at = self
-            .streaming(id)
-            .ok_or_else(|| Violation::new("INV-5", format!("{id:?} ends, and is not open")))?;
-        self.say(|| format!("the stream of consumer {at} ends"));
-        self.records.groups.consumers[at].stream = None;
+    pub(in crate::cluster) fn on_stream_ended(&mut self, id: RequestId) -> Result<(), Violation> {
+        let index = self
+            .consumer_of_stream(id)
+            .ok_or_else(|| Violation::new("INV-5", format!("{id:?} ended but was not open")))?;
+        self.log(|| format!("the stream of consumer {index} ends"));
+        self.records.groups.consumers[index].stream = None;
         Ok(())
     }
 
-    /// A process is gone, and its streams with it.
-    pub(in crate::cluster::records) fn streams_lost(&mut self, node: NodeId) {
+    /// Drops the streams of a crashed node.
+    pub(in crate::cluster::records) fn drop_streams(&mut self, node: NodeId) {
         for consumer in &mut self.records.groups.consumers {
-            consumer.stream.take_if(|stream| stream.view.node == node);
+            consumer.stream.take_if(|stream| stream.responder.node == node);
         }
     }
 }

@@ -1,0 +1,78 @@
+//! Measures producer latency while the broker does unrelated work. Part of `make bench NAME=speed`.
+//!
+//! Each case uses a new broker. The producer runs once alone and once with the interference, and its records
+//! are read back.
+
+use std::time::Duration;
+
+use client::Error;
+
+use crate::broker::Broker;
+use crate::load::{self, Report};
+use crate::speed::Table;
+
+const PRODUCER: &str = "--connections 1 --record-size 1000 --rate 1000";
+const SECONDS: u64 = 3;
+/// Time for the producer to get going before the interference starts.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+const FIRST_RECORDS: &str = "--topic many --topics 3000 --connections 8 --rate 6000 --record-size 100";
+const PREPOPULATE: &str =
+    "--scenario fetch --topic old --connections 1 --record-size 1000 --prepopulate 2000000";
+/// With 1 MiB segments, this load rolls 100 segments per second.
+const ROLLING: &str = "--topic rolling --connections 4 --batch 100 --record-size 1000 --rate 1000";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Interference {
+    FirstRecords,
+    Rolls,
+    Deletion,
+}
+
+pub(crate) async fn measure(program: &str, table: &mut Table) -> Result<(), Error> {
+    for (interference, name) in [
+        (Interference::FirstRecords, "first writes to 3,000 topics"),
+        (Interference::Rolls, "100 segment rolls per second"),
+        (Interference::Deletion, "the deletion of 2 GB"),
+    ] {
+        let [alone, contended] = run_pair(program, interference).await?;
+        for percentile in ["p90", "p99"] {
+            let ms = |report: &Report| report.number(&format!("/latency_ms/{percentile}"));
+            table.add(
+                &format!("produce latency during {name}, {percentile}, ms"),
+                ms(&contended),
+                "alone",
+                ms(&alone),
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 2], Error> {
+    let mut broker = Broker::new(program);
+    broker
+        .settings
+        .extend((interference == Interference::Rolls).then_some(("MALACHI_SEGMENT_MAX_BYTES", "1048576")));
+    let (client, port) = (broker.start().await, broker.port());
+    let run = |seconds, load: String| {
+        let program = program.to_owned();
+        tokio::task::spawn_blocking(move || load::run(&program, port, seconds, &load))
+    };
+    let report = async |run: tokio::task::JoinHandle<Report>| run.await.expect("the load test failed");
+    if interference == Interference::Deletion {
+        report(run(1, PREPOPULATE.to_owned())).await;
+    }
+    let alone = report(run(SECONDS, format!("{PRODUCER} --topic alone --warmup 2"))).await;
+    let contended = run(SECONDS, format!("{PRODUCER} --topic beside --warmup 0"));
+    tokio::time::sleep(HEAD_START).await;
+    match interference {
+        // Skip verification, because its reads would add interference.
+        Interference::FirstRecords => {
+            drop(report(run(1, format!("{FIRST_RECORDS} --warmup 0 --no-verify"))).await)
+        }
+        Interference::Rolls => drop(report(run(SECONDS, format!("{ROLLING} --warmup 0 --no-verify"))).await),
+        Interference::Deletion => client.delete_topic("old").await?,
+    }
+    Ok([alone, report(contended).await])
+}

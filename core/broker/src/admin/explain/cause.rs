@@ -1,0 +1,87 @@
+//! A diagnosis: verdict, cause code, description and next step.
+//!
+//! Scripts match on the cause codes. `docs/reference/explain.md` lists them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::NodeId;
+use wire::response::{Explanation, Verdict};
+
+/// Longer texts are truncated.
+const TEXT_BYTES_MAX: usize = 2_048;
+
+/// Why a range, group or node is or is not making progress.
+#[derive(Clone, Debug)]
+pub(crate) struct Cause {
+    verdict: Verdict,
+    code: &'static str,
+    text: String,
+    since: Option<Duration>,
+    next_step: String,
+}
+
+impl Cause {
+    /// The subject is making progress, or would if it had work.
+    pub(crate) fn progressing(
+        code: &'static str,
+        text: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Self {
+        Self {
+            verdict: Verdict::Progressing,
+            code,
+            text: text.into(),
+            since: None,
+            next_step: next_step.into(),
+        }
+    }
+
+    /// The subject is waiting for something that resolves without intervention.
+    pub(crate) fn waiting(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Waiting, ..Self::progressing(code, text, next_step) }
+    }
+
+    /// The subject is blocked until something external changes.
+    pub(crate) fn stalled(code: &'static str, text: impl Into<String>, next_step: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Stalled, ..Self::progressing(code, text, next_step) }
+    }
+
+    /// Sets how long the condition has lasted.
+    pub(crate) fn since(self, since: Option<Duration>) -> Self {
+        Self { since, ..self }
+    }
+
+    /// Builds the wire reply from this cause and its supporting facts.
+    pub(super) fn into_explanation(
+        self,
+        reported_by: NodeId,
+        facts: Vec<(&'static str, String)>,
+    ) -> Explanation {
+        let explanation = Explanation {
+            reported_by,
+            verdict: self.verdict,
+            cause: Bytes::from_static(self.code.as_bytes()),
+            text: truncate_text(self.text),
+            since_ms: self.since.map(|since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+            next: truncate_text(self.next_step),
+            facts: Vec::new(),
+            segment: None,
+        };
+        facts.into_iter().fold(explanation, |explanation, (name, value)| with_fact(explanation, name, value))
+    }
+}
+
+/// Appends one fact.
+pub(super) fn with_fact(mut explanation: Explanation, name: &'static str, value: String) -> Explanation {
+    explanation.facts.push((Bytes::from_static(name.as_bytes()), truncate_text(value)));
+    explanation
+}
+
+fn truncate_text(mut text: String) -> Bytes {
+    if text.len() > TEXT_BYTES_MAX {
+        let at = (0..=TEXT_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        text.truncate(at);
+    }
+    Bytes::from(text)
+}

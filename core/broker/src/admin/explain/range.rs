@@ -1,0 +1,682 @@
+//! `explain range`: why a range is or is not accepting writes.
+//!
+//! Every state of the range writer, the sealer and replication has its own description. The matches are
+//! exhaustive, so a new state does not compile without one.
+
+#![warn(clippy::wildcard_enum_match_arm, reason = "every writer state needs an explanation")]
+
+use std::time::Duration;
+
+use metadata::vnode::RangeState;
+use replication::primary::FollowerActivity;
+use storage::store::{State as ReplicaState, Status};
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, quorum};
+use wire::response::Explanation;
+
+use super::cause::Cause;
+use super::replicas::describe_failure;
+use crate::api::maintenance_config::SplitLimit;
+use crate::maintenance::auto_split::SplitStatus;
+use crate::maintenance::repair::SealProgress;
+use crate::metadata::lookup::PrimaryLocation;
+use crate::node::Node;
+use crate::write::range_writer::{InFlightAppend, OpenSegment, WriterState};
+use crate::write::replication::ReplicaSet;
+use crate::write::sealer::{SealStep, Sealer};
+
+/// An append in flight for less than this is considered normal.
+const SLOW_APPEND_AFTER: Duration = Duration::from_secs(1);
+/// Maximum number of related ranges listed.
+const NAMED_MAX: usize = 16;
+/// Maximum number of lost, and of damaged, offset ranges listed.
+const LOSSES_MAX: usize = 16;
+
+type Facts = Vec<(&'static str, String)>;
+
+/// A segment's replica count, the number needed to seal it, and the replicas unreachable from this node.
+struct SealQuorum {
+    total: usize,
+    needed: usize,
+    unreachable: Vec<NodeId>,
+}
+
+impl Node {
+    /// Explains a range from local state.
+    pub(super) fn explain_range(&self, id: RangeId) -> Explanation {
+        let facts = self.facts_of_range(id);
+        self.cause_of_range(id).into_explanation(self.ctx.config.node, facts)
+    }
+
+    fn cause_of_range(&self, id: RangeId) -> Cause {
+        let vnode = self.ctx.meta.state_for(id.topic);
+        let range_state = vnode.range(id).map(|range| range.state);
+        let active = vnode.active_segment(id);
+        if active.is_none() {
+            match range_state {
+                Some(RangeState::Active) => {}
+                Some(RangeState::Replaced) => {
+                    let children = vnode.children_of(id).iter().map(|seq| seq.0.to_string());
+                    let children = children.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+                    let text =
+                        format!("the range was split or merged; its keys now belong to range {children}");
+                    return Cause::progressing(
+                        "replaced",
+                        text,
+                        "run `malachi explain range` on its successors; its existing records remain \
+                         readable",
+                    );
+                }
+                Some(RangeState::Sealed) | None => {
+                    return Cause::progressing(
+                        "topic_sealed",
+                        "the topic is sealed and accepts no more writes",
+                        "no action needed",
+                    );
+                }
+            }
+        }
+        let writer = self.ranges.get(&id);
+        match writer.map(|range| &range.state) {
+            None | Some(WriterState::Idle) => match active {
+                Some((segment, entry)) => {
+                    self.cause_of_remote_primary(segment, entry.replicas.first().copied())
+                }
+                None => self.cause_of_idle(id),
+            },
+            Some(WriterState::Blocked) => {
+                let since = writer.and_then(|range| range.paused_at);
+                self.cause_of_blocked(id).since(since.map(|since| self.ctx.now.since(since)))
+            }
+            Some(WriterState::Registering) => {
+                self.cause_of_metadata_wait(id.topic, "registering", "registering the next segment")
+            }
+            Some(WriterState::CreateFailed { segment, retry_at, .. }) => {
+                let create_failed = || self.cause_of_failed_create(*segment, *retry_at <= self.ctx.now);
+                self.local_disk_cause().unwrap_or_else(create_failed)
+            }
+            Some(WriterState::Creating { segment, .. }) => {
+                self.cause_of_creating(*segment, writer.and_then(|range| range.replica_set.as_deref()))
+            }
+            Some(WriterState::Open(open)) => {
+                self.cause_of_open(id, open, writer.and_then(|range| range.replica_set.as_deref()))
+            }
+            Some(WriterState::Stale { .. }) => {
+                let text = format!(
+                    "the last segment was left open when {} restarted and is queued for sealing",
+                    self.node_name(self.ctx.config.node)
+                );
+                Cause::waiting(
+                    "restart_recovery",
+                    text,
+                    "it is sealed in the background, or immediately on the next write",
+                )
+            }
+            Some(WriterState::Sealing(seal)) => {
+                let replica_set = writer.and_then(|range| range.replica_set.as_deref());
+                let since = replica_set.map(|replica_set| self.ctx.now.since(replica_set.since));
+                self.cause_of_sealing(id, seal, replica_set).since(since)
+            }
+            Some(WriterState::Stopped) => self.cause_of_stopped(id),
+        }
+    }
+
+    fn cause_of_idle(&self, id: RangeId) -> Cause {
+        match self.primary_of(id) {
+            PrimaryLocation::Unavailable => self.cause_of_blocked(id),
+            PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.topic_leader(id.topic).is_none() => {
+                self.cause_of_metadata_wait(id.topic, "registering", "registering the next segment")
+            }
+            PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.ctx.eligible_nodes().is_empty() => {
+                let text =
+                    "no node can accept a new segment: all are unreachable, draining or recently failed";
+                let next = "restart a node, undrain one or free disk space; see `malachi explain node`";
+                self.local_disk_cause().unwrap_or_else(|| Cause::stalled("no_eligible_node", text, next))
+            }
+            PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.ctx.lacks_domains(id.topic) => {
+                let text = "the eligible nodes span fewer failure domains than the placement policy requires";
+                Cause::stalled(
+                    "insufficient_domains",
+                    text,
+                    "add a node in another failure domain, or lower MALACHI_LOG_MIN_DOMAINS",
+                )
+            }
+            PrimaryLocation::Local => self.cause_of_idle_on(self.ctx.config.node),
+            PrimaryLocation::Remote(node) => self.cause_of_idle_on(node),
+        }
+    }
+
+    fn cause_of_idle_on(&self, node: NodeId) -> Cause {
+        let next = format!("the next write opens a segment on {}", self.node_name(node));
+        Cause::progressing("idle", "the range has no open segment and no pending writes", next)
+    }
+
+    /// Explains a range whose active segment is on another primary.
+    fn cause_of_remote_primary(&self, segment: SegmentId, primary: Option<NodeId>) -> Cause {
+        let Some(primary) = primary else { return self.cause_of_idle_on(self.ctx.config.node) };
+        let name = self.node_name(primary);
+        if self.ctx.liveness.is_up(primary) {
+            let text = format!("the primary {name} is connected but did not report the range's state");
+            return Cause::waiting(
+                "primary_not_responding",
+                text,
+                "retry; if this persists, run `malachi explain node` on the primary",
+            );
+        }
+        let since = self.ctx.liveness.dead_since(primary).map(|since| self.ctx.now.since(since));
+        let reason = format!("the primary {name} is unreachable");
+        let cause = if self.repair.seal_progress(segment).is_some() {
+            self.cause_of_failover(segment, &reason)
+        } else {
+            self.cause_of_remote_failover(segment, reason)
+        };
+        cause.since(since)
+    }
+
+    /// Explains a failover that the vnode leader has to perform.
+    fn cause_of_remote_failover(&self, segment: SegmentId, reason: String) -> Cause {
+        let next = match self.topic_leader(segment.range.topic) {
+            Some(leader) => {
+                format!(
+                    "{} will seal the segment from the remaining replicas, and writes will resume on a \
+                     new segment",
+                    self.node_name(leader)
+                )
+            }
+            None => {
+                "the range's vnode has no known leader, and failover starts once one is elected".to_owned()
+            }
+        };
+        let SealQuorum { total, needed, unreachable } = self.seal_quorum_of(segment);
+        if total - unreachable.len() >= needed {
+            return Cause::waiting("primary_unreachable", reason, next);
+        }
+        let unreachable = self.node_names(unreachable);
+        let text = format!(
+            "{reason}: sealing the segment requires {needed} of {total} replicas; unreachable: \
+             {unreachable}"
+        );
+        Cause::stalled("too_few_replicas", text, format!("bring back a node with an intact replica; {next}"))
+    }
+
+    fn seal_quorum_of(&self, segment: SegmentId) -> SealQuorum {
+        let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
+        let replicas = entry.map(|entry| entry.replicas.clone()).unwrap_or_default();
+        let (total, needed) = (replicas.len(), quorum::seal_count(replicas.len().max(1)));
+        let unreachable = replicas.into_iter().filter(|node| !self.ctx.liveness.is_up(*node)).collect();
+        SealQuorum { total, needed, unreachable }
+    }
+
+    /// Explains a range that is waiting for its ancestors' segments to be sealed.
+    fn cause_of_blocked(&self, id: RangeId) -> Cause {
+        let vnode = self.ctx.meta.state_for(id.topic);
+        let parents = vnode.open_ancestors_of(id);
+        let describe = |parent: &RangeId| {
+            let active = vnode.active_segment(*parent).and_then(|(_, entry)| entry.replicas.first().copied());
+            let primary = active.map_or_else(|| "none".to_owned(), |node| self.node_name(node));
+            format!("range {} (primary {primary})", parent.seq.0)
+        };
+        let names: Vec<String> = parents.iter().take(NAMED_MAX).map(describe).collect();
+        let text = format!(
+            "after a split or merge, writes are paused until the parent ranges are sealed: {}",
+            names.join(", ")
+        );
+        let next = match parents.first() {
+            Some(parent) => format!(
+                "writes resume automatically; if this persists, run `malachi explain range` on range {}",
+                parent.seq.0
+            ),
+            None => "the parents are sealed and a segment is about to open".to_owned(),
+        };
+        Cause::waiting("waiting_for_parents", text, next)
+    }
+
+    pub(super) fn topic_leader(&self, topic: TopicId) -> Option<NodeId> {
+        self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.meta.leader(vnode))
+    }
+
+    pub(super) fn cause_of_metadata_wait(
+        &self,
+        topic: TopicId,
+        code: &'static str,
+        operation: &str,
+    ) -> Cause {
+        match self.topic_leader(topic) {
+            Some(leader) => {
+                let text = format!(
+                    "{operation} is waiting for a metadata commit by the vnode leader {}",
+                    self.node_name(leader)
+                );
+                Cause::waiting(
+                    code,
+                    text,
+                    "it completes once a majority of the vnode's members have stored the entry",
+                )
+            }
+            None => {
+                let text = format!("{operation} is blocked because the topic's vnode has no known leader");
+                Cause::stalled(
+                    "no_metadata_leader",
+                    text,
+                    "make sure that a majority of the vnode's members are up; see `malachi ring`",
+                )
+            }
+        }
+    }
+
+    fn cause_of_failed_create(&self, segment: SegmentId, due: bool) -> Cause {
+        let text = format!(
+            "the replica of segment {} could not be created on {}: the disk is full or failing",
+            segment.seq.0,
+            self.node_name(self.ctx.config.node)
+        );
+        let next = if due {
+            "check the disk; the next write retries"
+        } else {
+            "check the disk; writes are refused until the next retry"
+        };
+        Cause::stalled("replica_create_failed", text, next)
+    }
+
+    fn cause_of_creating(&self, segment: SegmentId, replica_set: Option<&ReplicaSet>) -> Cause {
+        let Some(replica_set) = replica_set else {
+            let text = format!("the local replica of segment {} is being created", segment.seq.0);
+            return Cause::waiting("creating_replicas", text, "writes resume once it exists");
+        };
+        let replicas = replica_set.replicas();
+        let missing: Vec<NodeId> = replicas_behind(replica_set, None);
+        let text = format!(
+            "creating the replicas of segment {}: {} of {} required; waiting for {}",
+            segment.seq.0,
+            quorum::ack_count(replicas.len()),
+            replicas.len(),
+            self.node_names(missing)
+        );
+        let since = self.ctx.now.since(replica_set.since);
+        Cause::waiting(
+            "creating_replicas",
+            text,
+            "writes resume once a quorum exists; after 5 s, other nodes are tried",
+        )
+        .since(Some(since))
+    }
+
+    fn cause_of_open(&self, id: RangeId, open: &OpenSegment, replica_set: Option<&ReplicaSet>) -> Cause {
+        let now = self.ctx.now;
+        let oldest = open.in_flight.front().filter(|append| now.since(append.at) >= SLOW_APPEND_AFTER);
+        let Some(replica_set) = replica_set else {
+            return match oldest {
+                Some(append) => self.cause_of_slow_disk(append),
+                None => self.cause_of_split_limit(id).unwrap_or_else(|| {
+                    Cause::progressing("open", "the range is accepting writes", "no action needed")
+                }),
+            };
+        };
+        if let Some(append) = oldest {
+            return self.cause_of_no_quorum(append, replica_set);
+        }
+        let lagging: Vec<NodeId> = out_of_sync_followers(replica_set);
+        if lagging.is_empty() {
+            return self.cause_of_split_limit(id).unwrap_or_else(|| {
+                Cause::progressing(
+                    "open",
+                    "the range is accepting writes and all replicas are in sync",
+                    "no action needed",
+                )
+            });
+        }
+        let text = format!(
+            "the range is accepting writes with a quorum; out-of-sync replicas: {}",
+            self.node_names(lagging)
+        );
+        let next = "check those nodes; they catch up automatically, or the next segment is placed on healthier \
+             ones";
+        Cause::progressing("degraded", text, next).since(Some(replica_set.primary.status(now).follower_lag))
+    }
+
+    /// Explains a range that is over the split threshold but cannot be split.
+    fn cause_of_split_limit(&self, id: RangeId) -> Option<Cause> {
+        let (_, status) = self.auto_split_status(id)?;
+        let SplitStatus::Limited(_, limit) = status else { return None };
+        let text = format!(
+            "the range is accepting writes above the split threshold but cannot be split \
+                 automatically: {}",
+            describe_limit(limit)
+        );
+        let next = match limit {
+            SplitLimit::OneKey => {
+                "spread the writes over more keys; all records with one key must stay in one range to \
+                 keep their order"
+            }
+            SplitLimit::SingleSlot => {
+                "use a topic with a wider keyspace; this range is already as small as possible"
+            }
+            SplitLimit::Topic => "raise MALACHI_AUTO_SPLIT_TOPIC_RANGES_MAX, or split the range manually",
+            SplitLimit::Cluster => "raise MALACHI_AUTO_SPLIT_CLUSTER_RANGES_MAX, or split the range manually",
+            SplitLimit::History => {
+                "split the range manually; half of a topic's lifetime limit of 65,536 ranges is reserved \
+                 for that"
+            }
+        };
+        Some(Cause::progressing("split_limit", text, next))
+    }
+
+    fn cause_of_slow_disk(&self, append: &InFlightAppend) -> Cause {
+        let text = format!(
+            "the oldest in-flight append is waiting for an fsync on {}",
+            self.node_name(self.ctx.config.node)
+        );
+        let since = self.ctx.now.since(append.at);
+        Cause::waiting(
+            "slow_fsync",
+            text,
+            "check disk latency on that node; the append is acknowledged when the fsync completes",
+        )
+        .since(Some(since))
+    }
+
+    fn cause_of_no_quorum(&self, append: &InFlightAppend, replica_set: &ReplicaSet) -> Cause {
+        let total = replica_set.replicas().len();
+        let missing = replicas_behind(replica_set, Some(append.end));
+        let (have, needed) = (total - missing.len(), quorum::ack_count(total));
+        let text = format!(
+            "{have} of {total} replicas have stored the oldest append, but {needed} are required; \
+             waiting for {}",
+            self.node_names(missing)
+        );
+        let can_seal = replica_set.primary.status(self.ctx.now).responsive >= quorum::seal_count(total);
+        let since = Some(self.ctx.now.since(append.at));
+        if can_seal {
+            let next = "if this persists, the segment is sealed from the reachable replicas and writes move to \
+                 a new segment";
+            Cause::waiting("no_quorum", text, next).since(since)
+        } else {
+            let next = format!(
+                "bring the missing nodes back; failover needs {} reachable replicas to determine where \
+                 the segment ends",
+                quorum::seal_count(total)
+            );
+            Cause::stalled("no_quorum", text, next).since(since)
+        }
+    }
+
+    fn cause_of_sealing(&self, id: RangeId, seal: &Sealer, replica_set: Option<&ReplicaSet>) -> Cause {
+        let local_name = self.node_name(self.ctx.config.node);
+        match seal.step {
+            SealStep::Draining { .. } => match (seal.in_flight.front(), replica_set) {
+                (Some(append), Some(replica_set)) => {
+                    let missing = self.node_names(replicas_behind(replica_set, Some(append.end)));
+                    let text = format!(
+                        "the segment is rolling; {} in-flight appends are waiting for {missing}",
+                        seal.in_flight.len()
+                    );
+                    Cause::waiting("draining", text, "the next segment opens once they are durable")
+                }
+                (Some(_), None) => {
+                    let text = format!(
+                        "the segment is rolling; {} in-flight appends are waiting for the disk on \
+                         {local_name}",
+                        seal.in_flight.len()
+                    );
+                    Cause::waiting("draining", text, "the next segment opens once they are durable")
+                }
+                (None, _) => Cause::waiting(
+                    "draining",
+                    "the segment is rolling",
+                    "the next segment opens once this one is sealed",
+                ),
+            },
+            SealStep::Fencing | SealStep::Sealing => {
+                let text = format!("the segment is rolling; the replica on {local_name} is being sealed");
+                Cause::waiting("sealing", text, "the next segment opens once the seal is committed")
+            }
+            SealStep::Verifying => {
+                let text = format!(
+                    "the segment's only replica, on {local_name}, is corrupt and is being scanned to \
+                     find what was lost"
+                );
+                Cause::waiting(
+                    "assessing_data_loss",
+                    text,
+                    "writes resume after the last offset that the segment may have held",
+                )
+            }
+            SealStep::Committing(_) => {
+                self.cause_of_metadata_wait(id.topic, "committing_seal", "sealing the segment")
+            }
+            SealStep::Backoff => self.local_disk_cause().unwrap_or_else(|| {
+                let text =
+                    format!("sealing the segment on {local_name} has failed {} times", seal.failures());
+                let next = format!("check the disk on {local_name}; the seal is retried within seconds");
+                Cause::stalled("seal_failing", text, next)
+            }),
+            SealStep::Delegated { .. } => self
+                .cause_of_failover(seal.segment, &format!("{local_name} cannot seal the segment on its own")),
+        }
+    }
+
+    /// Explains a failover seal that is running or about to start.
+    fn cause_of_failover(&self, segment: SegmentId, reason: &str) -> Cause {
+        let SealQuorum { total, needed, unreachable } = self.seal_quorum_of(segment);
+        let unreachable_note = if unreachable.is_empty() {
+            String::new()
+        } else {
+            format!("; unreachable: {}", self.node_names(unreachable))
+        };
+        let next = "writes resume on a new segment once the seal is committed";
+        match self.repair.seal_progress(segment) {
+            Some(SealProgress::Fencing(awaiting)) if !awaiting.is_empty() => {
+                let text = format!(
+                    "{reason}: sealing the segment requires {needed} of {total} replicas; waiting for \
+                     {}{unreachable_note}",
+                    self.node_names(awaiting)
+                );
+                Cause::waiting("failing_over", text, next)
+            }
+            Some(SealProgress::Fencing(_)) => Cause::waiting(
+                "failing_over",
+                format!("{reason}: replicas are being backfilled to the segment's end{unreachable_note}"),
+                next,
+            ),
+            Some(SealProgress::Committing) => {
+                self.cause_of_metadata_wait(segment.range.topic, "committing_seal", "sealing the segment")
+            }
+            Some(SealProgress::Queued) => Cause::waiting(
+                "failover_queued",
+                format!("{reason}: the failover is queued behind other segments{unreachable_note}"),
+                next,
+            ),
+            Some(SealProgress::Backoff { attempts, at }) => {
+                let text = format!(
+                    "{reason}: sealing the segment requires {needed} of {total} replicas, and too few \
+                     were usable in {attempts} attempts{unreachable_note}"
+                );
+                let ms = at.since(self.ctx.now).as_millis();
+                let next = format!(
+                    "bring back a node with an intact replica, or free disk space on one; next retry in \
+                     {ms} ms"
+                );
+                // If every node is reachable, the disks are at fault, and the others may share the local
+                // disk's problem.
+                self.local_disk_cause()
+                    .filter(|_| unreachable_note.is_empty())
+                    .unwrap_or_else(|| Cause::stalled("too_few_replicas", text, next))
+            }
+            None => Cause::waiting(
+                "failing_over",
+                format!("{reason}: failover is about to start{unreachable_note}"),
+                next,
+            ),
+        }
+    }
+
+    fn cause_of_stopped(&self, id: RangeId) -> Cause {
+        let active = self.ctx.meta.state_for(id.topic).active_segment(id).map(|(segment, _)| segment);
+        let reason = match active.and_then(|segment| self.ctx.local_replica(segment)) {
+            Some(Status::Present(extent)) => match extent.state {
+                ReplicaState::Quarantined(reason) | ReplicaState::Stopped(reason) => describe_failure(reason),
+                ReplicaState::Active | ReplicaState::Sealed => "it could not be sealed",
+            },
+            Some(Status::Unreadable) => "its metadata is unreadable",
+            Some(Status::Creating | Status::MetaPending | Status::Deleting) | None => "it is missing",
+        };
+        let text = format!(
+            "the segment's only replica, on {}, has failed: {reason}",
+            self.node_name(self.ctx.config.node)
+        );
+        let next = "repair the disk; with no other replica, writes are refused, but records before the damage \
+             remain readable";
+        Cause::stalled("only_replica_failed", text, next)
+    }
+
+    fn facts_of_range(&self, id: RangeId) -> Facts {
+        let vnode = self.ctx.meta.state_for(id.topic);
+        let mut facts: Facts = Vec::new();
+        let active = vnode.active_segment(id);
+        if let Some((segment, entry)) = active {
+            facts.push(("segment", segment.seq.0.to_string()));
+            facts.push(("replicas", self.node_names(entry.replicas.iter().copied())));
+        }
+        if let Some(owner) = self.ctx.meta.owner_of(id.topic) {
+            let leader =
+                self.topic_leader(id.topic).map_or_else(|| "unknown".to_owned(), |node| self.node_name(node));
+            facts.push(("vnode", format!("{owner}, led by {leader}")));
+        }
+        let lossy = vnode.segments_of(id).filter(|(_, entry)| entry.lost() > 0);
+        for (segment, entry) in lossy.take(LOSSES_MAX) {
+            let (from, to) = (entry.end().unwrap_or_default(), entry.next_start().unwrap_or_default());
+            let seq = segment.seq.0;
+            let detail = format!("offsets {from} to {to}, after segment {seq}: not on any surviving replica");
+            facts.push(("lost", detail));
+        }
+        for (segment, from, to) in self.corrupt_spans(id).take(LOSSES_MAX) {
+            let seq = segment.seq.0;
+            facts.push(("damaged", format!("offsets {from} to {to}, in segment {seq}: no intact replica")));
+        }
+        if let Some((segment, replicas)) = vnode.prepared_segment(id) {
+            let nodes = self.node_names(replicas.iter().copied());
+            facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
+        }
+        let Some(range) = self.ranges.get(&id) else { return facts };
+        facts.push(("state", state_name(&range.state).to_owned()));
+        #[expect(clippy::wildcard_enum_match_arm, reason = "these facts are optional detail")]
+        match &range.state {
+            WriterState::Open(open) => {
+                facts.push(("committed_end", open.committed_end.0.to_string()));
+                facts.push(("appended_end", open.appended_end.0.to_string()));
+                facts.push(("in_flight", open.in_flight.len().to_string()));
+            }
+            WriterState::Sealing(seal) => {
+                facts.push(("seal_cause", format!("{:?}", seal.cause).to_lowercase()));
+                facts.push(("in_flight", seal.in_flight.len().to_string()));
+            }
+            _ => {}
+        }
+        facts.push(("queued_appends", range.waiting.len().to_string()));
+        if let Some((rate, status)) = self.auto_split_status(id) {
+            facts.push(("write_rate", format!("{} records/s, {} bytes/s", rate.records, rate.bytes)));
+            facts.push(("split", describe_split_status(status, self.ctx.config.auto_split.split_after)));
+        }
+        if let Some(replica_set) = range.replica_set.as_deref() {
+            for (follower, node) in replica_set.replicas().iter().enumerate().skip(1) {
+                let state =
+                    replica_set.primary.follower_activity(follower).map_or("unknown", describe_follower);
+                let matched = replica_set
+                    .primary
+                    .matched(follower)
+                    .map_or_else(|| "unknown".to_owned(), |end| end.0.to_string());
+                facts.push(("follower", format!("{}: {state}, end offset {matched}", self.node_name(*node))));
+            }
+        }
+        facts
+    }
+}
+
+fn describe_limit(limit: SplitLimit) -> &'static str {
+    match limit {
+        SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
+        SplitLimit::SingleSlot => "the range covers a single hash slot",
+        SplitLimit::Topic => "the topic has reached its auto split range limit",
+        SplitLimit::Cluster => "the cluster has reached its auto split range limit",
+        SplitLimit::History => "the topic has used half of its lifetime range limit",
+    }
+}
+
+fn describe_split_status(status: SplitStatus, after: Duration) -> String {
+    let percent = |thousandths: u64| format!("{}.{} %", thousandths / 10, thousandths % 10);
+    match status {
+        SplitStatus::Off { by_policy: true } => {
+            "disabled: auto_split is off in the topic's policy".to_owned()
+        }
+        SplitStatus::Off { by_policy: false } => "disabled: MALACHI_AUTO_SPLIT is off".to_owned(),
+        SplitStatus::Below(usage) => {
+            format!("not needed: at {} of the split threshold", percent(usage))
+        }
+        SplitStatus::Above(usage) => {
+            format!(
+                "at {} of the split threshold; splits if sustained for {} s",
+                percent(usage),
+                after.as_secs()
+            )
+        }
+        SplitStatus::Limited(usage, limit) => {
+            format!(
+                "at {} of the split threshold, but cannot be split: {}",
+                percent(usage),
+                describe_limit(limit)
+            )
+        }
+    }
+}
+
+/// Replicas that have not reached `end`. With `None`, the replicas that are not yet known to exist.
+fn replicas_behind(replica_set: &ReplicaSet, end: Option<Offset>) -> Vec<NodeId> {
+    let is_behind = |replica: &usize| match (replica_set.primary.matched(*replica), end) {
+        (Some(matched), Some(end)) => matched < end,
+        (Some(_), None) => false,
+        (None, _) => true,
+    };
+    let replicas = replica_set.replicas();
+    (0..replicas.len()).filter(is_behind).map(|replica| replicas[replica]).collect()
+}
+
+fn out_of_sync_followers(replica_set: &ReplicaSet) -> Vec<NodeId> {
+    let is_in_sync = |follower: usize| {
+        replica_set.primary.follower_activity(follower) == Some(FollowerActivity::Replicating)
+    };
+    let replicas = replica_set.replicas().iter().enumerate().skip(1);
+    replicas.filter(|(follower, _)| !is_in_sync(*follower)).map(|(_, node)| *node).collect()
+}
+
+fn describe_follower(activity: FollowerActivity) -> &'static str {
+    match activity {
+        FollowerActivity::Creating => "creating replica",
+        FollowerActivity::Inspecting => "probing",
+        FollowerActivity::Replicating => "in sync",
+        FollowerActivity::Rebuilding => "rebuilding, not counted for quorum",
+        FollowerActivity::Backoff => "unreachable",
+        FollowerActivity::Failed => "replica failed",
+        FollowerActivity::Superseded => "fenced for sealing",
+    }
+}
+
+fn state_name(state: &WriterState) -> &'static str {
+    match state {
+        WriterState::Idle => "idle",
+        WriterState::Blocked => "blocked",
+        WriterState::Registering => "registering",
+        WriterState::CreateFailed { .. } => "create_failed",
+        WriterState::Creating { .. } => "creating",
+        WriterState::Open(_) => "open",
+        WriterState::Stale { .. } => "stale",
+        WriterState::Sealing(seal) => match seal.step {
+            SealStep::Draining { .. } => "draining",
+            SealStep::Fencing => "fencing",
+            SealStep::Sealing => "sealing",
+            SealStep::Verifying => "verifying",
+            SealStep::Committing(_) => "committing_seal",
+            SealStep::Backoff => "seal_failing",
+            SealStep::Delegated { .. } => "failing_over",
+        },
+        WriterState::Stopped => "stopped",
+    }
+}

@@ -1,0 +1,199 @@
+//! Read-only requests that list and describe topics, ranges and consumer groups.
+//!
+//! Results include only what the session may access, and are paginated to bound the response size.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use metadata::vnode::{RangeState as MetadataRangeState, Topic, TopicState, Vnode};
+use types::{GroupName, RangeId, RangeSeq, TopicId, limits};
+use wire::Reason;
+
+use crate::api::action::{RangeInfo, RangeState, Reply, TopicSummary};
+use crate::api::event::RequestId;
+use crate::auth::{Operation, Session};
+use crate::groups;
+use crate::node::Node;
+
+impl Node {
+    /// Replies with a page of topics.
+    pub(crate) fn list_topics(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        prefix: Option<&Bytes>,
+        after: Option<&Bytes>,
+        max: u32,
+    ) {
+        let prefix = prefix.map(|prefix| &prefix[..]).unwrap_or_default();
+        let after = after.map(|after| &after[..]).unwrap_or_default();
+        // Topic names are UTF-8, so start the scan at the valid prefix, which sorts no later than the full
+        // bytes.
+        let first = [prefix, after]
+            .into_iter()
+            .filter_map(|bytes| Some(bytes.utf8_chunks().next()?.valid()))
+            .max()
+            .unwrap_or_default();
+        // The lowest names so far. One extra entry shows whether another page follows.
+        let mut lowest = BTreeMap::new();
+        for vnode_topics in self.ctx.meta.topics_from(first) {
+            for (vnode, id, topic) in vnode_topics {
+                let name = topic.name.as_str().as_bytes();
+                if !name.starts_with(prefix) {
+                    break;
+                }
+                if name > after && self.can_access_topic(session, name) {
+                    lowest.insert((name, id), (vnode, id, topic));
+                }
+                if lowest.len() > page_size(max) + 1
+                    && lowest.pop_last().is_some_and(|(last, _)| last == (name, id))
+                {
+                    break;
+                }
+            }
+        }
+        let mut topics: Vec<TopicSummary> =
+            lowest.into_values().map(|(vnode, id, topic)| summary(vnode, id, topic)).collect();
+        let more = topics.len() > page_size(max);
+        topics.truncate(page_size(max));
+        self.ctx.reply(id, Reply::Topics(topics, more));
+    }
+
+    /// Replies with a topic and a page of its ranges.
+    pub(crate) fn describe_topic(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        topic: Option<&Bytes>,
+        from_range: u64,
+        max: u32,
+    ) {
+        let reply = self.topic_description(session, topic, from_range, max).unwrap_or_else(Reply::Failed);
+        self.ctx.reply(id, reply);
+    }
+
+    fn topic_description(
+        &mut self,
+        session: &Session,
+        topic: Option<&Bytes>,
+        from_range: u64,
+        max: u32,
+    ) -> Result<Reply, Reason> {
+        let topic = self.accessible_topic(session, topic)?;
+        let vnode = self.ctx.meta.state_for(topic);
+        let entry = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
+        let ranges = vnode.ranges_of(topic).filter(|(id, _)| id.seq >= RangeSeq(from_range));
+        let mut ranges: Vec<RangeInfo> =
+            ranges.take(page_size(max) + 1).map(|(id, range)| self.range_info(id, range)).collect();
+        let more = ranges.len() > page_size(max);
+        ranges.truncate(page_size(max));
+        Ok(Reply::Topic(summary(vnode, topic, entry), ranges, more))
+    }
+
+    fn range_info(&self, id: RangeId, range: &metadata::vnode::Range) -> RangeInfo {
+        let vnode = self.ctx.meta.state_for(id.topic);
+        let first = vnode.segments_of(id).next().map(|(_, segment)| segment.start);
+        let segments = vnode.segments_of(id);
+        let (count, bytes) = segments.fold((0_u32, 0), |(count, bytes), (_, segment)| {
+            (count.saturating_add(1), bytes + segment.sealed_bytes())
+        });
+        RangeInfo {
+            range: id.seq.0,
+            state: match range.state {
+                MetadataRangeState::Active => RangeState::Active,
+                MetadataRangeState::Sealed => RangeState::Sealed,
+                MetadataRangeState::Replaced => RangeState::Replaced,
+            },
+            key_start: range.span.start(),
+            key_end: range.span.end(),
+            parents: range.parents.iter().map(|seq| seq.0).collect(),
+            segments: count,
+            records: first.map_or(0, |first| self.readable_end(id).max(first).since(first)),
+            bytes,
+        }
+    }
+
+    /// Replies with a page of the consumer groups that have committed positions.
+    pub(crate) fn list_groups(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        topic: Option<&Bytes>,
+        after: Option<&Bytes>,
+        max: u32,
+    ) {
+        let reply = self.accessible_topic(session, topic).map(|topic| {
+            let groups = self.ctx.meta.state_for(topic).groups_of(topic);
+            let is_after = |group: &&GroupName| after.is_none_or(|after| group.as_bytes() > &after[..]);
+            let names = groups.filter(is_after).map(|group| Bytes::copy_from_slice(group.as_bytes()));
+            let mut names: Vec<Bytes> = names.take(page_size(max) + 1).collect();
+            let more = names.len() > page_size(max);
+            names.truncate(page_size(max));
+            Reply::Groups(names, more)
+        });
+        self.ctx.reply(id, reply.unwrap_or_else(Reply::Failed));
+    }
+
+    /// Replies with a consumer group's members and lag.
+    pub(crate) fn describe_group(
+        &mut self,
+        id: RequestId,
+        session: &Session,
+        topic: Option<&Bytes>,
+        group: Option<&Bytes>,
+    ) {
+        let key = self.accessible_topic(session, topic).and_then(|topic| {
+            let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
+            Ok(groups::GroupKey { topic, group })
+        });
+        let reply = match key {
+            Err(reason) => Reply::Failed(reason),
+            Ok(key) if self.is_coordinator(&key) => Reply::Group(self.group_info(&key)),
+            // Only the coordinator knows the members.
+            Ok(key) if self.query_group_members(id, &key) => return,
+            Ok(_) => Reply::Failed(Reason::NotOwner),
+        };
+        self.ctx.reply(id, reply);
+    }
+
+    /// Resolves a topic name if the session may produce to it or consume from it.
+    fn accessible_topic(&mut self, session: &Session, topic: Option<&Bytes>) -> Result<TopicId, Reason> {
+        let name = topic.map(|topic| &topic[..]).unwrap_or_default();
+        if !self.can_access_topic(session, name) {
+            return Err(Reason::PermissionDenied);
+        }
+        topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)
+    }
+
+    fn can_access_topic(&self, session: &Session, name: &[u8]) -> bool {
+        self.is_authorized(session, Operation::Consume, name)
+            || self.is_authorized(session, Operation::Produce, name)
+    }
+}
+
+pub(crate) fn page_size(max: u32) -> usize {
+    let max = if max == 0 { limits::LIST_ITEMS_DEFAULT } else { max.min(limits::LIST_ITEMS_MAX) };
+    max as usize
+}
+
+fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let (mut ranges, mut segments, mut bytes) = (0, 0, 0);
+    for (range, _) in vnode.ranges_of(id) {
+        ranges += 1;
+        for (_, segment) in vnode.segments_of(range) {
+            segments += 1;
+            bytes += segment.sealed_bytes();
+        }
+    }
+    TopicSummary {
+        name: Bytes::copy_from_slice(topic.name.as_str().as_bytes()),
+        sealed: topic.state == TopicState::Sealed,
+        keyspace_bits: topic.keyspace.bits(),
+        ranges: count(ranges),
+        active_ranges: count(vnode.active_ranges_of(id).count()),
+        segments: count(segments),
+        bytes,
+        groups: count(vnode.groups_of(id).count()),
+    }
+}

@@ -1,0 +1,247 @@
+//! Node configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::cluster::LockoutRules;
+pub use placement::lease::Timing;
+pub use placement::place::{MinDomains, Policy};
+use types::{Incarnation, NodeId, limits};
+
+use crate::api::maintenance_config::{
+    AutoSplitConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
+};
+use crate::auth::Permissions;
+use crate::mutants::Mutant;
+use crate::node::cluster_events::LOCKOUT_RULES;
+
+const SNAPSHOT_BYTES_DEFAULT: u64 = 4 * 1024 * 1024;
+const SNAPSHOT_ENTRIES_DEFAULT: u64 = 50_000;
+const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
+
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
+const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(10);
+/// One default-sized segment. A follower that far behind is unlikely to catch up.
+const FOLLOWER_LAG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_DEFAULT;
+/// A fraction of a typical disk's read throughput.
+const REPAIR_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+
+/// Identity, seed and limits of one node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Identifies this node's data directories. A wiped node gets a new id.
+    pub node: NodeId,
+    /// Seed for generated ids. Must be random and different for every process.
+    pub seed: u128,
+    pub identity: NodeIdentity,
+    /// What to do on a first start, when there is no metadata.
+    pub bootstrap: BootstrapMode,
+    /// Number of members in each vnode's Raft group, capped by the number of nodes.
+    pub vnode_replicas: usize,
+    /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
+    /// restart.
+    pub replace_after: Duration,
+    /// Replication factor for segments, capped by the number of nodes.
+    pub segment_replicas: usize,
+    pub placement: Placement,
+    /// Duration and renewal of the lease that guards ring changes.
+    pub lease: Timing,
+    /// Automatic rebalancing of vnode members. `None` disables it.
+    pub rebalance: Option<Rebalance>,
+    /// How long a write waits for a quorum. On timeout its outcome is unknown and the segment is sealed.
+    pub replication_timeout: Duration,
+    /// How long a follower may lag or be unreachable before the segment is rolled to a healthier replica set.
+    pub follower_lag_max: Duration,
+    /// How many bytes a follower may lag before the segment is rolled to a healthier replica set.
+    pub follower_lag_bytes_max: u64,
+    /// Average read rate limit for repairing and moving replicas. At least 1.
+    pub repair_bytes_per_second: u64,
+    /// Size at which an active segment is sealed, counting stored frames.
+    pub segment_bytes: u64,
+    /// Whether to register the next segment before the current one is full.
+    pub prepare_segments: bool,
+    /// Whether to move sealed replicas to nodes that store much less than the others.
+    pub balance_replicas: bool,
+    /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
+    /// latency. At least 1.
+    pub scan_batch_max: usize,
+    /// Age at which an active segment is sealed. `None` disables time-based rolling.
+    pub segment_age: Option<Duration>,
+    /// Maximum size of a response body.
+    pub frame_bytes_max: usize,
+    /// Produce requests are refused above this many unacknowledged records. With `None`, only the byte limit
+    /// applies.
+    pub records_in_flight_max: Option<u64>,
+    /// Maximum number of pending long polls.
+    pub long_polls_max: usize,
+    /// Snapshot the metadata and compact the Raft log after this many bytes of entries.
+    pub snapshot_bytes: u64,
+    /// Snapshot the metadata and compact the Raft log after this many entries.
+    pub snapshot_entries: u64,
+    /// What to do with orphaned replicas.
+    pub orphans: OrphanPolicy,
+    /// Timing and safety limits of the orphan sweep.
+    pub orphan_sweep: OrphanSweepConfig,
+    /// When sealed segments expire.
+    pub retention: RetentionConfig,
+    /// Background verification of sealed replicas.
+    pub scrub: ScrubConfig,
+    /// Automatic splitting and merging of ranges.
+    pub auto_split: AutoSplitConfig,
+    /// Which consumer groups appear in lag metrics.
+    pub lag: LagConfig,
+    /// Users to create at startup if they do not exist.
+    pub seed_users: Vec<SeedUser>,
+    /// Require ACL grants for topic access and ignore the global produce and consume permissions.
+    pub acl_strict: bool,
+    /// When failed logins lock an account.
+    pub lockout: LockoutRules,
+    pub store: storage::store::Config,
+    pub raft_log: storage::raft_log::Config,
+    /// A deliberately injected bug that the simulator must detect.
+    #[cfg(any(test, feature = "mutants"))]
+    pub mutant: Option<Mutant>,
+}
+
+/// Placement constraints for Raft members and segment replicas. Must be identical on all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// Node attribute that defines failure domains. Replicas are spread across as many of its values as
+    /// possible.
+    pub spread_by: Option<Box<str>>,
+    /// Minimum number of failure domains per segment. Without `spread_by`, each node is its own domain.
+    pub min_domains: Option<MinDomains>,
+    /// Failure domain by node name. Overrides the nodes' own attributes when placing Raft members.
+    pub topology: BTreeMap<Box<str>, Box<str>>,
+    /// How many Raft groups a node may host beyond its even share.
+    pub max_skew: Option<usize>,
+}
+
+/// Settings for automatic rebalancing of vnode members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rebalance {
+    /// How often a plan is computed.
+    pub interval: Duration,
+    /// Number of consecutive identical plans required before one is executed. 0 is treated as 1.
+    pub stabilization: u32,
+}
+
+/// The information that a node advertises to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeIdentity {
+    /// Human-readable name, unique in the cluster.
+    pub name: Arc<str>,
+    /// Address for peers, as `host:port`.
+    pub peer: Arc<str>,
+    /// Address for clients, as `host:port`.
+    pub client: Option<Arc<str>>,
+    /// Labels such as rack or zone.
+    pub attributes: BTreeMap<Arc<str>, Arc<str>>,
+    /// Feature flags that this build supports.
+    pub flags: BTreeSet<Arc<str>>,
+    /// Nonzero, and increases with every restart.
+    pub incarnation: Incarnation,
+}
+
+/// How a node without metadata finds its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapMode {
+    /// Create a new cluster.
+    Create {
+        /// Initial number of vnodes. 0 is treated as 1.
+        vnodes: u32,
+    },
+    /// Wait for a connection to an existing cluster and join it.
+    Join,
+}
+
+/// What to do with replicas on disk that are not in the metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OrphanPolicy {
+    /// Log and delete them.
+    Delete,
+    /// Log them, and delete only those whose topic or offsets the metadata is known to have deleted. This
+    /// protects topics that are newer than the metadata.
+    Known,
+    /// Log them only.
+    Report,
+    /// Do not search for them.
+    Off,
+}
+
+/// A user to create at startup if the name does not exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeedUser {
+    pub name: Arc<str>,
+    /// PHC string.
+    pub hash: Arc<str>,
+    /// Permissions that apply to all topics.
+    pub permissions: Permissions,
+}
+
+impl Config {
+    /// Creates a configuration with default settings.
+    #[must_use]
+    pub fn new(node: NodeId, seed: u128) -> Self {
+        Self {
+            node,
+            seed,
+            identity: NodeIdentity {
+                name: "node".into(),
+                peer: "localhost:4043".into(),
+                client: None,
+                attributes: BTreeMap::new(),
+                flags: BTreeSet::new(),
+                incarnation: Incarnation(1),
+            },
+            bootstrap: BootstrapMode::Create { vnodes: 1 },
+            vnode_replicas: 3,
+            replace_after: REPLACE_AFTER_DEFAULT,
+            segment_replicas: 3,
+            placement: Placement::default(),
+            lease: Timing::default(),
+            rebalance: None,
+            replication_timeout: REPLICATION_TIMEOUT,
+            follower_lag_max: FOLLOWER_LAG_MAX,
+            follower_lag_bytes_max: FOLLOWER_LAG_BYTES_MAX,
+            repair_bytes_per_second: REPAIR_BYTES_PER_SECOND,
+            segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
+            prepare_segments: false,
+            balance_replicas: true,
+            scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
+            segment_age: None,
+            frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+            records_in_flight_max: None,
+            long_polls_max: limits::PENDING_FETCHES_MAX,
+            snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
+            snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
+            orphans: OrphanPolicy::Delete,
+            orphan_sweep: OrphanSweepConfig::default(),
+            retention: RetentionConfig::default(),
+            scrub: ScrubConfig::default(),
+            auto_split: AutoSplitConfig::default(),
+            lag: LagConfig::default(),
+            seed_users: Vec::new(),
+            acl_strict: false,
+            lockout: LOCKOUT_RULES,
+            store: storage::store::Config::default(),
+            raft_log: storage::raft_log::Config::default(),
+            #[cfg(any(test, feature = "mutants"))]
+            mutant: None,
+        }
+    }
+
+    /// Whether `mutant` is enabled.
+    #[cfg(any(test, feature = "mutants"))]
+    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    /// Always false: mutants are compiled out of this build.
+    #[cfg(not(any(test, feature = "mutants")))]
+    #[expect(clippy::unused_self, reason = "keeps the signature identical with and without mutants")]
+    pub(crate) fn has_mutant(&self, _: Mutant) -> bool {
+        false
+    }
+}

@@ -1,0 +1,263 @@
+//! Cluster bootstrap: decides whether a new node creates a cluster or joins one.
+//!
+//! The driver reports each authenticated peer with its cluster id and persists the result.
+//!
+//! A node joins the cluster of the first peer that has one. The founder, which is first in the seed list,
+//! creates a cluster only after a majority of the list is connected and none of them has one. This stops a
+//! founder with a replaced disk from creating a second cluster.
+//!
+//! Invariants:
+//! - If all nodes share one seed list, exactly one creates the cluster, despite partitions and power loss.
+//! - A founder never regenerates its cluster id, even before anything is committed, because peers may have
+//!   persisted it.
+//! - A node that has a Raft log belongs to its cluster permanently.
+
+use std::collections::BTreeMap;
+
+use types::{ControlPlaneId, NodeId};
+
+/// The cluster that a node's data belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterIdentity {
+    /// The cluster id.
+    pub control_plane: ControlPlaneId,
+    /// Whether this node generated the id.
+    pub founded: bool,
+    /// Whether this node has had a Raft log.
+    pub initialized: bool,
+}
+
+impl ClusterIdentity {
+    /// The identity of a node that creates a cluster with a newly generated id.
+    #[must_use]
+    pub fn founded(control_plane: ControlPlaneId) -> Self {
+        Self { control_plane, founded: true, initialized: false }
+    }
+
+    /// The identity of a node that joins an existing cluster.
+    #[must_use]
+    pub fn joined(control_plane: ControlPlaneId) -> Self {
+        Self { control_plane, founded: false, initialized: false }
+    }
+}
+
+/// A node's bootstrap role, derived from the seed list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The list has no other nodes, so this node creates its own cluster.
+    Standalone,
+    /// This node's name sorts first. It creates the cluster once a majority is connected, unless a peer
+    /// already has one.
+    Founder,
+    /// This node joins the first cluster it finds.
+    Joiner,
+}
+
+/// The first step of startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartupPlan {
+    /// Continue as a member of this cluster.
+    Resume(ClusterIdentity),
+    /// Create a single-node cluster.
+    Create,
+    /// Contact peers to find or create a cluster.
+    Discover,
+    /// Refuse to start. The node has joined a cluster, but peer networking is not configured.
+    PeersRequired,
+}
+
+/// Chooses how to start, given the identity persisted by earlier runs and whether peer networking is enabled.
+#[must_use]
+pub fn plan_startup(stored: Option<ClusterIdentity>, role: Role, has_peers: bool) -> StartupPlan {
+    match stored {
+        Some(stored) if !stored.founded && !has_peers => StartupPlan::PeersRequired,
+        // Nothing is committed yet and the seed list has other nodes, so check for an existing cluster first.
+        Some(stored) if stored.founded && !stored.initialized && role != Role::Standalone => {
+            StartupPlan::Discover
+        }
+        Some(stored) => StartupPlan::Resume(stored),
+        None if role == Role::Standalone => StartupPlan::Create,
+        None => StartupPlan::Discover,
+    }
+}
+
+/// The outcome of cluster discovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// Join a peer's cluster.
+    Join(ControlPlaneId),
+    /// Finish creating the cluster that an earlier run started.
+    ResumeCreate(ClusterIdentity),
+    /// No peer has a cluster, so create one.
+    Create,
+}
+
+/// A deliberately injected bug that the simulator must detect.
+#[cfg(feature = "mutants")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mutant {
+    /// Any node that reaches a majority creates a cluster, not only the founder.
+    AnyNodeFounds,
+    /// The founder mistakes its own unfinished cluster for another node's.
+    JoinOwnCluster,
+    /// The founder generates a new id after an interrupted bootstrap.
+    RegenerateId,
+}
+
+#[cfg(feature = "mutants")]
+impl Mutant {
+    pub const ALL: [Self; 3] = [Self::AnyNodeFounds, Self::JoinOwnCluster, Self::RegenerateId];
+}
+
+/// The cluster discovery state machine.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    role: Role,
+    /// Names of the other nodes in the seed list.
+    seeds: Vec<String>,
+    /// The cluster that an earlier run started to create.
+    pending: Option<ClusterIdentity>,
+    /// Connected peers that have no cluster, with their names.
+    connected: BTreeMap<NodeId, String>,
+    #[cfg(feature = "mutants")]
+    mutant: Option<Mutant>,
+}
+
+impl Bootstrap {
+    /// `stored` is the identity persisted by earlier runs, if any.
+    #[must_use]
+    pub fn new(role: Role, seeds: Vec<String>, stored: Option<ClusterIdentity>) -> Self {
+        let pending = stored.filter(|stored| stored.founded);
+        Self {
+            role,
+            seeds,
+            pending,
+            connected: BTreeMap::new(),
+            #[cfg(feature = "mutants")]
+            mutant: None,
+        }
+    }
+
+    #[cfg(feature = "mutants")]
+    #[must_use]
+    pub fn with_mutant(self, mutant: Option<Mutant>) -> Self {
+        let pending = self.pending.filter(|_| mutant != Some(Mutant::RegenerateId));
+        Self { mutant, pending, ..self }
+    }
+
+    /// Records a connected peer and its cluster id. Returns the outcome once discovery is complete.
+    #[must_use]
+    pub fn on_connected(
+        &mut self,
+        node: NodeId,
+        name: String,
+        cluster: Option<ControlPlaneId>,
+    ) -> Option<Discovery> {
+        if let Some(control_plane) = cluster {
+            let own = self.pending.filter(|pending| pending.control_plane == control_plane);
+            #[cfg(feature = "mutants")]
+            let own = own.filter(|_| self.mutant != Some(Mutant::JoinOwnCluster));
+            return Some(own.map_or(Discovery::Join(control_plane), Discovery::ResumeCreate));
+        }
+        self.connected.insert(node, name);
+        self.can_create().then(|| self.pending.map_or(Discovery::Create, Discovery::ResumeCreate))
+    }
+
+    pub fn on_disconnected(&mut self, node: NodeId) {
+        self.connected.remove(&node);
+    }
+
+    fn can_create(&self) -> bool {
+        let connected =
+            self.seeds.iter().filter(|name| self.connected.values().any(|peer| peer == *name)).count();
+        let majority = self.seeds.len().div_ceil(2) + 1;
+        #[cfg(feature = "mutants")]
+        if self.mutant == Some(Mutant::AnyNodeFounds) {
+            return connected + 1 >= majority;
+        }
+        self.role == Role::Founder && connected + 1 >= majority
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const ID: ControlPlaneId = ControlPlaneId(5);
+
+    fn bootstrap(role: Role, seeds: &[&str], stored: Option<ClusterIdentity>) -> Bootstrap {
+        Bootstrap::new(role, seeds.iter().map(|name| (*name).to_owned()).collect(), stored)
+    }
+
+    fn connect(
+        bootstrap: &mut Bootstrap,
+        node: u128,
+        name: &str,
+        cluster: Option<ControlPlaneId>,
+    ) -> Option<Discovery> {
+        bootstrap.on_connected(NodeId(node), name.to_owned(), cluster)
+    }
+
+    #[test]
+    fn founder_creates_cluster_once_majority_has_none() {
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], None);
+        // A node outside the seed list does not count toward the majority.
+        assert_eq!(connect(&mut founder, 7, "x", None), None);
+        assert_eq!(connect(&mut founder, 2, "b", None), Some(Discovery::Create));
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], None);
+        let found = connect(&mut founder, 2, "b", Some(ID));
+        assert_eq!(found, Some(Discovery::Join(ID)), "a founder with a new disk joins the existing cluster");
+        let mut founder = bootstrap(Role::Founder, &["b", "c", "d", "e"], None);
+        assert_eq!(connect(&mut founder, 2, "b", None), None);
+        founder.on_disconnected(NodeId(2));
+        assert_eq!(connect(&mut founder, 3, "c", None), None);
+        assert_eq!(connect(&mut founder, 2, "b", None), Some(Discovery::Create));
+    }
+
+    #[test]
+    fn joiner_waits_for_a_cluster() {
+        let mut joiner = bootstrap(Role::Joiner, &["a"], None);
+        assert_eq!(connect(&mut joiner, 1, "a", None), None);
+        assert_eq!(connect(&mut joiner, 1, "a", Some(ID)), Some(Discovery::Join(ID)));
+    }
+
+    /// Power failed right after the id was persisted, so peers may already have adopted it.
+    #[test]
+    fn interrupted_bootstrap_resumes_with_same_id() {
+        let pending = ClusterIdentity::founded(ID);
+        assert_eq!(plan_startup(Some(pending), Role::Founder, true), StartupPlan::Discover);
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], Some(pending));
+        assert_eq!(
+            connect(&mut founder, 2, "b", Some(ID)),
+            Some(Discovery::ResumeCreate(pending)),
+            "b is waiting for the founder"
+        );
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], Some(pending));
+        assert_eq!(
+            connect(&mut founder, 2, "b", None),
+            Some(Discovery::ResumeCreate(pending)),
+            "c may have adopted the id"
+        );
+        let other = ControlPlaneId(6);
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], Some(pending));
+        assert_eq!(connect(&mut founder, 2, "b", Some(other)), Some(Discovery::Join(other)));
+    }
+
+    #[test]
+    fn startup_plan_follows_stored_identity() {
+        let (founded, joined) = (ClusterIdentity::founded(ID), ClusterIdentity::joined(ID));
+        let initialized = ClusterIdentity { initialized: true, ..founded };
+        for (stored, role, has_peers, expected) in [
+            (None, Role::Standalone, false, StartupPlan::Create),
+            (None, Role::Founder, true, StartupPlan::Discover),
+            (None, Role::Joiner, true, StartupPlan::Discover),
+            (Some(founded), Role::Standalone, false, StartupPlan::Resume(founded)),
+            (Some(initialized), Role::Founder, true, StartupPlan::Resume(initialized)),
+            (Some(joined), Role::Joiner, true, StartupPlan::Resume(joined)),
+            (Some(joined), Role::Standalone, false, StartupPlan::PeersRequired),
+        ] {
+            assert_eq!(plan_startup(stored, role, has_peers), expected, "{stored:?} {role:?}");
+        }
+    }
+}

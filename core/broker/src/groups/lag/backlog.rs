@@ -1,0 +1,181 @@
+//! Computes each range's backlog from a group's positions.
+//!
+//! Follows each position into descendant ranges, and divides a range's offsets into those unread for some
+//! keys (partial) and those unread for all keys (full). No records are read here; `count` resolves the
+//! partial stretch.
+//!
+//! ```text
+//! offsets of a range    0         from a    from b          end
+//! keys of span a        read      unread ---------------------
+//! keys of span b        read                unread -----------
+//!                                 partial   full
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use metadata::vnode::Vnode;
+use types::cursor::SpanPosition;
+use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
+
+use crate::read::positions;
+
+/// A key span and its first unread offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SpanStart {
+    pub(super) span: KeySpan,
+    pub(super) from: Offset,
+}
+
+/// The unread part of one range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RangeBacklog {
+    pub(super) range: RangeSeq,
+    /// Sorted by span.
+    pub(super) starts: Vec<SpanStart>,
+    /// Offsets that are unread for only some keys. May be empty.
+    pub(super) partial: Range<Offset>,
+    /// Offsets that are unread for all keys, from the end of `partial` to the last known end.
+    pub(super) full: Range<Offset>,
+}
+
+impl RangeBacklog {
+    /// An upper bound on the number of unread records.
+    pub(super) fn upper_bound(&self) -> u64 {
+        self.partial.end.since(self.partial.start) + self.full.end.since(self.full.start)
+    }
+
+    /// Whether the upper bound is the exact count.
+    pub(super) fn is_exact(&self) -> bool {
+        self.partial.is_empty()
+    }
+
+    /// The first offset that may be unread.
+    pub(super) fn first(&self) -> Offset {
+        if self.partial.is_empty() { self.full.start } else { self.partial.start }
+    }
+
+    fn new(range: RangeSeq, span: KeySpan, mut starts: Vec<SpanStart>, stored: Range<Offset>) -> Self {
+        for slice in &mut starts {
+            // Expired records are not part of the backlog.
+            slice.from = slice.from.max(stored.start).min(stored.end);
+        }
+        starts.sort_unstable_by_key(|slice| slice.span.start());
+        let partial_start = starts.iter().map(|slice| slice.from).min().unwrap_or(stored.end);
+        let covered: u64 = starts.iter().map(|slice| slice.span.size()).sum();
+        let full_start = if covered == span.size() {
+            starts.iter().map(|slice| slice.from).max().unwrap_or(stored.end)
+        } else {
+            stored.end
+        };
+        Self { range, starts, partial: partial_start..full_start, full: full_start..stored.end }
+    }
+}
+
+/// The backlog of every range that the positions are in or will reach, in id order. `stored` returns a
+/// range's readable offsets.
+pub(crate) fn backlog(
+    vnode: &Vnode,
+    topic: TopicId,
+    committed: &[SpanPosition],
+    stored: impl Fn(RangeId) -> Range<Offset>,
+) -> Vec<RangeBacklog> {
+    let Some(full_span) = vnode.full_span_of(topic) else { return Vec::new() };
+    let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
+    for position in positions::resolve(committed, &[], &[full_span]) {
+        let id = RangeId { topic, seq: position.range };
+        starts
+            .entry(position.range)
+            .or_default()
+            .push(SpanStart { span: position.span, from: position.next });
+        let (mut seen, mut next) = (BTreeSet::new(), vnode.children_of(id).to_vec());
+        while let Some(seq) = next.pop() {
+            let id = RangeId { topic, seq };
+            let Some(range) = vnode.range(id) else { continue };
+            // If two aligned blocks overlap, one contains the other.
+            let span = match (range.span.covers(position.span), position.span.covers(range.span)) {
+                (true, _) => position.span,
+                (false, true) => range.span,
+                (false, false) => continue,
+            };
+            if seen.insert(seq) {
+                starts.entry(seq).or_default().push(SpanStart { span, from: Offset::ZERO });
+                next.extend(vnode.children_of(id));
+            }
+        }
+    }
+    let range_backlog = |(seq, starts)| {
+        let id = RangeId { topic, seq };
+        let range = vnode.range(id)?;
+        Some(RangeBacklog::new(seq, range.span, starts, stored(id)))
+    };
+    starts.into_iter().filter_map(range_backlog).collect()
+}
+
+/// Estimates the number of records consumed since the start of the topic, prorating each range by key span.
+/// It increases monotonically across splits and merges, and does not depend on new appends.
+pub(super) fn progress(vnode: &Vnode, topic: TopicId, committed: &[SpanPosition]) -> u64 {
+    let prorate = |records: Offset, keys: u64, total_keys: u64| {
+        let prorated = u128::from(records.0) * u128::from(keys) / u128::from(total_keys.max(1));
+        u64::try_from(prorated).unwrap_or(u64::MAX)
+    };
+    let mut consumed: u64 = 0;
+    for position in committed {
+        let id = RangeId { topic, seq: position.range };
+        let Some(range) = vnode.range(id) else { continue };
+        consumed = consumed.saturating_add(prorate(position.next, position.span.size(), range.span.size()));
+        let (mut seen, mut next) = (BTreeSet::new(), range.parents.clone());
+        while let Some(seq) = next.pop() {
+            let Some(range) = vnode.range(RangeId { topic, seq }).filter(|_| seen.insert(seq)) else {
+                continue;
+            };
+            let keys = match (range.span.covers(position.span), position.span.covers(range.span)) {
+                (true, _) => position.span.size(),
+                (false, true) => range.span.size(),
+                (false, false) => continue,
+            };
+            consumed = consumed.saturating_add(prorate(range.sealed_end, keys, range.span.size()));
+            next.extend(&range.parents);
+        }
+    }
+    consumed
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn span_start(start: u64, end: u64, from: u64) -> SpanStart {
+        SpanStart { span: KeySpan::new(start, end).unwrap(), from: Offset(from) }
+    }
+
+    fn summarize(starts: Vec<SpanStart>) -> (u64, u64, u64) {
+        let span = KeySpan::new(0, 16).unwrap();
+        let backlog = RangeBacklog::new(RangeSeq(1), span, starts, Offset(10)..Offset(50));
+        assert_eq!(backlog.partial.end, backlog.full.start);
+        (backlog.first().0, backlog.partial.end.since(backlog.partial.start), backlog.upper_bound())
+    }
+
+    #[test]
+    fn backlog_of_full_span_is_clamped_to_stored_offsets() {
+        assert_eq!(summarize(vec![span_start(0, 16, 20)]), (20, 0, 30));
+        assert_eq!(summarize(vec![span_start(0, 16, 3)]), (10, 0, 40), "expired records do not count");
+        assert_eq!(
+            summarize(vec![span_start(0, 16, 99)]),
+            (50, 0, 0),
+            "a position past the known end has zero lag"
+        );
+    }
+
+    #[test]
+    fn spans_at_different_offsets_leave_a_partial_stretch() {
+        assert_eq!(summarize(vec![span_start(8, 16, 30), span_start(0, 8, 20)]), (20, 10, 30));
+        assert_eq!(summarize(vec![span_start(8, 16, 30), span_start(0, 8, 30)]), (30, 0, 20));
+    }
+
+    #[test]
+    fn single_subspan_has_only_a_partial_backlog() {
+        assert_eq!(summarize(vec![span_start(0, 8, 20)]), (20, 30, 30));
+    }
+}

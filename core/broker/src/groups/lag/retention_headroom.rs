@@ -1,0 +1,174 @@
+//! Forecasts when retention will delete records that a consumer has not read.
+//!
+//! For each unread segment, compares the time at which the age or size limit will delete it with the time at
+//! which the consumer will finish it. Assumes that the recent write and commit rates continue.
+
+use std::time::Duration;
+
+use metadata::vnode::{Segment, SegmentState};
+use types::{Offset, WallTime};
+
+/// Number of recent sealed segments used to estimate a range's growth rate.
+const GROWTH_SAMPLE_SEGMENTS: usize = 8;
+
+/// A topic's effective retention settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RetentionLimits {
+    /// How long unread records are kept after their segment is sealed, in milliseconds.
+    pub(crate) age_max: Option<u64>,
+    /// Maximum total size of a range's sealed segments.
+    pub(crate) bytes_max: Option<u64>,
+    /// The age at which an active segment is sealed.
+    pub(crate) segment_age: Option<Duration>,
+}
+
+/// A consumer's progress in one range.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Consumer {
+    /// The first offset it has not read.
+    pub(super) next: Offset,
+    /// The last known end of the range, exclusive.
+    pub(super) end: Offset,
+    /// Thousandths of a record per second in this range. `None` if stalled or unknown.
+    pub(super) commit_rate: Option<u64>,
+}
+
+/// Milliseconds until retention first deletes an unread record, or `None` if that is not expected. `segments`
+/// must be all segments of the range, oldest first.
+pub(super) fn retention_headroom_ms<'a>(
+    segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
+    consumer: Consumer,
+    retention: RetentionLimits,
+    now: WallTime,
+) -> Option<u64> {
+    let growth = growth_rate(segments.clone());
+    let total_bytes: u64 = segments.clone().map(Segment::sealed_bytes).sum();
+    let (mut older_bytes, mut deleted_in) = (0, 0);
+    for segment in segments {
+        // The size limit deletes a segment only when it and all newer ones together exceed the limit.
+        let spare_bytes = retention.bytes_max.map(|limit| limit.saturating_sub(total_bytes - older_bytes));
+        let is_over = retention.bytes_max.is_some_and(|limit| total_bytes - older_bytes > limit);
+        older_bytes += segment.sealed_bytes();
+        let end = segment.end().unwrap_or(consumer.end);
+        let by_size = match spare_bytes {
+            Some(_) if is_over && !segment.is_active() => Some(0),
+            Some(left) => {
+                growth.filter(|growth| *growth > 0).map(|growth| left.saturating_mul(1000) / growth)
+            }
+            None => None,
+        };
+        let by_age = retention.age_max.and_then(|age_max| {
+            let sealed_at = match segment.state {
+                SegmentState::Sealed(sealed) => sealed.at.0,
+                SegmentState::Active => segment.opened_at.0.saturating_add(millis(retention.segment_age?)),
+            };
+            Some(sealed_at.saturating_add(age_max).saturating_sub(now.0))
+        });
+        let expires_in = by_size.into_iter().chain(by_age).min()?;
+        // A segment is never deleted before an older one.
+        deleted_in = expires_in.max(deleted_in);
+        if end <= consumer.next {
+            continue;
+        }
+        let left = u128::from(end.since(consumer.next)) * 1_000_000;
+        let read_in = consumer
+            .commit_rate
+            .filter(|commit_rate| *commit_rate > 0)
+            .map(|commit_rate| left / u128::from(commit_rate));
+        if read_in.is_none_or(|read_in| read_in > u128::from(deleted_in)) {
+            return Some(deleted_in);
+        }
+    }
+    None
+}
+
+/// The range's recent growth in bytes per second, or `None` if it has no sealed data.
+fn growth_rate<'a>(segments: impl DoubleEndedIterator<Item = &'a Segment>) -> Option<u64> {
+    let (mut bytes, mut first, mut last) = (0_u64, u64::MAX, 0);
+    for segment in segments.rev().filter(|segment| !segment.is_active()).take(GROWTH_SAMPLE_SEGMENTS) {
+        let SegmentState::Sealed(sealed) = segment.state else { continue };
+        bytes = bytes.saturating_add(sealed.byte_size);
+        (first, last) = (first.min(segment.opened_at.0), last.max(sealed.at.0));
+    }
+    (bytes > 0).then(|| bytes.saturating_mul(1000) / last.saturating_sub(first).max(1))
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use metadata::vnode::Sealed;
+    use types::NodeId;
+
+    use super::*;
+
+    /// Segments of ten records and 1,000 bytes, opened one per second from 1,000 ms. The last is active.
+    fn segments(sealed_count: u64) -> Vec<Segment> {
+        let segment = |n: u64| {
+            let at = WallTime((n + 2) * 1000);
+            let sealed = Sealed { length: 10, byte_size: 1000, lost: 0, at };
+            let state = if n < sealed_count { SegmentState::Sealed(sealed) } else { SegmentState::Active };
+            Segment {
+                start: Offset(n * 10),
+                replicas: vec![NodeId(1)],
+                opened_at: WallTime((n + 1) * 1000),
+                state,
+            }
+        };
+        (0..=sealed_count).map(segment).collect()
+    }
+
+    fn headroom(next: u64, commit_rate: Option<u64>, retention: RetentionLimits, now: u64) -> Option<u64> {
+        let segments = segments(4);
+        retention_headroom_ms(
+            segments.iter(),
+            Consumer { next: Offset(next), end: Offset(45), commit_rate },
+            retention,
+            WallTime(now),
+        )
+    }
+
+    #[test]
+    fn stalled_consumer_loses_data_when_its_segment_expires() {
+        let retention = RetentionLimits { age_max: Some(10_000), ..RetentionLimits::default() };
+        assert_eq!(headroom(0, None, retention, 5000), Some(7000), "sealed at 2,000 ms");
+        assert_eq!(headroom(10, None, retention, 5000), Some(8000));
+        assert_eq!(headroom(0, Some(0), retention, 50_000), Some(0), "the next retention sweep deletes it");
+        assert_eq!(headroom(42, None, retention, 5000), None, "an active segment does not expire");
+        let retention = RetentionLimits { segment_age: Some(Duration::from_secs(60)), ..retention };
+        assert_eq!(headroom(42, None, retention, 5000), Some(70_000));
+    }
+
+    #[test]
+    fn active_consumer_loses_only_segments_it_cannot_reach_in_time() {
+        let retention = RetentionLimits { age_max: Some(10_000), ..RetentionLimits::default() };
+        // At 1 record/s, the first segment takes 10 s to read and expires in 7 s.
+        assert_eq!(headroom(0, Some(1000), retention, 5000), Some(7000));
+        // At 2 records/s, the first is read in time, but the second is finished at 10 s and expires at 8 s.
+        assert_eq!(headroom(0, Some(2000), retention, 5000), Some(8000));
+        assert_eq!(headroom(0, Some(10_000), retention, 5000), None);
+    }
+
+    #[test]
+    fn size_limit_deletes_oldest_segments_as_range_grows() {
+        // The range holds 4,000 bytes and grows by 1,000 per second.
+        let retention =
+            |bytes_max| RetentionLimits { bytes_max: Some(bytes_max), ..RetentionLimits::default() };
+        assert_eq!(headroom(0, None, retention(3999), 5000), Some(0));
+        assert_eq!(headroom(0, None, retention(6000), 5000), Some(2000));
+        assert_eq!(
+            headroom(20, None, retention(6000), 5000),
+            Some(4000),
+            "two older segments are deleted first"
+        );
+        assert_eq!(headroom(0, Some(1_000_000), retention(6000), 5000), None);
+    }
+
+    #[test]
+    fn unlimited_retention_loses_nothing() {
+        assert_eq!(headroom(0, None, RetentionLimits::default(), 5000), None);
+    }
+}

@@ -1,0 +1,368 @@
+//! State of locally connected members whose consumer group is coordinated by another node.
+//!
+//! Holds each member's cached assignment, the requests waiting for one, and the heartbeat schedule.
+//! `coordinator_proxy` does the messaging.
+//!
+//! Invariants:
+//! - A cached assignment expires at the earliest time that the coordinator could evict the member.
+//! - An assignment takes effect only once the local metadata has reached the index at which it was computed,
+//!   so a member does not start before the previous owner's committed position.
+//! - Each member is either in the heartbeat schedule or in exactly one in-flight heartbeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peer::message::group::GroupKey;
+use types::{Generation, Instant, MemberName, NodeId, RaftIndex, RangeSeq, TopicId, limits};
+
+use super::Member;
+use super::commit_forwarding::CommitForwarder;
+use crate::api::event::{ConnectionId, Fetch, RequestId, RpcId};
+
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// Delay before retrying a failed request to the coordinator.
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// How long a request waits for an assignment. Covers a new coordinator's initial rebalance delay.
+pub(super) const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a staged assignment waits for the local metadata to catch up.
+pub(super) const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an inactive member stays in its group.
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_millis(limits::MEMBER_SESSION_MS);
+
+/// All local members of remotely coordinated groups.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteMembers {
+    groups: BTreeMap<GroupKey, RemoteGroup>,
+    schedule: BTreeSet<(Instant, GroupKey, MemberName)>,
+    pub(super) rpcs: BTreeMap<RpcId, HeartbeatRpc>,
+    /// Members whose new assignment is waiting for the local metadata to catch up.
+    pub(super) staged: BTreeSet<(GroupKey, MemberName)>,
+    pub(super) commits: CommitForwarder,
+    /// Total number of waiters across all members.
+    pub(super) waiter_count: usize,
+}
+
+#[derive(Debug, Default)]
+struct RemoteGroup {
+    /// Time and generation of the coordinator's last change notification.
+    last_change: Option<(Instant, Generation)>,
+    members: BTreeMap<MemberName, RemoteMember>,
+}
+
+#[derive(Debug)]
+pub(super) struct RemoteMember {
+    /// When its last request arrived or its last wait ended.
+    pub(super) last_seen: Instant,
+    /// Number of its pending requests and open streams.
+    pub(super) waiting: u32,
+    /// Since when it has had a pending request or open stream.
+    pub(super) waiting_since: Option<Instant>,
+    /// When it last received records.
+    pub(super) last_delivery: Option<Instant>,
+    pub(super) assignment: Option<CachedAssignment>,
+    /// An assignment that is not yet in effect, with the metadata index that it needs and the time it
+    /// arrived.
+    pub(super) staged: Option<(RaftIndex, CachedAssignment, Instant)>,
+    heartbeat_at: Option<Instant>,
+    /// The coordinator named by the last reply.
+    pub(super) hint: Option<NodeId>,
+    /// Whether the next heartbeat asks to leave the group.
+    pub(super) leaving: bool,
+    pub(super) waiters: Vec<(RequestId, Instant, Waiter)>,
+}
+
+/// An assignment received from the coordinator.
+#[derive(Clone, Debug)]
+pub(super) struct CachedAssignment {
+    pub(super) generation: Generation,
+    pub(super) ranges: Vec<RangeSeq>,
+    pub(super) expires_at: Instant,
+}
+
+/// A request waiting for the coordinator's reply about a member.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    /// A fetch, with its long-poll deadline.
+    Fetch(Box<Fetch>, Instant),
+    /// A stream being opened.
+    Stream,
+    /// A leave request.
+    Leave,
+}
+
+/// An in-flight heartbeat for a batch of members.
+#[derive(Debug)]
+pub(super) struct HeartbeatRpc {
+    pub(super) to: NodeId,
+    pub(super) sent_at: Instant,
+    pub(super) members: Vec<HeartbeatEntry>,
+}
+
+#[derive(Debug)]
+pub(super) struct HeartbeatEntry {
+    pub(super) key: GroupKey,
+    pub(super) member: MemberName,
+    pub(super) idle: Duration,
+    pub(super) leaving: bool,
+    /// Whether the destination came from a `NotCoordinator` hint.
+    pub(super) by_hint: bool,
+}
+
+impl RemoteMembers {
+    pub(crate) fn contains(&self, key: &GroupKey, member: &MemberName) -> bool {
+        self.groups
+            .get(key)
+            .is_some_and(|group| group.members.get(member).is_some_and(|remote| !remote.leaving))
+    }
+
+    /// Whether `rpc_id` is a heartbeat, a forwarded commit or a member query.
+    pub(crate) fn owns_rpc(&self, rpc_id: RpcId) -> bool {
+        self.rpcs.contains_key(&rpc_id) || self.commits.owns_rpc(rpc_id)
+    }
+
+    /// The member's cached assignment.
+    pub(crate) fn assignment(
+        &self,
+        key: &GroupKey,
+        member: &MemberName,
+    ) -> Option<(Generation, &[RangeSeq])> {
+        let cached = self.groups.get(key)?.members.get(member)?.assignment.as_ref()?;
+        Some((cached.generation, &cached.ranges))
+    }
+
+    pub(super) fn has_assignments(&self, key: &GroupKey) -> bool {
+        self.groups
+            .get(key)
+            .is_some_and(|group| group.members.values().any(|remote| remote.assignment.is_some()))
+    }
+
+    pub(super) fn get_mut(&mut self, key: &GroupKey, member: &MemberName) -> Option<&mut RemoteMember> {
+        self.groups.get_mut(key)?.members.get_mut(member)
+    }
+
+    /// Returns the member, creating it if necessary, or `None` at the member or group limit.
+    pub(super) fn get_or_insert(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        now: Instant,
+    ) -> Option<&mut RemoteMember> {
+        if !self.groups.contains_key(key) && self.groups.len() >= limits::GROUPS_COORDINATED_MAX {
+            return None;
+        }
+        let group = self.groups.entry(key.clone()).or_default();
+        if !group.members.contains_key(member) {
+            if group.members.len() >= limits::MEMBERS_PER_GROUP_MAX {
+                return None;
+            }
+            group.members.insert(member.clone(), RemoteMember::new(now));
+            self.schedule.insert((now, key.clone(), member.clone()));
+        }
+        self.get_mut(key, member)
+    }
+
+    /// Takes over a member that this node coordinated until now. If it already has an entry, because it
+    /// joined during the initial rebalance delay, that entry keeps its waiters.
+    pub(super) fn adopt(
+        &mut self,
+        key: &GroupKey,
+        member: MemberName,
+        previous: &Member,
+        assignment: Option<CachedAssignment>,
+        now: Instant,
+    ) {
+        let Member { last_seen, waiting, waiting_since, last_delivery, .. } = *previous;
+        if let Some(remote) = self.get_mut(key, &member) {
+            remote.last_seen = remote.last_seen.max(last_seen);
+            remote.waiting += waiting;
+            remote.waiting_since = remote.waiting_since.into_iter().chain(waiting_since).min();
+            remote.last_delivery = remote.last_delivery.max(last_delivery);
+            return self.expedite_heartbeat(key, &member, now);
+        }
+        let remote = RemoteMember {
+            last_seen,
+            waiting,
+            waiting_since,
+            last_delivery,
+            assignment,
+            ..RemoteMember::new(now)
+        };
+        self.schedule.insert((now, key.clone(), member.clone()));
+        self.groups.entry(key.clone()).or_default().members.insert(member, remote);
+    }
+
+    /// Brings the member's next heartbeat forward to `at`. No-op if it is due sooner or is in flight.
+    pub(super) fn expedite_heartbeat(&mut self, key: &GroupKey, member: &MemberName, at: Instant) {
+        let Some(remote) = self.groups.get_mut(key).and_then(|group| group.members.get_mut(member)) else {
+            return;
+        };
+        if let Some(due) = remote.heartbeat_at.filter(|due| *due > at) {
+            self.schedule.remove(&(due, key.clone(), member.clone()));
+            self.schedule.insert((at, key.clone(), member.clone()));
+            remote.heartbeat_at = Some(at);
+        }
+    }
+
+    /// Puts the member back in the schedule after `take_due` removed it.
+    pub(super) fn schedule_heartbeat(&mut self, key: &GroupKey, member: &MemberName, at: Instant) {
+        let Some(remote) = self.get_mut(key, member) else { return };
+        if remote.heartbeat_at.replace(at).is_none() {
+            self.schedule.insert((at, key.clone(), member.clone()));
+        }
+    }
+
+    /// Records a change notification and brings the group's heartbeats forward to `at`.
+    pub(super) fn on_assignment_changed(
+        &mut self,
+        key: &GroupKey,
+        generation: Generation,
+        now: Instant,
+        at: Instant,
+    ) {
+        let Some(group) = self.groups.get_mut(key) else { return };
+        group.last_change = Some((now, generation));
+        let members: Vec<MemberName> = group.members.keys().cloned().collect();
+        for member in members {
+            self.expedite_heartbeat(key, &member, at);
+        }
+    }
+
+    /// Whether the coordinator announced a generation other than `known` at or after `at`.
+    pub(super) fn changed_since(&self, key: &GroupKey, at: Instant, known: Generation) -> bool {
+        let last_change = self.groups.get(key).and_then(|group| group.last_change);
+        last_change.is_some_and(|(notified_at, generation)| notified_at >= at && generation != known)
+    }
+
+    /// Removes the next due member from the schedule. Its heartbeat now counts as in flight.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<(GroupKey, MemberName)> {
+        self.schedule.first().filter(|(at, ..)| *at <= now)?;
+        let (_, key, member) = self.schedule.pop_first()?;
+        if let Some(remote) = self.get_mut(&key, &member) {
+            remote.heartbeat_at = None;
+        }
+        Some((key, member))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.schedule.first().map(|(at, ..)| *at)
+    }
+
+    pub(super) fn remove(&mut self, key: &GroupKey, member: &MemberName) -> Option<RemoteMember> {
+        let group = self.groups.get_mut(key)?;
+        let remote = group.members.remove(member)?;
+        if group.members.is_empty() {
+            self.groups.remove(key);
+        }
+        if let Some(at) = remote.heartbeat_at {
+            self.schedule.remove(&(at, key.clone(), member.clone()));
+        }
+        self.staged.remove(&(key.clone(), member.clone()));
+        self.waiter_count -= remote.waiters.len();
+        Some(remote)
+    }
+
+    /// Removes and returns all members of a group.
+    pub(super) fn take_group(&mut self, key: &GroupKey) -> Option<Vec<(MemberName, RemoteMember)>> {
+        let members: Vec<MemberName> = self.groups.get(key)?.members.keys().cloned().collect();
+        let take = |member: MemberName| Some((member.clone(), self.remove(key, &member)?));
+        Some(members.into_iter().filter_map(take).collect())
+    }
+
+    pub(super) fn take_waiters(&mut self, key: &GroupKey, member: &MemberName) -> Vec<(RequestId, Waiter)> {
+        let waiters = self.get_mut(key, member).map(|remote| std::mem::take(&mut remote.waiters));
+        let waiters = waiters.unwrap_or_default();
+        self.waiter_count -= waiters.len();
+        waiters.into_iter().map(|(id, _, waiter)| (id, waiter)).collect()
+    }
+
+    /// Removes and returns the member's timed-out waiters.
+    pub(super) fn take_overdue(
+        &mut self,
+        key: &GroupKey,
+        member: &MemberName,
+        now: Instant,
+    ) -> Vec<(RequestId, Waiter)> {
+        let Some(remote) = self.get_mut(key, member) else { return Vec::new() };
+        let overdue: Vec<_> = remote.waiters.extract_if(.., |(_, deadline, _)| *deadline <= now).collect();
+        self.waiter_count -= overdue.len();
+        overdue.into_iter().map(|(id, _, waiter)| (id, waiter)).collect()
+    }
+
+    /// The number of heartbeats in flight to `node`.
+    pub(super) fn in_flight_to(&self, node: NodeId) -> usize {
+        self.rpcs.values().filter(|rpc| rpc.to == node).count()
+    }
+
+    /// Drops the waiters of a closed connection.
+    pub(crate) fn on_connection_closed(&mut self, connection: ConnectionId) {
+        if self.waiter_count == 0 {
+            return;
+        }
+        for remote in self.groups.values_mut().flat_map(|group| group.members.values_mut()) {
+            let before = remote.waiters.len();
+            remote.waiters.retain(|(id, ..)| id.connection != connection);
+            self.waiter_count -= before - remote.waiters.len();
+        }
+    }
+
+    pub(super) fn keys_of(&self, topic: TopicId) -> Vec<GroupKey> {
+        let first = super::first_key(topic);
+        let keys = self.groups.range(first..).map(|(key, _)| key);
+        keys.take_while(|key| key.topic == topic).cloned().collect()
+    }
+}
+
+impl RemoteMember {
+    fn new(now: Instant) -> Self {
+        Self {
+            last_seen: now,
+            waiting: 0,
+            waiting_since: None,
+            last_delivery: None,
+            assignment: None,
+            staged: None,
+            heartbeat_at: Some(now),
+            hint: None,
+            leaving: false,
+            waiters: Vec::new(),
+        }
+    }
+
+    /// Time since the member was last active. Zero while it has a pending request or stream.
+    pub(super) fn idle(&self, now: Instant) -> Duration {
+        if self.waiting > 0 { Duration::ZERO } else { now.since(self.last_seen) }
+    }
+
+    /// Whether the session has timed out and no request is waiting.
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        self.waiters.is_empty() && self.idle(now) > SESSION_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adopting_an_existing_member_keeps_its_waiters() {
+        let key = GroupKey { topic: TopicId(1), group: types::GroupName::new(b"g").unwrap() };
+        let member = MemberName::new(b"m").unwrap();
+        let mut members = RemoteMembers::default();
+        let id = RequestId { connection: ConnectionId(1), number: 2 };
+        let remote = members.get_or_insert(&key, &member, Instant(1)).unwrap();
+        remote.waiters.push((id, Instant(9), Waiter::Leave));
+        members.waiter_count += 1;
+        let cached =
+            CachedAssignment { generation: Generation(7), ranges: Vec::new(), expires_at: Instant(50) };
+        let previous = Member { waiting: 1, ..Member::new(Instant(3)) };
+        members.adopt(&key, member.clone(), &previous, Some(cached), Instant(4));
+        let remote = members.get_mut(&key, &member).unwrap();
+        assert_eq!((remote.last_seen, remote.waiting), (Instant(3), 1));
+        let waiter_ids: Vec<RequestId> =
+            members.take_waiters(&key, &member).into_iter().map(|(id, _)| id).collect();
+        assert_eq!((waiter_ids, members.waiter_count), (vec![id], 0));
+        // The member is scheduled exactly once.
+        assert!(members.take_due(Instant(4)).is_some() && members.take_due(Instant(4)).is_none());
+    }
+}

@@ -1,0 +1,75 @@
+//! Plans moves of sealed replicas to nodes that store much less than the others.
+//!
+//! Every vnode leader computes the same plan from the metadata of all vnodes and executes only its own moves,
+//! so together they do not overshoot. A move runs as a rate-limited repair: copy, verify, commit the new
+//! replica set, and only then delete the old replica.
+
+use std::collections::BTreeMap;
+
+use metadata::vnode::Segment;
+use placement::balance::{Balance, Move};
+use types::{NodeId, SegmentId};
+
+use crate::node::{Context, Node};
+
+/// Maximum number of moves per pass, cluster-wide.
+const MOVES_MAX: usize = 64;
+/// An imbalance of up to this many full segments is left for new writes to even out.
+const SLACK_SEGMENTS: u64 = 4;
+
+/// Bytes of sealed replicas on each eligible node.
+#[derive(Debug)]
+pub(super) struct NodeLoads(BTreeMap<NodeId, u64>);
+
+impl NodeLoads {
+    pub(super) fn add(&mut self, entry: &Segment) {
+        for node in &entry.replicas {
+            self.0.entry(*node).and_modify(|bytes| *bytes += entry.sealed_bytes());
+        }
+    }
+
+    /// Call after adding every segment.
+    pub(super) fn into_plan(self, core: &Context) -> Plan {
+        let balance = Balance::new(self.0, core.config.segment_bytes.saturating_mul(SLACK_SEGMENTS));
+        Plan { balance, moves: BTreeMap::new() }
+    }
+}
+
+/// The moves of one pass.
+#[derive(Debug)]
+pub(super) struct Plan {
+    balance: Balance,
+    pub(super) moves: BTreeMap<SegmentId, Move>,
+}
+
+impl Plan {
+    /// Whether the plan is full or the nodes are balanced.
+    pub(super) fn is_complete(&self) -> bool {
+        self.balance.is_balanced() || self.moves.len() == MOVES_MAX
+    }
+
+    /// Plans a move of one of the segment's replicas, if that improves the balance.
+    pub(super) fn offer(&mut self, core: &Context, segment: SegmentId, entry: &Segment) {
+        let (set, domains) = (&entry.replicas, core.segment_domains(segment.range.topic));
+        let keeps_spread = |candidate: Move| {
+            domains
+                .as_ref()
+                .is_none_or(|domains| domains.count(&candidate.apply_to(set)) >= domains.count(set))
+        };
+        // An active segment has zero sealed bytes, so it never moves.
+        self.moves.extend(
+            self.balance.offer(set, entry.sealed_bytes(), keeps_spread).map(|candidate| (segment, candidate)),
+        );
+    }
+}
+
+impl Node {
+    /// Returns zeroed loads, or `None` if balancing is off or any node is unreachable, joining or draining.
+    /// Repairs take priority then, and would undo the moves.
+    pub(super) fn empty_node_loads(&self) -> Option<NodeLoads> {
+        let view = self.node_view();
+        let is_stable =
+            self.ctx.config.balance_replicas && view.eligible == view.members && view.draining.is_empty();
+        is_stable.then(|| NodeLoads(self.ctx.eligible_nodes().into_iter().map(|node| (node, 0)).collect()))
+    }
+}

@@ -1,0 +1,45 @@
+//! Log events of failover and repair.
+
+pub use replication::repair::Failure;
+use types::{NodeId, Offset, SegmentId};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RepairLogEvent {
+    /// A segment was sealed by failover.
+    Sealed {
+        segment: SegmentId,
+        /// Exclusive end offset.
+        end: Offset,
+        /// Number of replicas that had every record at the time of the seal.
+        complete: usize,
+    },
+    /// A segment cannot be sealed because too few replicas can confirm its end. The seal will be retried.
+    Unavailable {
+        segment: SegmentId,
+        /// Number of replicas that gave a usable reply.
+        counted: usize,
+        /// Number of replies required.
+        needed: usize,
+        /// Similar events suppressed since the last one logged.
+        suppressed: u64,
+    },
+    /// A replica of a sealed segment was repaired or created.
+    Repaired { segment: SegmentId, node: NodeId },
+    /// A replica could not be repaired. The repair will be retried.
+    RepairFailed {
+        segment: SegmentId,
+        node: NodeId,
+        failure: Failure,
+        /// Events with the same node and failure suppressed since the last one logged.
+        suppressed: u64,
+    },
+    /// A segment's replica set changed.
+    Moved { segment: SegmentId, replicas: Vec<NodeId> },
+    /// A replica must be replaced, but no node can take it.
+    NoReplacement {
+        segment: SegmentId,
+        node: NodeId,
+        /// Events for the same node suppressed since the last one logged.
+        suppressed: u64,
+    },
+}

@@ -1,0 +1,68 @@
+//! Checks that a sealed segment is stored on a quorum before any of its records are acknowledged.
+//!
+//! A seal guarantees that `seal_count` replicas have every record. That is a quorum for an odd replica count,
+//! but one fewer for an even count until the segment is repaired. In that case the replicas are inspected in
+//! the background, and the caller gets `false` and retries.
+
+use std::collections::BTreeSet;
+
+use metadata::vnode::Segment;
+use storage::store::{Reply, Request, State};
+use types::quorum::{ack_count, seal_count};
+use types::{NodeId, SegmentId};
+
+use super::RequestPurpose;
+use crate::node::Node;
+use crate::replica::ReplicaResponse;
+
+/// Limit on in-flight checks and on cached results. An evicted result is checked again.
+const REPLICAS_MAX: usize = 65_536;
+
+#[derive(Debug, Default)]
+pub(super) struct QuorumChecks {
+    in_flight: BTreeSet<(SegmentId, NodeId)>,
+    complete: BTreeSet<(SegmentId, NodeId)>,
+}
+
+impl Node {
+    /// Whether a quorum is known to have the whole sealed segment. If not, starts checking.
+    pub(crate) fn is_stored_on_quorum(&mut self, segment: SegmentId) -> bool {
+        let Some(entry) = self.ctx.meta.state_for(segment.range.topic).segment(segment) else { return true };
+        let (total, mut unknown) = (entry.replicas.len(), entry.replicas.clone());
+        unknown.retain(|node| !self.repair.quorums.complete.contains(&(segment, *node)));
+        if seal_count(total).max(total - unknown.len()) >= ack_count(total) {
+            return true;
+        }
+        for node in unknown {
+            let in_flight = &mut self.repair.quorums.in_flight;
+            if in_flight.len() < REPLICAS_MAX && in_flight.insert((segment, node)) {
+                self.send_repair_request(
+                    node,
+                    RequestPurpose::QuorumCheck { segment, node },
+                    false,
+                    Request::Inspect { segment },
+                );
+            }
+        }
+        false
+    }
+
+    pub(super) fn on_quorum_check_reply(
+        &mut self,
+        segment: SegmentId,
+        node: NodeId,
+        reply: &ReplicaResponse,
+    ) {
+        let QuorumChecks { in_flight, complete } = &mut self.repair.quorums;
+        in_flight.remove(&(segment, node));
+        let ReplicaResponse::Store(Reply::Inspected(extent)) = reply else { return };
+        let end = self.ctx.meta.state_for(segment.range.topic).segment(segment).and_then(Segment::end);
+        let is_trusted = !extent.rebuilding && !matches!(extent.state, State::Quarantined(_));
+        if is_trusted && end.is_some_and(|end| extent.end >= end) {
+            if complete.len() == REPLICAS_MAX {
+                complete.clear();
+            }
+            complete.insert((segment, node));
+        }
+    }
+}

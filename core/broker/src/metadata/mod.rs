@@ -1,0 +1,647 @@
+//! This node's view of the replicated metadata: it accepts proposals and emits events in log order.
+//!
+//! Owns the state machine of every Raft group, the local Raft replicas (`consensus`) and the pending
+//! proposals. `routing` maps topics to vnodes, `redirect` retries commands that reached the wrong vnode,
+//! `proposals` builds commands, and `event` lists what the rest of the node receives. Callers decide what to
+//! propose.
+//!
+//! Invariants:
+//! - A result is reported only after its entry is durable on a quorum and applied locally.
+//! - Every proposal has exactly one outcome. A failure is reported, never dropped.
+//! - An empty vnode writes nothing until the node approves the bootstrap, and the cluster Raft group starts
+//!   after that vnode. The node therefore never depends on state that a crash between the two could lose.
+//! - Position commits that arrive while a commit entry is in flight are batched into the next entry.
+
+mod apply;
+mod continuation;
+mod error;
+mod event;
+mod fast_election;
+mod forwarding;
+mod isolated_replica;
+mod leader_history;
+pub(crate) mod lookup;
+mod observer;
+mod origin;
+mod pending_proposals;
+mod proposals;
+mod read_barrier;
+mod redirect;
+mod replies;
+mod routing;
+mod rpc;
+mod rpc_handlers;
+mod skipped_proposals;
+pub(crate) mod stale_wait;
+mod startup_barrier;
+mod state_machine;
+mod stats;
+pub(crate) mod version_mismatch;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use consensus::{Action as HostAction, Host};
+use metadata::cluster::Cluster;
+use metadata::vnode::{Command, Vnode};
+use raft::{Group, ProposalId, Role};
+use storage::disk::Completion;
+use storage::raft_log;
+use types::{Instant, NodeId, RaftIndex, SegmentId, Term, TopicId, VnodeId};
+
+use crate::api::action::{Action, Actions, LogEvent, StopReason};
+use crate::api::config::Config;
+use crate::api::event::Volume;
+use crate::mutants::ActiveMutant;
+use crate::node::cluster_events;
+
+use continuation::Continuation;
+use origin::Origin;
+use peer::message::{ProposeReply, ReadIndexReply};
+use pending_proposals::PendingProposals;
+use state_machine::StateMachine;
+
+pub(crate) use continuation::Outcome;
+pub use error::MetadataError;
+pub(crate) use event::{MetadataEvent, RegisteredSegment};
+#[cfg(feature = "mutants")]
+pub use leader_history::LeaderDecision;
+pub(crate) use pending_proposals::ProposalFailure;
+pub(crate) use read_barrier::BarrierPurpose;
+
+/// Id of the cluster Raft group, which holds cluster-wide metadata. No vnode uses this id.
+pub(crate) const CLUSTER: VnodeId = VnodeId(u64::MAX - 2);
+/// The vnode that a new ring starts with.
+pub(crate) const FIRST_VNODE: VnodeId = VnodeId(0);
+/// Tick interval for Raft groups with more than one member.
+const TICK: Duration = Duration::from_millis(100);
+/// First proposal number used for the cluster Raft group.
+const CLUSTER_PROPOSAL_BASE: u64 = 1 << 62;
+
+/// Maximum number of position commits batched into one entry.
+const COMMITS_PER_ENTRY_MAX: usize = 1024;
+/// Deleted topics tolerated in the topic-to-vnode map, on top of one per live topic, before it is pruned.
+const DELETED_TOPICS_MAX: usize = 1024;
+
+/// Local state of one vnode.
+#[derive(Debug, Default)]
+struct Shard {
+    state_machine: StateMachine<Vnode>,
+    /// Position commits queued until the in-flight commit entry completes.
+    commits: VecDeque<redirect::QueuedCommit>,
+    commit_in_flight: bool,
+}
+
+/// All metadata known to this node.
+#[derive(Debug)]
+pub(crate) struct Metadata {
+    host: Host,
+    cluster: StateMachine<Cluster>,
+    shards: BTreeMap<VnodeId, Shard>,
+    /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
+    topics: BTreeMap<TopicId, VnodeId>,
+    /// Topics that have left their source vnode and have not yet appeared at the destination.
+    in_transit: BTreeMap<TopicId, routing::InTransit>,
+    redirects: redirect::Redirects,
+    /// Returned by lookups for a topic that no vnode has.
+    empty_vnode: Vnode,
+    vnode_proposals: PendingProposals<redirect::Proposal>,
+    cluster_proposals: PendingProposals<cluster_events::Continuation>,
+    /// Whether this node bootstraps a new cluster when it has no Raft groups.
+    bootstraps: bool,
+    bootstrap: BootstrapState,
+    /// Empty groups created by this node, which do not start until the bootstrap is approved.
+    deferred_groups: BTreeSet<VnodeId>,
+    forwarder: forwarding::ProposalForwarder,
+    observer: observer::Observer,
+    inbound: rpc_handlers::InboundRpcs,
+    /// RPC replies waiting to be sent.
+    replies: Vec<(rpc_handlers::Caller, peer::Message)>,
+    /// Groups with newly applied entries whose observers have not been woken. Waking waits until the state
+    /// machine has caught up with the Raft replica, or a snapshot could claim entries that it lacks.
+    advanced_groups: BTreeSet<VnodeId>,
+    /// Groups whose local role changed. A group stays here while this node is its leader but is not yet
+    /// ready.
+    role_changes: BTreeSet<VnodeId>,
+    /// Connected peers.
+    connected: BTreeSet<NodeId>,
+    /// Set when the node list or ring may have changed; cleared by `take_cluster_change`.
+    cluster_changed: bool,
+    next_rpc_id: u64,
+    now: Instant,
+    tick_at: Instant,
+    fast_election: fast_election::FastElection,
+    membership_probe_at: Instant,
+    isolation: isolated_replica::Isolation,
+    startup_barrier: startup_barrier::StartupBarrier,
+    read_barriers: read_barrier::ReadBarriers,
+    mutants: ActiveMutant,
+    leader_history: leader_history::LeaderHistory,
+    /// Whether recovery has been reported for (the cluster metadata, all vnodes).
+    ready: (bool, bool),
+    events: Vec<MetadataEvent>,
+}
+
+/// Startup state of this node's initial Raft groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BootstrapState {
+    /// The Raft log is still being read.
+    Loading,
+    /// No group has committed anything. The node must approve before they start.
+    AwaitingApproval,
+    /// The groups are starting or running.
+    Started,
+}
+
+impl Metadata {
+    pub(crate) fn new(config: &Config) -> Self {
+        // The seed differs in every process, so this value does too.
+        let incarnation = (config.seed >> 64) as u64 ^ config.seed as u64;
+        let host = consensus::Config {
+            snapshot_bytes: config.snapshot_bytes,
+            snapshot_entries: config.snapshot_entries,
+            log: config.raft_log.clone(),
+            #[cfg(feature = "mutants")]
+            mutant: config
+                .has_mutant(crate::mutants::Mutant::PersistEarly)
+                .then_some(consensus::mutants::Mutant::PersistEarly),
+            ..consensus::Config::new(config.node, incarnation)
+        };
+        Self {
+            host: Host::new(host),
+            cluster: StateMachine::default(),
+            shards: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            in_transit: BTreeMap::new(),
+            redirects: redirect::Redirects::default(),
+            empty_vnode: Vnode::default(),
+            vnode_proposals: PendingProposals::new(config.node, incarnation, 0),
+            cluster_proposals: PendingProposals::new(config.node, incarnation, CLUSTER_PROPOSAL_BASE),
+            bootstraps: matches!(config.bootstrap, crate::api::config::BootstrapMode::Create { .. }),
+            bootstrap: BootstrapState::Loading,
+            deferred_groups: BTreeSet::new(),
+            forwarder: forwarding::ProposalForwarder::default(),
+            observer: observer::Observer::default(),
+            inbound: rpc_handlers::InboundRpcs::default(),
+            replies: Vec::new(),
+            advanced_groups: BTreeSet::new(),
+            role_changes: BTreeSet::new(),
+            connected: BTreeSet::new(),
+            cluster_changed: false,
+            next_rpc_id: 0,
+            now: Instant(0),
+            tick_at: Instant(0),
+            fast_election: fast_election::FastElection::default(),
+            membership_probe_at: Instant(0),
+            isolation: isolated_replica::Isolation::default(),
+            startup_barrier: startup_barrier::StartupBarrier::default(),
+            read_barriers: read_barrier::ReadBarriers::default(),
+            mutants: ActiveMutant::from_config(config),
+            leader_history: leader_history::LeaderHistory::default(),
+            ready: (false, false),
+            events: Vec::new(),
+        }
+    }
+
+    /// The state of every vnode. A migrating topic may appear in two of them, or in none.
+    pub(crate) fn vnodes(&self) -> impl Iterator<Item = &Vnode> {
+        self.shards.values().map(|shard| shard.state_machine.state())
+    }
+
+    #[cfg(feature = "mutants")]
+    pub(crate) fn vnode(&self, vnode: VnodeId) -> Option<&Vnode> {
+        self.shards.get(&vnode).map(|shard| shard.state_machine.state())
+    }
+
+    /// Takes the leader-only decisions applied since the last call.
+    #[cfg(feature = "mutants")]
+    pub(crate) fn take_leader_decisions(&mut self) -> Vec<LeaderDecision> {
+        self.leader_history.take()
+    }
+
+    /// Whether the segment is registered or prepared.
+    pub(crate) fn contains_segment(&self, segment: SegmentId) -> bool {
+        self.state_for(segment.range.topic).references_segment(segment)
+    }
+
+    /// The cluster metadata, as of the last locally applied entry.
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.cluster.state()
+    }
+
+    pub(crate) fn log_gauges(&self) -> raft_log::Gauges {
+        self.host.gauges()
+    }
+
+    /// Whether the initial groups are waiting for the node to approve the bootstrap.
+    pub(crate) fn awaits_bootstrap(&self) -> bool {
+        self.bootstrap == BootstrapState::AwaitingApproval
+    }
+
+    pub(crate) fn start(&mut self, out: &mut Actions) {
+        self.host.start();
+        self.drain_events(out);
+    }
+
+    pub(crate) fn on_disk_completion(&mut self, completion: Completion, out: &mut Actions) {
+        self.host.complete(completion);
+        self.drain_events(out);
+    }
+
+    /// Lets the Raft log record how much of it is durable. Call a few times per second.
+    pub(crate) fn mark_log_durable(&mut self, out: &mut Actions) {
+        self.host.mark_durable();
+        self.drain_events(out);
+    }
+
+    pub(crate) fn set_now(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    /// Runs due timers and returns the next deadline.
+    pub(crate) fn on_timer(&mut self, out: &mut Actions) -> Option<Instant> {
+        let needs_ticks = self.host.needs_ticks();
+        let has_work = !self.forwarder.is_empty() || !self.connected.is_empty() || !self.redirects.is_empty();
+        if (needs_ticks || has_work) && self.tick_at <= self.now {
+            self.tick_at = self.now.plus(TICK);
+            let (local, connected) = (self.node(), &self.connected);
+            self.host.mark_unreachable_leaders(|node| node != local && !connected.contains(&node));
+            self.host.tick();
+            self.check_isolation();
+            self.expire_requests();
+            self.probe_membership();
+            self.update_observed_groups();
+            self.retry_redirects();
+            self.send_startup_barrier_requests(out);
+            self.send_barrier_requests(out);
+            self.drain_events(out);
+        }
+        if self.tick_fast_election() {
+            self.drain_events(out);
+        }
+        self.complete_read_barriers();
+        (needs_ticks || has_work).then_some(self.tick_at).into_iter().chain(self.next_deadline()).min()
+    }
+
+    pub(crate) fn take_events(&mut self) -> Vec<MetadataEvent> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Whether the node list or ring may have changed since the last call.
+    pub(crate) fn take_cluster_change(&mut self) -> bool {
+        std::mem::take(&mut self.cluster_changed)
+    }
+
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.connected.contains(&node)
+    }
+
+    /// Whether this node has, or is creating, a Raft replica of `group`.
+    pub(crate) fn hosts_group(&self, group: VnodeId) -> bool {
+        self.host.has_replica(group)
+    }
+
+    pub(crate) fn group(&self, group: VnodeId) -> Option<&Group> {
+        self.host.group(group)
+    }
+
+    /// Groups that this node leads and in which it has applied all entries of earlier terms.
+    pub(crate) fn led_groups(&self) -> impl Iterator<Item = VnodeId> {
+        self.host.groups().filter(|(_, group)| group.is_ready()).map(|(id, _)| id)
+    }
+
+    /// Starts the initial groups of a new cluster.
+    fn start_bootstrap(&mut self) {
+        self.start_deferred_groups();
+        self.host.create_group(FIRST_VNODE, &[self.node()]);
+    }
+
+    /// Whether this is a single-node cluster, where no peer can restore lost state.
+    fn is_alone(&self) -> bool {
+        self.bootstraps && self.connected.is_empty() && self.cluster().nodes().count() <= 1
+    }
+
+    fn node(&self) -> NodeId {
+        self.vnode_proposals.node()
+    }
+
+    /// Processes the Raft host's actions until none remain.
+    fn drain_events(&mut self, out: &mut Actions) {
+        loop {
+            if let Some(action) = self.host.next_action() {
+                self.handle_host_action(action, out);
+            } else if !self.propose_commits() {
+                break;
+            }
+        }
+        for group in std::mem::take(&mut self.advanced_groups) {
+            self.wake_observers(group);
+        }
+        self.flush_outbound(out);
+        if let Some(action) = self.host.next_action() {
+            // A queued proposal went into the local log, because this node now leads its group.
+            self.handle_host_action(action, out);
+            return self.drain_events(out);
+        }
+        self.report_new_leadership();
+        self.report_recovery();
+        self.complete_read_barriers();
+    }
+
+    fn handle_host_action(&mut self, host_action: HostAction, out: &mut Actions) {
+        match host_action {
+            HostAction::Disk(job) => out.push(Action::Disk(Volume::Raft, job)),
+            HostAction::LogEvent(log_event) => out.push(Action::Log(LogEvent::RaftLog(log_event))),
+            HostAction::Loaded => self.on_log_loaded(),
+            HostAction::ReplicaLoaded { group, state, is_blank } => {
+                self.on_group_loaded(group, state, is_blank)
+            }
+            HostAction::Apply { group, entry, proposal } => self.apply(group, entry, proposal),
+            HostAction::Restore { group, state, .. } => self.restore(group, state),
+            HostAction::TakeSnapshot { group, order } => match self.encode_snapshot(group) {
+                Some((_, state)) => self.host.save_snapshot(group, &order, &state),
+                None => self.host.skip_snapshot(group, &order),
+            },
+            HostAction::Refused { group, id, reason } => self.on_proposal_refused(group, id, reason),
+            HostAction::OutcomeUnknown { group, id } => {
+                if !self.reply_to_proposer(id, ProposeReply::Unknown) {
+                    self.on_proposal_failed(group, id, ProposalFailure::Unknown);
+                }
+            }
+            HostAction::Failed { detail } => self.events.push(MetadataEvent::Failed { detail }),
+            HostAction::ReplicaLost { group, .. } if self.is_alone() => {
+                let detail =
+                    format!("the log entries or the snapshot of {} cannot be decoded", group_name(group));
+                self.events.push(MetadataEvent::Stop(StopReason::Damaged { detail }));
+            }
+            HostAction::ReplicaLost { group, .. } => {
+                self.events.push(MetadataEvent::ReplicaLost { group: group_name(group) });
+            }
+            HostAction::MemberLost { group, node } => {
+                self.events.push(MetadataEvent::MemberLost { group, node })
+            }
+            // The host also reports the replica as lost, which is handled above.
+            HostAction::Contradiction { contradiction: raft::SafetyViolation::MissingEntries, .. } => {}
+            HostAction::Contradiction { group, contradiction } => {
+                let detail = format!("{}: {contradiction}", group_name(group));
+                self.events.push(MetadataEvent::Failed { detail });
+            }
+            HostAction::Stop(stop) => self.events.push(MetadataEvent::Stop(stop_reason(stop))),
+            HostAction::ReadReady { group, id } => {
+                let applied = self.host.group(group).map_or(RaftIndex::ZERO, Group::applied);
+                self.complete_read_index(id, ReadIndexReply::Ready(applied));
+            }
+            HostAction::ReadRefused { id, reason, .. } => {
+                let reply = match reason {
+                    raft::Refusal::NotLeader { leader } => ReadIndexReply::NotLeader { hint: leader },
+                    raft::Refusal::Stopped
+                    | raft::Refusal::Busy
+                    | raft::Refusal::TooLarge
+                    | raft::Refusal::InvalidChange(_) => ReadIndexReply::Overloaded,
+                };
+                self.complete_read_index(id, reply);
+            }
+            HostAction::Left { group } => self.on_group_left(group),
+            HostAction::RoleChanged { group, .. } => drop(self.role_changes.insert(group)),
+            HostAction::MembersChanged { .. } => {}
+        }
+    }
+
+    /// Called once the Raft log has been read. A bootstrapping node with nothing committed waits for
+    /// approval. An earlier boot that only created its groups is treated as if it never happened.
+    fn on_log_loaded(&mut self) {
+        // Peers may already have announced a joining vnode, whose group could not be created until now.
+        self.cluster_changed = true;
+        if self.bootstraps && (self.host.is_new() || self.deferred_groups.contains(&FIRST_VNODE)) {
+            self.bootstrap = BootstrapState::AwaitingApproval;
+            return self.events.push(MetadataEvent::BootstrapNeeded);
+        }
+        self.start_deferred_groups();
+    }
+
+    fn on_group_loaded(&mut self, group: VnodeId, state: Option<Bytes>, is_blank: bool) {
+        if let Err(error) = self.load_state(group, state) {
+            return self.events.push(MetadataEvent::Stop(error.into()));
+        }
+        let is_first = is_blank && self.host.is_sole_initial_member(group);
+        if self.bootstrap != BootstrapState::Started && is_first {
+            self.deferred_groups.insert(group);
+        } else {
+            self.start_group(group);
+        }
+    }
+
+    fn start_deferred_groups(&mut self) {
+        self.bootstrap = BootstrapState::Started;
+        for group in std::mem::take(&mut self.deferred_groups) {
+            self.start_group(group);
+        }
+    }
+
+    fn start_group(&mut self, group: VnodeId) {
+        self.host.start_group(group);
+        // The group's vnode may have left the ring in the meantime.
+        self.cluster_changed = true;
+        if group == FIRST_VNODE && self.host.is_sole_initial_member(FIRST_VNODE) {
+            // No-op if the group exists.
+            self.host.create_group(CLUSTER, &[self.node()]);
+        }
+    }
+
+    /// Resets the local replica's state machine to a snapshot, or to the empty state for `None`.
+    fn load_state(
+        &mut self,
+        group: VnodeId,
+        state: Option<Bytes>,
+    ) -> Result<(), state_machine::RestoreError> {
+        if group == CLUSTER {
+            self.cluster_changed = true;
+            return self.cluster.restore(state);
+        }
+        let state_machine = &mut self.shards.entry(group).or_default().state_machine;
+        let before = state_machine.state().clone();
+        state_machine.restore(state)?;
+        self.on_snapshot_installed(group, &before);
+        Ok(())
+    }
+
+    fn restore(&mut self, group: VnodeId, state: Bytes) {
+        if let Err(error) = self.load_state(group, Some(state)) {
+            self.events.push(MetadataEvent::Stop(error.into()));
+        }
+        self.resolve_skipped_proposals(group);
+        self.advanced_groups.insert(group);
+    }
+
+    fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
+        let result = if group == CLUSTER {
+            self.cluster_changed = true;
+            self.cluster.restore_observed(state)
+        } else {
+            let state_machine = &mut self.shards.entry(group).or_default().state_machine;
+            let before = state_machine.state().clone();
+            let result = state_machine.restore_observed(state);
+            self.on_snapshot_installed(group, &before);
+            result
+        };
+        if let Err(error) = result {
+            let detail =
+                format!("cannot load a peer's snapshot of {} at index {index}: {error:?}", group_name(group));
+            self.events.push(MetadataEvent::Failed { detail });
+        }
+        self.resolve_skipped_proposals(group);
+    }
+
+    /// Returns the local replica's last applied index and its encoded state.
+    fn encode_snapshot(&self, group: VnodeId) -> Option<(RaftIndex, Bytes)> {
+        match group {
+            CLUSTER => self.cluster.save(),
+            vnode => self.shards.get(&vnode)?.state_machine.save(),
+        }
+    }
+
+    /// The last index applied to the local state of `group`, counting entries that carry no command.
+    fn applied_index(&self, group: VnodeId) -> RaftIndex {
+        let last_command = match group {
+            CLUSTER => self.cluster().applied(),
+            vnode => {
+                self.shards.get(&vnode).map_or(RaftIndex::ZERO, |shard| shard.state_machine.state().applied())
+            }
+        };
+        let catching_up = self.is_catching_up(group);
+        let local = self.host.group(group).filter(|_| !catching_up).map_or(RaftIndex::ZERO, Group::applied);
+        let observed =
+            if self.is_observed(group) { self.observer.last_index(group) } else { RaftIndex::ZERO };
+        last_command.max(local).max(observed)
+    }
+
+    /// The applied index of the vnode that owns `topic`.
+    pub(crate) fn topic_applied_index(&self, topic: TopicId) -> RaftIndex {
+        self.owner_of(topic).map_or(RaftIndex::ZERO, |owner| self.applied_index(owner))
+    }
+
+    fn is_catching_up(&self, group: VnodeId) -> bool {
+        match group {
+            CLUSTER => self.cluster.is_catching_up(),
+            vnode => self.shards.get(&vnode).is_some_and(|shard| shard.state_machine.is_catching_up()),
+        }
+    }
+
+    fn on_group_left(&mut self, group: VnodeId) {
+        match group {
+            CLUSTER => self.cluster.drop_replica(),
+            vnode => {
+                if let Some(shard) = self.shards.get_mut(&vnode) {
+                    shard.state_machine.drop_replica();
+                }
+            }
+        }
+        self.release_observers(group);
+        self.drop_removed_vnodes();
+    }
+
+    /// The vnodes of the current ring.
+    fn ring_vnodes(&self) -> Vec<VnodeId> {
+        self.cluster()
+            .topology()
+            .map_or_else(Vec::new, |topology| topology.placements.keys().copied().collect())
+    }
+
+    /// The nodes that the cluster metadata assigns to `group`.
+    pub(crate) fn placement(&self, group: VnodeId) -> Vec<NodeId> {
+        let Some(topology) = self.cluster().topology() else { return Vec::new() };
+        let joining =
+            topology.joining_vnode().filter(|(vnode, _)| *vnode == group).map(|(_, nodes)| nodes.to_vec());
+        topology.placements.get(&group).cloned().or(joining).unwrap_or_default()
+    }
+
+    fn on_proposal_failed(&mut self, group: VnodeId, id: ProposalId, failure: ProposalFailure) {
+        if group == CLUSTER {
+            let outcome = self
+                .cluster_proposals
+                .remove(id.0)
+                .map(|continuation| Outcome::Failed { continuation, failure });
+            self.events.extend(outcome.map(cluster_events::events_from_outcome).into_iter().flatten());
+        } else if let Some(proposal) = self.vnode_proposals.remove(id.0) {
+            self.fail_proposal(proposal.continuation, failure.into());
+        }
+    }
+
+    fn propose(&mut self, vnode: VnodeId, command: &Command, continuation: Continuation) {
+        self.propose_with_deadline(vnode, command, continuation, None);
+    }
+
+    /// Proposes a command. `deadline` is set when retrying a redirected command.
+    fn propose_with_deadline(
+        &mut self,
+        vnode: VnodeId,
+        command: &Command,
+        continuation: Continuation,
+        deadline: Option<Instant>,
+    ) {
+        let origin = self.vnode_proposals.register(redirect::Proposal { continuation, deadline });
+        self.submit(vnode, origin.number, origin.encode_entry(&command.encode()));
+    }
+
+    /// Proposes a leader-only command, which takes effect only if it is appended in `term`.
+    fn propose_as_leader(
+        &mut self,
+        vnode: VnodeId,
+        term: Term,
+        command: &Command,
+        continuation: Continuation,
+    ) {
+        let base = self.vnode_proposals.register(redirect::Proposal { continuation, deadline: None });
+        let origin = Origin { leader_term: Some(term), ..base };
+        self.submit(vnode, origin.number, origin.encode_entry(&command.encode()));
+    }
+
+    /// The current term of `group`, if this node is its leader.
+    fn leader_term(&self, group: VnodeId) -> Option<Term> {
+        self.host.group(group).filter(|group| group.role() == Role::Leader).map(Group::term)
+    }
+
+    fn propose_cluster(
+        &mut self,
+        command: &metadata::cluster::Command,
+        continuation: cluster_events::Continuation,
+    ) {
+        let origin = self.cluster_proposals.register(continuation);
+        self.submit(CLUSTER, origin.number, origin.encode_entry(&command.encode()));
+    }
+
+    fn shard_mut(&mut self, vnode: VnodeId) -> &mut Shard {
+        self.shards.entry(vnode).or_default()
+    }
+
+    /// Proposes one batch of queued position commits. Returns `false` if no batch is ready.
+    fn propose_commits(&mut self) -> bool {
+        let can_propose =
+            |(_, shard): &(&VnodeId, &mut Shard)| !shard.commit_in_flight && !shard.commits.is_empty();
+        let Some((&vnode, shard)) = self.shards.iter_mut().find(can_propose) else { return false };
+        shard.commit_in_flight = true;
+        let count = shard.commits.len().min(COMMITS_PER_ENTRY_MAX);
+        let (ids, commits) =
+            shard.commits.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
+        self.propose(
+            vnode,
+            &Command::CommitPositions { commits },
+            Continuation::Commit { group: vnode, ids },
+        );
+        true
+    }
+}
+
+/// A Raft group's name for logs and error messages.
+pub(crate) fn group_name(group: VnodeId) -> String {
+    if group == CLUSTER { "the cluster Raft group".to_owned() } else { format!("vnode {group}") }
+}
+
+fn stop_reason(stop: consensus::Stop) -> StopReason {
+    match stop {
+        consensus::Stop::Unreadable(detail) => StopReason::Unreadable { volume: Volume::Raft, detail },
+        consensus::Stop::LaterFormat(detail) => StopReason::NewerFormat { volume: Volume::Raft, detail },
+        consensus::Stop::Damaged(detail) => StopReason::Damaged { detail },
+    }
+}

@@ -1,0 +1,278 @@
+//! Observes Raft groups that this node is not a member of, by long-polling a member for applied entries.
+//!
+//! Tracks the observed groups, the peer to poll and partially received snapshots. Entries arrive in log
+//! order, so observed state may be stale but never diverges. Any command based on it is validated again when
+//! it is applied.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use peer::message::{Observe, ObserveReply};
+use types::{Instant, NodeId, RaftIndex, Term, VnodeId, limits};
+
+use crate::api::event::RpcId;
+
+/// How long the peer holds a request open when it has no new entries.
+const LONG_POLL_MS: u32 = 5_000;
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(8);
+/// Delay before trying another peer.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+struct ObservedGroup {
+    in_flight: Option<(RpcId, NodeId)>,
+    /// The peer that last replied, or that a hint pointed to.
+    source: Option<NodeId>,
+    /// Selects the next candidate, round-robin.
+    failed_attempts: usize,
+    retry_at: Option<Instant>,
+    partial: Option<PartialSnapshot>,
+    /// The last index received. The state machine's own index skips entries without a command.
+    last_index: RaftIndex,
+}
+
+#[derive(Debug)]
+struct PartialSnapshot {
+    index: RaftIndex,
+    total: u64,
+    bytes: BytesMut,
+}
+
+/// New data from a peer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Update {
+    /// Consecutive entries starting at this index. Empty entries carry no command.
+    Entries(RaftIndex, Vec<(Term, Bytes)>),
+    /// A snapshot up to and including this index.
+    Snapshot(RaftIndex, Bytes),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    groups: BTreeMap<VnodeId, ObservedGroup>,
+    rpcs: BTreeMap<RpcId, (VnodeId, RaftIndex)>,
+}
+
+impl Observer {
+    /// Replaces the set of observed groups.
+    pub(super) fn set_groups(&mut self, observed: impl Iterator<Item = VnodeId>) {
+        let mut groups = BTreeMap::new();
+        for group in observed {
+            groups.insert(group, self.groups.remove(&group).unwrap_or_default());
+        }
+        self.groups = groups;
+    }
+
+    /// The last index received for `group`, or 0 if there is none.
+    pub(super) fn last_index(&self, group: VnodeId) -> RaftIndex {
+        self.groups.get(&group).map_or(RaftIndex::ZERO, |group| group.last_index)
+    }
+
+    /// Groups that have no request in flight and are not backing off.
+    pub(super) fn due(&self, now: Instant) -> Vec<VnodeId> {
+        let is_due =
+            |group: &ObservedGroup| group.in_flight.is_none() && group.retry_at.is_none_or(|at| at <= now);
+        self.groups.iter().filter(|(_, group)| is_due(group)).map(|(id, _)| *id).collect()
+    }
+
+    /// The earliest time at which a backoff ends.
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        let waiting = self.groups.values().filter(|group| group.in_flight.is_none());
+        waiting.filter_map(|group| group.retry_at).min()
+    }
+
+    /// Builds a request for entries starting at `from`. Targets the last good source, or else the next
+    /// candidate.
+    pub(super) fn next_request(
+        &mut self,
+        id: VnodeId,
+        from: RaftIndex,
+        candidates: &[NodeId],
+        rpc_id: RpcId,
+    ) -> Option<(NodeId, Observe)> {
+        let group = self.groups.get_mut(&id)?;
+        let round_robin = || candidates.get(group.failed_attempts % candidates.len().max(1)).copied();
+        let known = group.source.filter(|source| candidates.contains(source));
+        let node = known.or_else(round_robin)?;
+        group.in_flight = Some((rpc_id, node));
+        self.rpcs.insert(rpc_id, (id, from));
+        let resume_at =
+            group.partial.as_ref().map(|resume_at| (resume_at.index, resume_at.bytes.len() as u64));
+        Some((node, Observe { vnode: id, from, snapshot_progress: resume_at, wait_ms: LONG_POLL_MS }))
+    }
+
+    pub(super) fn group_of(&self, rpc_id: RpcId) -> Option<VnodeId> {
+        self.rpcs.get(&rpc_id).map(|(group, _)| *group)
+    }
+
+    /// Handles a reply. `None` means that the RPC failed.
+    pub(super) fn on_reply(
+        &mut self,
+        rpc_id: RpcId,
+        reply: Option<ObserveReply>,
+        now: Instant,
+    ) -> Option<(VnodeId, Update)> {
+        let (id, from) = self.rpcs.remove(&rpc_id)?;
+        let group = self.groups.get_mut(&id)?;
+        let (_, node) = group.in_flight.take_if(|(pending_id, _)| *pending_id == rpc_id)?;
+        match reply {
+            Some(ObserveReply::Entries(entries)) => {
+                group.on_success(node);
+                group.partial = None;
+                group.last_index =
+                    group.last_index.max(RaftIndex((from.0 + entries.len() as u64).saturating_sub(1)));
+                Some((id, Update::Entries(from, entries)))
+            }
+            Some(ObserveReply::SnapshotChunk { index, total, offset, bytes }) => {
+                group.on_success(node);
+                let state = group.append_chunk(index, total, offset, &bytes)?;
+                group.last_index = group.last_index.max(index);
+                Some((id, Update::Snapshot(index, state)))
+            }
+            Some(ObserveReply::NotHosted { hint }) => {
+                group.on_failure(now);
+                group.source = hint.filter(|hint| *hint != node);
+                None
+            }
+            Some(ObserveReply::Overloaded) | None => {
+                group.on_failure(now);
+                None
+            }
+        }
+    }
+
+    /// Switches to `node`, which is known to have new entries, and abandons any request in flight to another
+    /// peer.
+    pub(super) fn switch_source(&mut self, id: VnodeId, node: NodeId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        if let Some((rpc_id, _)) = group.in_flight.take_if(|(_, target)| *target != node) {
+            self.rpcs.remove(&rpc_id);
+            group.partial = None;
+        }
+        group.source = Some(node);
+        group.retry_at = None;
+    }
+
+    /// Fails the requests in flight to `node`.
+    pub(super) fn on_peer_disconnected(&mut self, node: NodeId, now: Instant) {
+        let in_flight = self.groups.values().filter_map(|group| group.in_flight);
+        let failed: Vec<RpcId> =
+            in_flight.filter(|(_, target)| *target == node).map(|(rpc_id, _)| rpc_id).collect();
+        for rpc_id in failed {
+            self.on_reply(rpc_id, None, now);
+        }
+    }
+}
+
+impl ObservedGroup {
+    fn on_success(&mut self, node: NodeId) {
+        self.source = Some(node);
+        self.retry_at = None;
+    }
+
+    fn on_failure(&mut self, now: Instant) {
+        self.source = None;
+        self.failed_attempts = self.failed_attempts.wrapping_add(1);
+        self.retry_at = Some(now.plus(RETRY_BACKOFF));
+        // Chunks from different peers must not be mixed, even for the same index.
+        self.partial = None;
+    }
+
+    /// Appends a chunk and returns the snapshot once it is complete. A non-contiguous chunk restarts the
+    /// transfer.
+    fn append_chunk(&mut self, index: RaftIndex, total: u64, offset: u64, bytes: &[u8]) -> Option<Bytes> {
+        if total > limits::RAFT_SNAPSHOT_BYTES_MAX as u64 || (bytes.is_empty() && total > 0) {
+            self.partial = None;
+            return None;
+        }
+        let continues = |partial: &PartialSnapshot| {
+            (partial.index, partial.total) == (index, total) && partial.bytes.len() as u64 == offset
+        };
+        if !self.partial.as_ref().is_some_and(continues) {
+            self.partial = (offset == 0).then(|| PartialSnapshot { index, total, bytes: BytesMut::new() });
+        }
+        let partial = self.partial.as_mut()?;
+        partial.bytes.extend_from_slice(bytes);
+        if (partial.bytes.len() as u64) < total {
+            return None;
+        }
+        let snapshot = self.partial.take()?;
+        (snapshot.bytes.len() as u64 == total).then(|| snapshot.bytes.freeze())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const GROUP: VnodeId = VnodeId(1);
+    const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
+
+    fn observer() -> Observer {
+        let mut observer = Observer::default();
+        observer.set_groups([GROUP].into_iter());
+        observer
+    }
+
+    #[test]
+    fn source_is_kept_until_it_fails() {
+        let mut observer = observer();
+        let now = Instant(0);
+        assert_eq!(observer.due(now), [GROUP]);
+        let (first, request) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(1)).unwrap();
+        assert_eq!((first, request.from, request.snapshot_progress), (NODES[0], RaftIndex(5), None));
+        assert!(observer.due(now).is_empty());
+        let entries = vec![(Term(1), Bytes::from_static(b"x"))];
+        let update = observer.on_reply(RpcId(1), Some(ObserveReply::Entries(entries.clone())), now);
+        assert_eq!(update, Some((GROUP, Update::Entries(RaftIndex(5), entries))));
+        let (again, _) = observer.next_request(GROUP, RaftIndex(6), &NODES, RpcId(2)).unwrap();
+        assert_eq!(again, first);
+        observer.on_peer_disconnected(first, now);
+        assert!(observer.due(now).is_empty());
+        let later = observer.retry_at().unwrap();
+        assert_eq!(observer.due(later), [GROUP]);
+        let (other, _) = observer.next_request(GROUP, RaftIndex(6), &NODES, RpcId(3)).unwrap();
+        assert_eq!(other, NODES[1]);
+        // A late reply is ignored.
+        assert_eq!(observer.on_reply(RpcId(2), Some(ObserveReply::Entries(Vec::new())), later), None);
+    }
+
+    #[test]
+    fn switching_source_abandons_the_in_flight_request() {
+        let mut observer = observer();
+        let now = Instant(0);
+        let (first, _) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(1)).unwrap();
+        assert_eq!(first, NODES[0]);
+        observer.switch_source(GROUP, NODES[0]);
+        assert!(observer.due(now).is_empty(), "a request to this node is already in flight");
+        observer.switch_source(GROUP, NODES[1]);
+        assert_eq!(observer.due(now), [GROUP]);
+        let (second, _) = observer.next_request(GROUP, RaftIndex(5), &NODES, RpcId(2)).unwrap();
+        assert_eq!(second, NODES[1]);
+        let entries = || Some(ObserveReply::Entries(vec![(Term(1), Bytes::from_static(b"x"))]));
+        assert_eq!(observer.on_reply(RpcId(1), entries(), now), None);
+        assert!(observer.on_reply(RpcId(2), entries(), now).is_some());
+    }
+
+    #[test]
+    fn snapshot_chunks_are_reassembled() {
+        let mut observer = observer();
+        let chunk = |offset, bytes: &'static [u8]| {
+            let bytes = Bytes::from_static(bytes);
+            Some(ObserveReply::SnapshotChunk { index: RaftIndex(9), total: 5, offset, bytes })
+        };
+        let mut exchange = |rpc_id, reply| {
+            let (_, request) = observer.next_request(GROUP, RaftIndex(1), &NODES, RpcId(rpc_id)).unwrap();
+            (request.snapshot_progress, observer.on_reply(RpcId(rpc_id), reply, Instant(0)))
+        };
+        assert_eq!(exchange(1, chunk(0, b"ab")), (None, None));
+        // A chunk that leaves a gap discards the partial snapshot.
+        assert_eq!(exchange(2, chunk(3, b"de")), (Some((RaftIndex(9), 2)), None));
+        assert_eq!(exchange(3, chunk(0, b"abc")), (None, None));
+        let state = Update::Snapshot(RaftIndex(9), Bytes::from_static(b"abcde"));
+        assert_eq!(exchange(4, chunk(3, b"de")), (Some((RaftIndex(9), 3)), Some((GROUP, state))));
+        assert_eq!(exchange(5, chunk(0, b"abcdef")).1, None);
+    }
+}

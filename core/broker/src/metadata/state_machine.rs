@@ -1,0 +1,222 @@
+//! The local state machine of one Raft group.
+//!
+//! Combines entries from the local replica and from observed peers so that the visible state never goes
+//! backwards, and detects when the group upgrades to a version that this build does not support.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use metadata::cluster::{self, Cluster};
+use metadata::machine::Version;
+use metadata::vnode::{self, Vnode};
+use types::RaftIndex;
+
+use crate::api::action::StopReason;
+use crate::api::event::Volume;
+
+/// State built by applying a log of commands.
+pub(crate) trait ReplicatedState: Clone + Debug + Default {
+    /// The result of one command.
+    type Reply: Debug;
+
+    /// Index of the last entry applied; 0 before the first.
+    fn applied(&self) -> RaftIndex;
+
+    /// Applies the entry at `index`. `None` stands for a leader-only command from a stale term, which must be
+    /// refused.
+    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> Self::Reply;
+
+    /// The group's version, if this build does not support it. Entries are not applied in that case.
+    fn unsupported_version(&self) -> Option<Version>;
+
+    /// The canonical encoding of the state.
+    fn encode_snapshot(&self) -> Bytes;
+
+    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError>;
+}
+
+impl ReplicatedState for Vnode {
+    type Reply = vnode::Reply;
+
+    fn applied(&self) -> RaftIndex {
+        Vnode::applied(self)
+    }
+
+    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> vnode::Reply {
+        match entry {
+            Some(entry) => Vnode::apply(self, index, entry),
+            None => self.refuse_stale_term(index),
+        }
+    }
+
+    fn unsupported_version(&self) -> Option<Version> {
+        Vnode::unsupported_version(self)
+    }
+
+    fn encode_snapshot(&self) -> Bytes {
+        Vnode::encode_snapshot(self)
+    }
+
+    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError> {
+        use vnode::SnapshotError as E;
+        Vnode::decode_snapshot(bytes).map_err(|error| match error {
+            E::UnsupportedFormat(_) | E::UnsupportedVersion(_) => {
+                RestoreError::NewerFormat(error.to_string())
+            }
+            E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
+        })
+    }
+}
+
+impl ReplicatedState for Cluster {
+    type Reply = cluster::Reply;
+
+    fn applied(&self) -> RaftIndex {
+        Cluster::applied(self)
+    }
+
+    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> cluster::Reply {
+        // The cluster group has no leader-only commands. Empty bytes are refused as an invalid command.
+        Cluster::apply(self, index, entry.unwrap_or(&Bytes::new()))
+    }
+
+    fn unsupported_version(&self) -> Option<Version> {
+        Cluster::unsupported_version(self)
+    }
+
+    fn encode_snapshot(&self) -> Bytes {
+        Cluster::encode_snapshot(self)
+    }
+
+    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError> {
+        use cluster::SnapshotError as E;
+        Cluster::decode_snapshot(bytes).map_err(|error| match error {
+            E::UnsupportedFormat(_) | E::UnsupportedSection { .. } | E::UnsupportedVersion(_) => {
+                RestoreError::NewerFormat(error.to_string())
+            }
+            E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
+        })
+    }
+}
+
+/// Why a snapshot cannot be restored.
+#[derive(Debug)]
+pub(crate) enum RestoreError {
+    /// The snapshot is malformed or inconsistent.
+    Damaged(String),
+    /// A newer build wrote the snapshot.
+    NewerFormat(String),
+}
+
+impl From<RestoreError> for StopReason {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Damaged(detail) => Self::Damaged { detail },
+            RestoreError::NewerFormat(detail) => Self::NewerFormat { volume: Volume::Raft, detail },
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StateMachine<M> {
+    state: M,
+    /// The local replica's own state, kept separately while it lags behind the observed `state`.
+    catching_up: Option<M>,
+}
+
+/// The result of applying an entry.
+pub(crate) struct Applied<Reply> {
+    pub(crate) reply: Reply,
+    /// The visible state already included this entry. Only the lagging replica applied it now.
+    pub(crate) is_replay: bool,
+    /// Set if this entry upgraded the group to a version that this build does not support.
+    pub(crate) unsupported_version: Option<Version>,
+}
+
+impl<M: ReplicatedState> StateMachine<M> {
+    /// The most recent committed state known. It never goes backwards.
+    pub(crate) fn state(&self) -> &M {
+        &self.state
+    }
+
+    /// Resets the local replica's state to `snapshot`, or to the empty state for `None`.
+    pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> Result<(), RestoreError> {
+        let state = snapshot.map_or_else(|| Ok(M::default()), M::decode_snapshot)?;
+        self.catching_up = Some(state);
+        self.promote_if_caught_up();
+        Ok(())
+    }
+
+    /// Installs a snapshot observed from a peer, if it is newer than the visible state.
+    pub(crate) fn restore_observed(&mut self, snapshot: Bytes) -> Result<(), RestoreError> {
+        let state = M::decode_snapshot(snapshot)?;
+        if state.applied() > self.state.applied() {
+            self.state = state;
+        }
+        Ok(())
+    }
+
+    /// Applies an entry committed by the local replica.
+    pub(crate) fn apply(&mut self, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
+        let is_replay = self.is_catching_up() && index <= self.state.applied();
+        let applied = apply(self.catching_up.as_mut().unwrap_or(&mut self.state), index, command);
+        self.promote_if_caught_up();
+        Applied { is_replay, ..applied }
+    }
+
+    /// Applies an entry observed from a peer. Returns `None` if it was already applied.
+    pub(crate) fn apply_observed(
+        &mut self,
+        index: RaftIndex,
+        command: Option<&Bytes>,
+    ) -> Option<Applied<M::Reply>> {
+        (index > self.state.applied()).then(|| apply(&mut self.state, index, command))
+    }
+
+    fn promote_if_caught_up(&mut self) {
+        let visible_index = self.state.applied();
+        if let Some(state) = self.catching_up.take_if(|state| state.applied() >= visible_index) {
+            self.state = state;
+        }
+    }
+
+    /// Whether the local replica lags behind the observed state.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.catching_up.is_some()
+    }
+
+    /// Forks the state for an isolated replica, so that observed entries can advance the visible state
+    /// without it.
+    pub(crate) fn detach_replica(&mut self) {
+        if self.catching_up.is_none() {
+            self.catching_up = Some(self.state.clone());
+        }
+    }
+
+    /// Ends the isolation. The replica takes over immediately if it missed no entries.
+    pub(crate) fn reattach_replica(&mut self) {
+        self.promote_if_caught_up();
+    }
+
+    /// Discards the local replica's separate state after it leaves the group.
+    pub(crate) fn drop_replica(&mut self) {
+        self.catching_up = None;
+    }
+
+    /// Returns the replica's applied index and encoded state. Returns `None` at an unsupported version,
+    /// because the snapshot would claim entries that were not applied.
+    pub(crate) fn save(&self) -> Option<(RaftIndex, Bytes)> {
+        let state = self.catching_up.as_ref().unwrap_or(&self.state);
+        state.unsupported_version().is_none().then(|| (state.applied(), state.encode_snapshot()))
+    }
+}
+
+fn apply<M: ReplicatedState>(state: &mut M, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
+    let was_supported = state.unsupported_version().is_none();
+    let reply = state.apply(index, command);
+    Applied {
+        reply,
+        is_replay: false,
+        unsupported_version: state.unsupported_version().filter(|_| was_supported),
+    }
+}

@@ -1,0 +1,247 @@
+//! Arithmetic on reader positions across splits and merges.
+//!
+//! Each key belongs to a chain of ranges over time. A [`SpanPosition`] records, for one span of keys, which
+//! range of that chain the reader is in and at which offset. A split or merge therefore never changes a
+//! reader's progress, only how its spans are grouped.
+//!
+//! ```text
+//! keys        0        1        2        3
+//! range 0     ################################   root
+//! ranges 1,2  ################|###############   after a split
+//! positions   [range 0, next 7][range 2, next 4]
+//! ```
+
+use metadata::vnode::Vnode;
+use types::cursor::SpanPosition;
+use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
+
+/// The initial range of every topic, which covers the entire keyspace.
+const ROOT: RangeSeq = RangeSeq(0);
+
+/// Builds positions that cover `spans`, taking each key from `preferred`, else `fallback`, else the start of
+/// the topic.
+///
+/// All inputs must be sorted and disjoint. The result is too, and is coalesced.
+pub(crate) fn resolve(
+    preferred: &[SpanPosition],
+    fallback: &[SpanPosition],
+    spans: &[KeySpan],
+) -> Vec<SpanPosition> {
+    let mut positions = Vec::with_capacity(spans.len());
+    for span in spans {
+        cover(preferred, *span, &mut positions, &mut |gap, positions| {
+            cover(fallback, gap, positions, &mut |gap, positions| {
+                positions.push(SpanPosition { range: ROOT, span: gap, next: Offset::ZERO });
+            });
+        });
+    }
+    coalesce(positions)
+}
+
+/// Appends the parts of `known` that lie in `span`, and calls `missing` for each uncovered block.
+fn cover(
+    known: &[SpanPosition],
+    span: KeySpan,
+    positions: &mut Vec<SpanPosition>,
+    missing: &mut dyn FnMut(KeySpan, &mut Vec<SpanPosition>),
+) {
+    let mut at = span.start();
+    let first = known.partition_point(|position| position.span.end() <= span.start());
+    for position in known[first..].iter().take_while(|position| position.span.start() < span.end()) {
+        // If two aligned blocks overlap, one contains the other.
+        let inside = if position.span.covers(span) { span } else { position.span };
+        for_each_block(at, inside.start(), |gap| missing(gap, positions));
+        positions.push(SpanPosition { span: inside, ..*position });
+        at = inside.end();
+    }
+    for_each_block(at, span.end(), |gap| missing(gap, positions));
+}
+
+/// Splits `[from, to)` into aligned power-of-two blocks and visits them in order.
+fn for_each_block(from: u64, to: u64, mut visit: impl FnMut(KeySpan)) {
+    let mut at = from;
+    while at < to {
+        let aligned = if at == 0 { u64::MAX } else { 1 << at.trailing_zeros() };
+        let fits = 1 << (to - at).ilog2();
+        let size = aligned.min(fits);
+        visit(KeySpan::new(at, at + size).expect("the block is an aligned power of two within a span"));
+        at += size;
+    }
+}
+
+/// Returns the canonical form, merging neighbours that form one aligned block and have the same range and
+/// offset.
+pub(crate) fn coalesce(positions: impl IntoIterator<Item = SpanPosition>) -> Vec<SpanPosition> {
+    let mut out: Vec<SpanPosition> = Vec::new();
+    for mut position in positions {
+        while let Some(last) = out.last()
+            && (last.range, last.next) == (position.range, position.next)
+            && let Some(span) = last.span.merge(position.span)
+        {
+            position.span = span;
+            out.pop();
+        }
+        out.push(position);
+    }
+    out
+}
+
+/// The indices of the positions that overlap `span`.
+pub(crate) fn overlapping(positions: &[SpanPosition], span: KeySpan) -> std::ops::Range<usize> {
+    let start = positions.partition_point(|position| position.span.end() <= span.start());
+    let end = positions.partition_point(|position| position.span.start() < span.end());
+    start..end.max(start)
+}
+
+/// Replaces the fully consumed position at `index` with positions in its range's children and returns their
+/// indices.
+///
+/// After a merge, the reader waits until it has consumed its part of both parents, so that it reads the
+/// merged range only once. It does not wait for a side that is already in or past the merged range, which a
+/// seek or a rebalance can cause.
+///
+/// Returns `None` while waiting, or if the range has no children.
+pub(crate) fn advance_to_children(
+    vnode: &Vnode,
+    topic: TopicId,
+    positions: &mut Vec<SpanPosition>,
+    index: usize,
+    consumed: impl Fn(SpanPosition) -> bool,
+) -> Option<std::ops::Range<usize>> {
+    let position = positions[index];
+    let id = |seq| RangeId { topic, seq };
+    let children = vnode.children_of(id(position.range));
+    let (replaced, new) = match *children {
+        [] => return None,
+        [child] => {
+            let span = vnode.range(id(child))?.span;
+            let sides = overlapping(positions, span);
+            // A child always has a higher number than its parents.
+            let is_past = |position: &SpanPosition| position.range >= child;
+            let is_done = |position: &SpanPosition| {
+                vnode.children_of(id(position.range)) == [child] && consumed(*position)
+            };
+            if !positions[sides.clone()].iter().all(|position| is_past(position) || is_done(position)) {
+                return None;
+            }
+            let enter_child = |position: &SpanPosition| match is_past(position) {
+                true => *position,
+                false => SpanPosition { range: child, next: Offset::ZERO, ..*position },
+            };
+            let new = coalesce(positions[sides.clone()].iter().map(enter_child));
+            (sides, new)
+        }
+        [..] => {
+            let enter_child = |seq: &RangeSeq| {
+                let child = vnode.range(id(*seq))?.span;
+                let span = if child.covers(position.span) { position.span } else { child };
+                position.span.covers(span).then_some(SpanPosition { range: *seq, span, next: Offset::ZERO })
+            };
+            (index..index + 1, children.iter().filter_map(enter_child).collect())
+        }
+    };
+    let new_end = replaced.start + new.len();
+    let start = replaced.start;
+    positions.splice(replaced, new);
+    Some(start..new_end)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SIZE: u64 = 16;
+
+    fn position(range: u64, start: u64, end: u64, next: u64) -> SpanPosition {
+        SpanPosition { range: RangeSeq(range), span: KeySpan::new(start, end).unwrap(), next: Offset(next) }
+    }
+
+    /// The (range, offset) for each token of the keyspace.
+    fn by_token(positions: &[SpanPosition]) -> Vec<Option<(u64, u64)>> {
+        let at = |token: u64| {
+            let contains = |entry: &&SpanPosition| entry.span.start() <= token && token < entry.span.end();
+            positions.iter().find(contains).map(|position| (position.range.0, position.next.0))
+        };
+        (0..SIZE).map(at).collect()
+    }
+
+    prop_compose! {
+        /// Positions over randomly halved spans, with some omitted.
+        fn arb_positions()(
+            cuts in prop::collection::vec(any::<u8>(), 0..12),
+            values in prop::collection::vec((0_u64..3, 0_u64..3, any::<bool>()), 13),
+        ) -> Vec<SpanPosition> {
+            let mut spans = vec![KeySpan::new(0, SIZE).unwrap()];
+            for cut in cuts {
+                let at = usize::from(cut) % spans.len();
+                if let Some((low, high)) = spans[at].split() {
+                    spans.splice(at..=at, [low, high]);
+                }
+            }
+            let positions = spans.into_iter().zip(values);
+            positions
+                .filter(|(_, (_, _, keep))| *keep)
+                .map(|(span, (range, next, _))| SpanPosition { range: RangeSeq(range), span, next: Offset(next) })
+                .collect()
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn resolve_uses_first_source_that_covers_each_token(
+            first in arb_positions(), second in arb_positions(), spans in arb_positions(),
+        ) {
+            let spans: Vec<KeySpan> = spans.iter().map(|position| position.span).collect();
+            let positions = resolve(&first, &second, &spans);
+            prop_assert!(positions.is_sorted_by(|a, b| a.span.end() <= b.span.start()));
+            let (first, second) = (by_token(&first), by_token(&second));
+            for (token, actual) in (0..).zip(by_token(&positions)) {
+                let assigned = spans.iter().any(|span| span.start() <= token && token < span.end());
+                let at = usize::try_from(token).unwrap();
+                let expected = first[at].or(second[at]).or(Some((0, 0))).filter(|_| assigned);
+                prop_assert_eq!(actual, expected, "token {}", token);
+            }
+        }
+
+        #[test]
+        fn coalesce_is_canonical(positions in arb_positions(), cuts in prop::collection::vec(any::<u8>(), 0..6)) {
+            let canonical = coalesce(positions.iter().copied());
+            prop_assert_eq!(by_token(&canonical), by_token(&positions));
+            // Splitting spans does not change the canonical form.
+            let mut cut = positions;
+            for at in cuts {
+                if cut.is_empty() { break; }
+                let at = usize::from(at) % cut.len();
+                let position = cut[at];
+                if let Some((low, high)) = position.span.split() {
+                    cut.splice(at..=at, [SpanPosition { span: low, ..position }, SpanPosition { span: high, ..position }]);
+                }
+            }
+            prop_assert_eq!(coalesce(cut), canonical);
+        }
+
+        #[test]
+        fn overlapping_returns_exactly_the_overlaps(positions in arb_positions(), blocks in arb_positions()) {
+            for block in blocks {
+                let found = overlapping(&positions, block.span);
+                for (index, position) in positions.iter().enumerate() {
+                    let overlaps = position.span.start() < block.span.end() && block.span.start() < position.span.end();
+                    prop_assert_eq!(found.contains(&index), overlaps);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn unaligned_neighbours_are_not_coalesced() {
+        let middle = [position(0, 4, 8, 5), position(0, 8, 12, 5)];
+        assert_eq!(coalesce(middle), middle);
+        assert_eq!(
+            coalesce([position(0, 0, 4, 5), position(0, 4, 8, 5), position(0, 8, 16, 5)]),
+            [position(0, 0, 16, 5)]
+        );
+    }
+}

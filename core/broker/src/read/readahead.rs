@@ -1,0 +1,115 @@
+//! The readahead cache.
+//!
+//! A consumer of many small ranges would otherwise wait for the disk once per range. While it waits for one
+//! range, the node prefetches the next few. The node also prefetches for a consumer that is catching up.
+//!
+//! - The number and size of in-flight and cached reads are bounded. The oldest entries are evicted first.
+//! - The cache never affects results. A failed or evicted read is repeated on demand, and cached batches pass
+//!   the same visibility checks as any others.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use storage::format::batch::Batch;
+use types::{Offset, SegmentId, limits};
+
+/// Number of ticks after which an unused entry expires.
+const TTL_TICKS: u64 = 8;
+
+/// The start position of a read.
+pub(crate) type Key = (SegmentId, Offset);
+
+#[derive(Debug, Default)]
+pub(crate) struct Readahead {
+    in_flight: BTreeSet<Key>,
+    /// Prefetched batches and the tick at which they arrived.
+    completed: BTreeMap<Key, (u64, Vec<Batch>)>,
+    ticks: u64,
+    /// Keys of `completed`, oldest first. May include keys that have since been taken.
+    order: VecDeque<Key>,
+}
+
+impl Readahead {
+    /// Whether another prefetch may start.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.in_flight.len() < limits::READS_AHEAD_MAX
+    }
+
+    /// Whether a large prefetch may start without evicting entries that other readers are about to use.
+    pub(crate) fn is_under_half_full(&self) -> bool {
+        self.in_flight.len() + self.completed.len() < limits::READS_AHEAD_MAX / 2
+    }
+
+    /// Expires unused entries. Called on every store tick.
+    pub(crate) fn tick(&mut self) {
+        self.ticks += 1;
+        self.completed.retain(|_, (completed_at, _)| *completed_at + TTL_TICKS > self.ticks);
+        self.order.retain(|key| self.completed.contains_key(key));
+    }
+
+    /// Whether the read is in flight or cached.
+    pub(crate) fn contains(&self, key: Key) -> bool {
+        self.in_flight.contains(&key) || self.completed.contains_key(&key)
+    }
+
+    pub(crate) fn on_started(&mut self, key: Key) {
+        self.in_flight.insert(key);
+    }
+
+    /// Marks a read as finished and returns whether it was a prefetch.
+    pub(crate) fn on_completed(&mut self, key: Key) -> bool {
+        self.in_flight.remove(&key)
+    }
+
+    /// Caches batches that no reader has requested yet.
+    pub(crate) fn insert(&mut self, key: Key, batches: Vec<Batch>) {
+        if self.completed.insert(key, (self.ticks, batches)).is_none() {
+            self.order.push_back(key);
+        }
+        while self.order.len() > limits::READS_AHEAD_MAX {
+            let Some(oldest) = self.order.pop_front() else { return };
+            self.completed.remove(&oldest);
+        }
+    }
+
+    pub(crate) fn take(&mut self, key: Key) -> Option<Vec<Batch>> {
+        let (_, batches) = self.completed.remove(&key)?;
+        // Readers consume entries in request order, so the key is usually near the front.
+        if let Some(index) = self.order.iter().position(|entry| *entry == key) {
+            self.order.remove(index);
+        }
+        Some(batches)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use types::{RangeId, RangeSeq, TopicId};
+
+    use super::*;
+
+    fn key(offset: u64) -> Key {
+        let range = RangeId { topic: TopicId(7), seq: RangeSeq(0) };
+        (SegmentId { range, seq: types::SegmentSeq(0) }, Offset(offset))
+    }
+
+    #[test]
+    fn oldest_entries_are_evicted() {
+        let capacity = limits::READS_AHEAD_MAX as u64;
+        let mut readahead = Readahead::default();
+        (0..capacity).for_each(|offset| readahead.on_started(key(offset)));
+        assert!(!readahead.has_capacity() && readahead.contains(key(0)));
+        assert!(
+            readahead.on_completed(key(0)) && !readahead.on_completed(key(0)) && readahead.has_capacity()
+        );
+        (0..=capacity).for_each(|offset| readahead.insert(key(offset), Vec::new()));
+        assert_eq!(readahead.take(key(0)), None);
+        assert_eq!(readahead.take(key(1)), Some(Vec::new()));
+        // An entry that was taken frees its slot.
+        readahead.insert(key(0), Vec::new());
+        assert_eq!(
+            (readahead.take(key(2)), readahead.completed.len()),
+            (Some(Vec::new()), readahead.order.len())
+        );
+    }
+}

@@ -1,0 +1,239 @@
+//! Counts and logs the records that readers skip because they expired or were lost.
+//!
+//! A reader whose position is below the retained log continues at the first retained record. That is not an
+//! error.
+//!
+//! Invariants:
+//! - A skip is counted once per consumer group, and once for all readers without a group, however often it
+//!   repeats before a commit. If more records expire in between, only the new ones are added.
+//! - Skipped corruption is reported to the reader every time.
+//! - The history is bounded, so a skip that was evicted from it is counted again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use metadata::vnode::Segment;
+use types::cursor::SpanPosition;
+use types::{GroupName, Instant, Offset, RangeId, RangeSeq, SegmentId, TopicId};
+
+use crate::api::maintenance_config::{LogEvent, SkipOrigin};
+use crate::node::Node;
+use crate::read::fetch;
+use crate::read::reader::Reader;
+
+/// Maximum number of corrupt offset spans remembered.
+const CORRUPT_SPANS_MAX: usize = 256;
+
+/// Identifies a skip by its reader and starting position.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SkipKey {
+    topic: TopicId,
+    group: Option<GroupName>,
+    range: RangeSeq,
+    /// Start and end of the reader's key span.
+    span: (u64, u64),
+    from: Offset,
+}
+
+/// Deduplicates skip counts and throttles their log messages.
+#[derive(Debug, Default)]
+pub(crate) struct SkipTracker {
+    /// Exclusive end of the offsets already counted for each skip.
+    counted: BTreeMap<SkipKey, Offset>,
+    /// Keys of `counted`, oldest first.
+    order: VecDeque<SkipKey>,
+    throttles: BTreeMap<(TopicId, Option<GroupName>), LogThrottle>,
+    /// Offset spans that are corrupt in every replica, oldest first.
+    corrupt: VecDeque<(SegmentId, Offset, Offset)>,
+}
+
+#[derive(Debug)]
+struct LogThrottle {
+    logged_at: Instant,
+    /// Skips not logged since `logged_at`.
+    suppressed: u64,
+}
+
+impl SkipTracker {
+    /// Records a skip and returns how many of its offsets were not counted before.
+    fn count(&mut self, key: SkipKey, to: Offset, skips_max: usize) -> u64 {
+        if let Some(counted) = self.counted.get_mut(&key) {
+            let new = to.0.saturating_sub(counted.0);
+            *counted = (*counted).max(to);
+            return new;
+        }
+        while self.order.len() >= skips_max.max(1)
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.counted.remove(&oldest);
+        }
+        let new = to.0.saturating_sub(key.from.0);
+        self.order.push_back(key.clone());
+        self.counted.insert(key, to);
+        new
+    }
+
+    /// Remembers an unrecoverable span for diagnostics.
+    fn record_corruption(&mut self, segment: SegmentId, from: Offset, to: Offset) {
+        if self.corrupt.contains(&(segment, from, to)) {
+            return;
+        }
+        if self.corrupt.len() >= CORRUPT_SPANS_MAX {
+            self.corrupt.pop_front();
+        }
+        self.corrupt.push_back((segment, from, to));
+    }
+
+    /// If a message about `reader` may be logged now, returns the number suppressed since the previous one.
+    fn throttle_log(
+        &mut self,
+        reader: (TopicId, Option<GroupName>),
+        now: Instant,
+        interval: Duration,
+        max: usize,
+    ) -> Option<u64> {
+        if let Some(throttle) = self.throttles.get_mut(&reader) {
+            if now.since(throttle.logged_at) < interval {
+                throttle.suppressed = throttle.suppressed.saturating_add(1);
+                return None;
+            }
+            throttle.logged_at = now;
+            return Some(std::mem::take(&mut throttle.suppressed));
+        }
+        if self.throttles.len() >= max.max(1) {
+            // Evict the least recently logged reader.
+            let oldest = self
+                .throttles
+                .iter()
+                .min_by_key(|(_, throttle)| throttle.logged_at)
+                .map(|(reader, _)| reader.clone());
+            oldest.map(|oldest| self.throttles.remove(&oldest));
+        }
+        self.throttles.insert(reader, LogThrottle { logged_at: now, suppressed: 0 });
+        Some(0)
+    }
+}
+
+impl Node {
+    /// The range's sealed end, if all offsets from `next` up to it are gone. `None` if there are no such
+    /// offsets or some are still stored.
+    pub(crate) fn end_of_expired(&self, range: RangeId, next: Offset) -> Option<Offset> {
+        let vnode = self.ctx.meta.state_for(range.topic);
+        let end = vnode.range(range)?.sealed_end;
+        // Do not wait for a record in the active segment, which may stay empty for a long time.
+        (end > next && vnode.segment_at(range, next).is_none_or(|(_, entry)| entry.start >= end))
+            .then_some(end)
+    }
+
+    /// Accounts for a reader that jumps from `position` to `to` because the records in between are gone.
+    pub(crate) fn on_records_skipped(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset) {
+        self.record_skip(reader, position, to, false);
+    }
+
+    /// Moves a reader past records that are corrupt in every replica of a sealed segment.
+    pub(crate) fn skip_corrupt_records(
+        &mut self,
+        reader: &mut Reader,
+        segment: SegmentId,
+        from: Offset,
+        resumes: Offset,
+    ) {
+        let end = self.ctx.meta.state_for(segment.range.topic).segment(segment).and_then(Segment::end);
+        let to = end.map_or(resumes, |end| resumes.min(end));
+        self.prioritize_scrub(segment);
+        match reader.current() {
+            Some((range, position)) if range == segment.range && position.next == from && to > from => {
+                self.skips.record_corruption(segment, from, to);
+                self.record_skip(reader, position, to, true);
+                reader.move_to(to);
+            }
+            // The reader has moved, or there is no later offset to resume at.
+            Some(_) | None => reader.fail_range(fetch::Error::Storage),
+        }
+    }
+
+    /// The corrupt spans of `range` that readers have skipped, as (segment, start, exclusive end).
+    pub(crate) fn corrupt_spans(&self, range: RangeId) -> impl Iterator<Item = (SegmentId, Offset, Offset)> {
+        let of_range = move |(segment, ..): &(SegmentId, Offset, Offset)| segment.range == range;
+        self.skips.corrupt.iter().copied().filter(of_range)
+    }
+
+    fn record_skip(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, is_corrupt: bool) {
+        let (topic, group) = (reader.id(), reader.group().cloned());
+        let range = RangeId { topic, seq: position.range };
+        let lost =
+            if is_corrupt { to.since(position.next) } else { self.lost_between(range, position.next, to) };
+        reader.lost_offsets = reader.lost_offsets.saturating_add(lost);
+        let span = (position.span.start(), position.span.end());
+        let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
+        let (skips_max, interval) =
+            (self.ctx.config.retention.skips_max, self.ctx.config.retention.skip_log_interval);
+        let offsets = self.skips.count(key, to, skips_max);
+        if offsets == 0 {
+            return;
+        }
+        // For a reader of part of a range, the count is only an upper bound.
+        let exact =
+            self.ctx.meta.state_for(topic).range(range).is_some_and(|range| range.span == position.span);
+        let suppressed = self.skips.throttle_log((topic, group.clone()), self.ctx.now, interval, skips_max);
+        self.ctx.log_maintenance(LogEvent::Skipped {
+            topic: self.topic_display_name(topic),
+            group: group.map(|group| String::from_utf8_lossy(group.as_bytes()).into_owned()),
+            range,
+            to,
+            offsets,
+            lost: lost.min(offsets),
+            origin: if reader.is_positioned() { SkipOrigin::Cursor } else { SkipOrigin::Start },
+            exact,
+            suppressed,
+        });
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const TOPIC: TopicId = TopicId(1);
+
+    fn key(from: u64) -> SkipKey {
+        SkipKey { topic: TOPIC, group: None, range: RangeSeq(0), span: (0, 4), from: Offset(from) }
+    }
+
+    #[test]
+    fn repeated_skip_counts_only_new_offsets() {
+        let mut skips = SkipTracker::default();
+        assert_eq!(skips.count(key(3), Offset(10), 8), 7);
+        assert_eq!(skips.count(key(3), Offset(10), 8), 0);
+        assert_eq!(skips.count(key(3), Offset(12), 8), 2);
+        assert_eq!(skips.count(key(3), Offset(11), 8), 0, "stale metadata does not cause double counting");
+        let other = SkipKey { group: Some(GroupName::new(b"g").unwrap()), ..key(3) };
+        assert_eq!(skips.count(other, Offset(10), 8), 7, "another reader");
+    }
+
+    #[test]
+    fn evicted_skip_is_counted_again() {
+        let mut skips = SkipTracker::default();
+        for from in 0..100 {
+            assert_eq!(skips.count(key(from), Offset(100), 8), 100 - from);
+            assert!(skips.counted.len() <= 8 && skips.order.len() == skips.counted.len());
+        }
+        assert_eq!(skips.count(key(99), Offset(100), 8), 0);
+        assert_eq!(skips.count(key(0), Offset(100), 8), 100);
+    }
+
+    #[test]
+    fn log_is_throttled_per_reader() {
+        let (mut skips, interval) = (SkipTracker::default(), Duration::from_secs(1));
+        let mut try_log = |at: u64, topic: u128| {
+            skips.throttle_log((TopicId(topic), None), Instant(at * 1000), interval, 2)
+        };
+        assert_eq!(try_log(0, 1), Some(0));
+        assert_eq!((try_log(10, 1), try_log(999, 1)), (None, None));
+        assert_eq!(try_log(1000, 1), Some(2));
+        assert_eq!(try_log(1001, 2), Some(0), "another reader");
+        assert_eq!(try_log(1002, 3), Some(0), "the least recently logged reader is evicted");
+        assert_eq!(try_log(1003, 1), Some(0));
+    }
+}

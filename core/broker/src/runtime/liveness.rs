@@ -1,0 +1,241 @@
+//! Tracks peer liveness by combining connection state with the failure detector.
+//!
+//! Callers decide how to react to a dead node and how long to wait for it.
+//!
+//! | Failure detector | Connected | Not connected |
+//! |---|---|---|
+//! | alive | alive | alive |
+//! | suspect | suspect | suspect |
+//! | down | suspect | dead |
+//! | no report | alive | suspect, or unknown if never seen |
+//!
+//! - A connected peer can be suspect, because a connection is slow to notice a dead peer. It is never dead.
+//! - Suspect and unknown peers are not treated as dead.
+//! - Reports about an older incarnation do not apply to the current one.
+
+use std::collections::BTreeMap;
+
+use membership::Status;
+use types::{Incarnation, Instant, NodeId, limits};
+
+use crate::api::event::PeerEvent;
+
+/// A peer's health as seen by this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    /// Seen and not suspected.
+    Alive,
+    /// Seen, but unresponsive to at least one node.
+    Suspect,
+    /// Disconnected and declared down by the failure detector.
+    Dead,
+    /// Not seen since this process started.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PeerState {
+    is_up: bool,
+    disconnected_at: Option<Instant>,
+    /// The failure detector's latest report and when it arrived.
+    report: Option<(Incarnation, Status, Instant)>,
+}
+
+/// Liveness of all peers, bounded by the maximum cluster size.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    local: NodeId,
+    peers: BTreeMap<NodeId, PeerState>,
+    /// The cluster's registered nodes, with the incarnation that each last announced.
+    registered: BTreeMap<NodeId, Incarnation>,
+}
+
+impl Liveness {
+    pub(crate) fn new(local: NodeId) -> Self {
+        Self { local, peers: BTreeMap::new(), registered: BTreeMap::new() }
+    }
+
+    pub(crate) fn on_event(&mut self, node: NodeId, event: &PeerEvent, now: Instant) {
+        match event {
+            PeerEvent::Up => {
+                if let Some(peer) = self.peer_mut(node) {
+                    peer.is_up = true;
+                }
+            }
+            PeerEvent::Down => {
+                if let Some(peer) = self.peer_mut(node) {
+                    peer.is_up = false;
+                    peer.disconnected_at = Some(now);
+                }
+            }
+            PeerEvent::StatusChanged { incarnation, status } => {
+                if let Some(peer) = self.peer_mut(node)
+                    && peer.report.is_none_or(|(earlier, ..)| earlier <= *incarnation)
+                {
+                    peer.report = Some((*incarnation, *status, now));
+                }
+            }
+            PeerEvent::Message(_)
+            | PeerEvent::Request { .. }
+            | PeerEvent::Response { .. }
+            | PeerEvent::RpcFailed { .. } => {}
+        }
+    }
+
+    /// Gets or creates a peer's entry. Returns `None` if the table is full.
+    fn peer_mut(&mut self, node: NodeId) -> Option<&mut PeerState> {
+        let has_capacity = self.peers.len() < limits::NODES_MAX;
+        if !has_capacity && !self.peers.contains_key(&node) {
+            return None;
+        }
+        Some(self.peers.entry(node).or_default())
+    }
+
+    /// Replaces the set of registered nodes and drops the state of removed, disconnected ones.
+    pub(crate) fn set_registered(&mut self, nodes: impl Iterator<Item = (NodeId, Incarnation)>) {
+        let before = std::mem::replace(&mut self.registered, nodes.collect());
+        let removed = before.into_keys().filter(|node| !self.registered.contains_key(node));
+        for node in removed {
+            if self.peers.get(&node).is_some_and(|peer| !peer.is_up) {
+                self.peers.remove(&node);
+            }
+        }
+    }
+
+    /// Connected peers that are not registered: new nodes, removed nodes, or nodes whose name is taken.
+    pub(crate) fn unregistered(&self) -> impl Iterator<Item = NodeId> {
+        let peers =
+            self.peers.iter().filter(|(node, peers)| peers.is_up && !self.registered.contains_key(node));
+        peers.map(|(node, _)| *node)
+    }
+
+    /// Whether `node` is connected or is this node.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        node == self.local || self.peers.get(&node).is_some_and(|peer| peer.is_up)
+    }
+
+    /// Whether `node` is disconnected and its current incarnation was declared down.
+    pub(crate) fn is_dead(&self, node: NodeId) -> bool {
+        self.health(node) == Health::Dead
+    }
+
+    /// The time since which `node` has been continuously dead, or `None` if it is not dead.
+    pub(crate) fn dead_since(&self, node: NodeId) -> Option<Instant> {
+        let peer = self.peers.get(&node).filter(|_| self.is_dead(node))?;
+        let (.., reported_at) = peer.report?;
+        Some(peer.disconnected_at.map_or(reported_at, |at| at.max(reported_at)))
+    }
+
+    /// Whether `node` can be given new work: it is connected and not suspected.
+    pub(crate) fn is_usable(&self, node: NodeId) -> bool {
+        self.is_up(node) && self.health(node) == Health::Alive
+    }
+
+    /// Implements the table in the module documentation.
+    pub(crate) fn health(&self, node: NodeId) -> Health {
+        if node == self.local {
+            return Health::Alive;
+        }
+        let Some(peer) = self.peers.get(&node) else { return Health::Unknown };
+        match self.current_status(node, peer) {
+            Some(Status::Alive) => Health::Alive,
+            Some(Status::Down) if !peer.is_up => Health::Dead,
+            Some(Status::Suspect | Status::Down) => Health::Suspect,
+            None if peer.is_up => Health::Alive,
+            None if peer.disconnected_at.is_some() || peer.report.is_some() => Health::Suspect,
+            None => Health::Unknown,
+        }
+    }
+
+    /// The failure detector's report, unless it predates the node's latest announced incarnation.
+    fn current_status(&self, node: NodeId, peer: &PeerState) -> Option<Status> {
+        let announced = self.registered.get(&node).copied().unwrap_or_default();
+        peer.report.filter(|(incarnation, ..)| *incarnation >= announced).map(|(_, status, _)| status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCAL: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(7);
+
+    fn report(incarnation: u64, status: Status) -> PeerEvent {
+        PeerEvent::StatusChanged { incarnation: Incarnation(incarnation), status }
+    }
+
+    /// Applies `events` one second apart.
+    fn after_events(events: &[PeerEvent]) -> Liveness {
+        let mut liveness = Liveness::new(LOCAL);
+        for (event, at) in events.iter().zip(1..) {
+            liveness.on_event(OTHER, event, Instant(at * 1_000_000));
+        }
+        liveness
+    }
+
+    #[test]
+    fn health_combines_connection_and_failure_detector() {
+        use PeerEvent::{Down, Up};
+        let (alive, suspect, down) =
+            (report(3, Status::Alive), report(3, Status::Suspect), report(3, Status::Down));
+        let table: [(&[PeerEvent], Health, bool); 9] = [
+            (&[], Health::Unknown, false),
+            (&[Up], Health::Alive, true),
+            (&[Up, suspect.clone()], Health::Suspect, false),
+            (&[Up, down.clone()], Health::Suspect, false),
+            (&[Up, Down], Health::Suspect, false),
+            (std::slice::from_ref(&alive), Health::Alive, false),
+            (std::slice::from_ref(&suspect), Health::Suspect, false),
+            (&[Up, down.clone(), Down], Health::Dead, false),
+            (&[down.clone(), suspect.clone()], Health::Suspect, false),
+        ];
+        for (events, health, is_usable) in table {
+            let liveness = after_events(events);
+            assert_eq!(liveness.health(OTHER), health, "{events:?}");
+            assert_eq!(liveness.is_usable(OTHER), is_usable, "{events:?}");
+            assert_eq!(liveness.is_dead(OTHER), health == Health::Dead, "{events:?}");
+        }
+        assert!(after_events(&[]).is_usable(LOCAL) && after_events(&[]).is_up(LOCAL));
+    }
+
+    #[test]
+    fn node_is_dead_once_disconnected_and_reported_down() {
+        let second = |at: u64| Some(Instant(at * 1_000_000));
+        let down = report(1, Status::Down);
+        assert_eq!(
+            after_events(&[PeerEvent::Up, PeerEvent::Down, down.clone()]).dead_since(OTHER),
+            second(3)
+        );
+        assert_eq!(
+            after_events(&[PeerEvent::Up, down.clone(), PeerEvent::Down]).dead_since(OTHER),
+            second(3)
+        );
+        assert_eq!(after_events(&[down.clone(), PeerEvent::Up]).dead_since(OTHER), None);
+        assert_eq!(after_events(&[down, PeerEvent::Up, PeerEvent::Down]).dead_since(OTHER), second(3));
+    }
+
+    #[test]
+    fn reports_about_older_incarnations_are_ignored() {
+        let mut liveness = after_events(&[report(4, Status::Down), report(3, Status::Alive)]);
+        assert!(liveness.is_dead(OTHER), "a late report about an older incarnation is ignored");
+        liveness.set_registered([(OTHER, Incarnation(4))].into_iter());
+        assert!(liveness.is_dead(OTHER));
+        liveness.set_registered([(OTHER, Incarnation(5))].into_iter());
+        assert_eq!(liveness.health(OTHER), Health::Suspect);
+        liveness.on_event(OTHER, &report(6, Status::Down), Instant(9));
+        assert_eq!(liveness.dead_since(OTHER), Some(Instant(9)));
+    }
+
+    #[test]
+    fn removed_nodes_are_dropped_and_table_is_bounded() {
+        let mut liveness = after_events(&[report(1, Status::Down)]);
+        liveness.set_registered([(OTHER, Incarnation(1))].into_iter());
+        liveness.set_registered(std::iter::empty());
+        assert_eq!(liveness.health(OTHER), Health::Unknown);
+        for node in 0..=limits::NODES_MAX as u128 {
+            liveness.on_event(NodeId(100 + node), &PeerEvent::Up, Instant(1));
+        }
+        assert_eq!(liveness.peers.len(), limits::NODES_MAX);
+    }
+}

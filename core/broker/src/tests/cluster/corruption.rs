@@ -1,0 +1,75 @@
+//! Sealed segments whose reachable replicas are corrupt.
+
+use super::repair::node_index;
+use super::*;
+
+/// A sealed segment with the records `a` and `b` on three nodes. Also returns its replica nodes.
+fn with_sealed_segment() -> (Cluster, Vec<usize>) {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    for value in ["a", "b"] {
+        assert_eq!(cluster.call(0, produce("t", &[value])), Reply::Stored(1));
+    }
+    let split = Request::Admin(AdminRequest::SplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(cluster.call(0, split), Reply::Split { .. }));
+    cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
+        cluster.is_fully_replicated(0, "t", 3)
+    });
+    let (_, segment_meta) = cluster.segments(0, "t").remove(0);
+    let replica_nodes = segment_meta.replicas.iter().map(|node| node_index(*node)).collect();
+    // Restart to empty the caches, so that reads go to disk.
+    (0..3).for_each(|node| cluster.restart(node));
+    cluster.wait_until("every node is ready", |cluster| (0..3).all(|node| cluster.nodes[node].ready));
+    (cluster, replica_nodes)
+}
+
+/// A byte in the second batch's header. Each batch has a 72-byte header and an 18-byte record.
+const IN_B: usize = 100;
+
+/// The repair must not wait for the periodic scrub, which could be days away.
+#[test]
+fn corruption_found_by_a_remote_reader_is_repaired() {
+    let (mut cluster, replica_nodes) = with_sealed_segment();
+    let reader = cluster.join();
+    cluster.wait_until("the reader has the topic", |cluster| {
+        cluster.nodes[reader].ready && cluster.has_topic(reader, "t")
+    });
+    cluster.nodes[replica_nodes[0]].log.flip(".log", IN_B);
+    assert_eq!(cluster.read_all(reader, "t"), ["a", "b"]);
+    cluster.wait_until("the replica is repaired", |cluster| {
+        cluster.scrub_results(crate::api::maintenance_config::ScrubResult::Repaired) == 1
+    });
+}
+
+#[test]
+fn readers_wait_for_an_unreachable_intact_replica() {
+    let (mut cluster, replica_nodes) = with_sealed_segment();
+    let (isolated, rest) = (replica_nodes[2], [replica_nodes[0], replica_nodes[1]]);
+    cluster.isolate(isolated);
+    rest.iter().for_each(|node| cluster.nodes[*node].log.flip(".log", IN_B));
+    let Reply::Fetched(fetched) = cluster.call(rest[0], Request::Fetch(fetch("t"))) else {
+        panic!("record a is intact")
+    };
+    let page = Page::decode(fetched);
+    assert_eq!(page.values, ["a"]);
+    let next = Fetch { cursor: Some(page.cursor), ..fetch("t") };
+    assert_eq!(cluster.call(rest[0], Request::Fetch(next)), Reply::Failed(Reason::Unavailable));
+    cluster.reconnect(isolated);
+    cluster.wait_until("all replicas are complete again", |cluster| cluster.is_fully_replicated(0, "t", 3));
+    for node in 0..3 {
+        assert_eq!(cluster.read_all(node, "t"), ["a", "b"]);
+    }
+}
+
+#[test]
+fn batch_corrupt_in_every_replica_is_skipped() {
+    let (mut cluster, replica_nodes) = with_sealed_segment();
+    // Corrupt a different byte of the same batch in each replica.
+    for (node, byte) in replica_nodes.iter().zip([IN_B, IN_B + 3, IN_B + 70]) {
+        cluster.nodes[*node].log.flip(".log", byte);
+    }
+    assert_eq!(cluster.call(0, produce("t", &["c"])), Reply::Stored(1));
+    for node in 0..3 {
+        assert_eq!(cluster.read_all(node, "t"), ["a", "c"]);
+    }
+}

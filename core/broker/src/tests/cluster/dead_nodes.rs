@@ -1,0 +1,123 @@
+//! Replacing dead Raft members, and lease failover.
+
+use membership::Status;
+use types::VnodeId;
+
+use super::*;
+
+const BOTH: [VnodeId; 2] = [CLUSTER, FIRST_VNODE];
+
+/// A cluster of `count` nodes that replaces a dead node after `replace_after`.
+fn cluster_with_timeout(count: usize, replace_after: Duration) -> Cluster {
+    let mut cluster = Cluster::with_nodes(count);
+    for node in &mut cluster.nodes {
+        node.node.ctx.config.replace_after = replace_after;
+    }
+    cluster
+}
+
+/// Reports `node`'s membership status to all other nodes.
+fn gossip_status(cluster: &mut Cluster, node: usize, status: Status) {
+    let incarnation = cluster.nodes[node].config.identity.incarnation;
+    for other in (0..cluster.nodes.len()).filter(|other| *other != node) {
+        let event = PeerEvent::StatusChanged { incarnation, status };
+        cluster.nodes[other].step(Event::Peer(id(node), event));
+    }
+}
+
+/// The members of a Raft group, according to its leader.
+fn members(cluster: &Cluster, group: VnodeId) -> BTreeSet<NodeId> {
+    let leader = cluster.nodes.iter().map(|node| &node.node.ctx.meta).find(|meta| meta.leads(group));
+    let group = leader.and_then(|meta| meta.group(group));
+    group.map_or_else(BTreeSet::new, |group| group.members().iter().map(|(member, _)| member.node).collect())
+}
+
+/// A member of both groups that leads neither.
+fn follower(cluster: &Cluster) -> usize {
+    let is_member = |node: &usize| BOTH.iter().all(|group| members(cluster, *group).contains(&id(*node)));
+    let leads = |node: &usize| BOTH.iter().any(|group| cluster.leader(*group) == Some(*node));
+    (0..cluster.nodes.len()).find(|node| is_member(node) && !leads(node)).unwrap()
+}
+
+#[test]
+fn dead_member_is_replaced_after_a_timeout() {
+    let mut cluster = cluster_with_timeout(5, Duration::from_secs(20));
+    cluster.wait_until("there are five voters", |cluster| cluster.voters(CLUSTER) == 5);
+    let dead = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.isolate(dead);
+    cluster.wait_until("another node leads", |cluster| {
+        cluster.leader(FIRST_VNODE).is_some_and(|leader| leader != dead)
+    });
+    cluster.advance(Duration::from_secs(25));
+    gossip_status(&mut cluster, dead, Status::Suspect);
+    cluster.advance(Duration::from_secs(25));
+    let is_member = |cluster: &Cluster, group| {
+        let others = cluster.nodes.iter().enumerate().filter(|(node, _)| *node != dead);
+        let led = others.filter(|(_, node)| node.node.ctx.meta.leads(group));
+        led.flat_map(|(_, node)| node.node.ctx.meta.group(group).unwrap().members().iter())
+            .any(|(member, _)| member.node == id(dead))
+    };
+    assert!(is_member(&cluster, FIRST_VNODE) && is_member(&cluster, CLUSTER), "suspect is not dead");
+    gossip_status(&mut cluster, dead, Status::Down);
+    cluster.advance(Duration::from_secs(15));
+    assert!(is_member(&cluster, FIRST_VNODE), "it may come back");
+    cluster.wait_until("it is replaced", |cluster| !is_member(cluster, FIRST_VNODE));
+    assert_eq!(cluster.voters(FIRST_VNODE), 3);
+    assert!(is_member(&cluster, CLUSTER), "the cluster Raft group has no spare node");
+    cluster.reconnect(dead);
+    gossip_status(&mut cluster, dead, Status::Alive);
+    cluster.wait_until("it has no replica any more", |cluster| {
+        cluster.nodes[dead].node.ctx.meta.group(FIRST_VNODE).is_none()
+    });
+    let other = (dead + 1) % 5;
+    assert_eq!(cluster.call(other, create("t")), Reply::Created);
+    cluster.wait_until("it observes the vnode", |cluster| cluster.has_topic(dead, "t"));
+    assert_eq!(cluster.call(dead, create("u")), Reply::Created);
+}
+
+#[test]
+fn dead_member_is_kept_without_a_replacement() {
+    let mut cluster = cluster_with_timeout(3, Duration::from_secs(5));
+    let dead = follower(&cluster);
+    cluster.isolate(dead);
+    gossip_status(&mut cluster, dead, Status::Down);
+    cluster.advance(Duration::from_secs(30));
+    assert!(BOTH.iter().all(|group| members(&cluster, *group).contains(&id(dead))));
+}
+
+#[test]
+fn lease_expiry_ignores_wall_clocks() {
+    for step_ms in [-3_600_000, 0, 3_600_000_i64] {
+        let mut cluster = cluster_with_timeout(3, Duration::from_secs(300));
+        let holder =
+            |cluster: &Cluster, node: usize| cluster.nodes[node].node.ctx.meta.cluster().lease().holder;
+        cluster.wait_until("all nodes agree on the lease holder", |cluster| {
+            (0..3).all(|node| holder(cluster, node).is_some() && holder(cluster, node) == holder(cluster, 0))
+        });
+        let first = holder(&cluster, 0);
+        let dead = (0..3).find(|node| Some(id(*node)) == first).unwrap();
+        let other = (dead + 1) % 3;
+        for node in (0..3).filter(|node| *node != dead) {
+            let wall = &mut cluster.nodes[node].wall;
+            *wall = WallTime(wall.0.saturating_add_signed(step_ms));
+        }
+        cluster.isolate(dead);
+        // It may have renewed up to two seconds before.
+        cluster.advance(Duration::from_secs(12));
+        assert_eq!(holder(&cluster, other), first, "wall clocks {step_ms} ms off");
+        cluster.advance(Duration::from_secs(8));
+        let next = holder(&cluster, other);
+        assert!(next.is_some() && next != first, "wall clocks {step_ms} ms off: {next:?}");
+    }
+}
+
+#[test]
+fn node_that_suspects_all_peers_opens_no_segment() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    for (status, reply) in [(Status::Suspect, failed(Reason::Unavailable)), (Status::Alive, Reply::Stored(1))]
+    {
+        (1..3).for_each(|other| gossip_status(&mut cluster, other, status));
+        assert_eq!(cluster.call(0, produce("t", &["a"])), reply);
+    }
+}

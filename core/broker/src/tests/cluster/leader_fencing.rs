@@ -1,0 +1,104 @@
+//! Leader-only commands take effect only in the term that proposed them (C-13).
+
+use metadata::vnode::{Command, CreateTopic, SetSegmentReplicas};
+use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, Term, TopicId};
+
+use super::*;
+use crate::metadata::{MetadataError, MetadataEvent};
+
+impl Cluster {
+    /// Transfers leadership of `group` to another node and returns the old term.
+    fn transfer_leadership(&mut self, group: types::VnodeId) -> Term {
+        let leader = self.leader(group).unwrap();
+        let term = self.term(leader, group);
+        let target = id((leader + 1) % self.nodes.len());
+        self.with_context(leader, |core| core.transfer_leadership(group, Some(target)));
+        self.wait_until("another node leads", |cluster| {
+            cluster.leader(group).is_some_and(|other| other != leader && cluster.term(other, group) > term)
+        });
+        term
+    }
+
+    /// Runs `action` directly on a node's context and performs the resulting actions.
+    fn with_context(&mut self, node: usize, action: impl FnOnce(&mut crate::node::Context)) {
+        let broker = &mut self.nodes[node];
+        action(&mut broker.node.ctx);
+        let actions = std::mem::take(&mut broker.node.ctx.out);
+        broker.perform(actions);
+    }
+
+    fn term(&self, node: usize, group: types::VnodeId) -> Term {
+        self.nodes[node].node.ctx.meta.group(group).unwrap().term()
+    }
+}
+
+fn create_topic_command(number: u128, name: &'static str) -> Command {
+    Command::CreateTopic(CreateTopic {
+        name: name.into(),
+        id: TopicId(number),
+        keyspace_bits: 4,
+        key_hash: types::keyspace::KeyHash::Xxh32.id(),
+    })
+}
+
+#[test]
+fn command_from_a_stale_term_has_no_effect() {
+    // The vnode has three members; the other two nodes are observers.
+    let mut cluster = Cluster::with_nodes(5);
+    let stale_term = cluster.transfer_leadership(FIRST_VNODE);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let observer = (0..5).find(|node| !cluster.nodes[*node].node.ctx.meta.hosts_group(FIRST_VNODE)).unwrap();
+    for (via, (number, name)) in [(leader, (1, "late")), (observer, (2, "later"))] {
+        let command = create_topic_command(number, name).encode();
+        cluster.with_context(via, |core| core.propose_in_term(FIRST_VNODE, stale_term, &command));
+    }
+    for number in 3..9 {
+        // Retry, since a leader drops proposals during a transfer. Duplicate creates are harmless.
+        let leader = cluster.leader(FIRST_VNODE).unwrap();
+        let (current_term, command) =
+            (cluster.term(leader, FIRST_VNODE), create_topic_command(number, "timely").encode());
+        cluster.with_context(leader, |core| core.propose_in_term(FIRST_VNODE, current_term, &command));
+        cluster.advance(Duration::from_secs(2));
+    }
+    cluster.wait_until("the current leader's command is applied", |cluster| {
+        (0..5).all(|node| cluster.has_topic(node, "timely"))
+    });
+    cluster.advance(Duration::from_secs(12));
+    assert!((0..5).all(|node| !cluster.has_topic(node, "late") && !cluster.has_topic(node, "later")));
+    let hash = |node: usize| cluster.nodes[node].node.ctx.meta.vnode_state(FIRST_VNODE).state_hash();
+    assert!((1..5).all(|node| hash(node) == hash(0)), "members and observers agree");
+}
+
+#[test]
+fn non_leader_cannot_propose_leader_only_commands() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, create("t")), Reply::Created);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let other = &mut cluster.nodes[(leader + 1) % 3].node.ctx;
+    let topic = other.meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap().0;
+    let segment = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
+    other.set_replicas(SetSegmentReplicas { segment, expected: vec![id(0)], replicas: vec![id(1)] });
+    let events = other.meta.take_events();
+    assert!(
+        matches!(&events[..], [MetadataEvent::ReplicasSet { segment: target_segment, result: Err(MetadataError::Unavailable) }] if *target_segment == segment),
+        "{events:?}"
+    );
+}
+
+#[test]
+fn proposals_survive_a_leadership_transfer() {
+    let mut cluster = Cluster::with_nodes(3);
+    for (number, via) in (0..3).enumerate() {
+        let leader = cluster.leader(FIRST_VNODE).unwrap();
+        let target = (leader + 1) % 3;
+        cluster.with_context(leader, |core| core.transfer_leadership(FIRST_VNODE, Some(id(target))));
+        assert!(cluster.nodes[leader].node.ctx.meta.group(FIRST_VNODE).unwrap().is_transferring_leadership());
+        let name: &'static str = ["first", "second", "third"][number];
+        assert_eq!(cluster.call((leader + via) % 3, create(name)), Reply::Created);
+    }
+    // The proposal also succeeds if the transfer target is unreachable.
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.isolate((leader + 1) % 3);
+    cluster.with_context(leader, |core| core.transfer_leadership(FIRST_VNODE, Some(id((leader + 1) % 3))));
+    assert_eq!(cluster.call((leader + 2) % 3, create("fourth")), Reply::Created);
+}

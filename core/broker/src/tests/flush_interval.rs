@@ -1,0 +1,125 @@
+//! Group commit settings: the minimum flush interval and the limit on waiting records.
+
+use storage::format::batch::{Batch, Flags, Header, Producer};
+use storage::store::{self, Interval};
+use types::{Epoch, Offset};
+
+use super::*;
+use crate::node::StoreWaiter;
+
+const PERIOD: Duration = Duration::from_millis(5);
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// A node that has just flushed a record of the topic `t`.
+fn just_flushed(configure: impl FnOnce(&mut Config)) -> TestBroker {
+    let mut broker = TestBroker::with(|config| {
+        config.store.interval = Some(Interval { period: PERIOD, records_max: 4 });
+        configure(config);
+    });
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    assert_eq!(broker.call(produce("t", &["first"])), Reply::Stored(1));
+    broker
+}
+
+/// Sends a produce and asserts that its flush is delayed although the disk is idle.
+fn send_delayed(broker: &mut TestBroker, values: &[&str]) -> RequestId {
+    let id = broker.send(produce("t", values));
+    assert!(broker.log.jobs.is_empty());
+    id
+}
+
+#[test]
+fn appends_wait_for_the_end_of_the_interval_and_share_one_job() {
+    let mut broker = just_flushed(|_| {});
+    let first = send_delayed(&mut broker, &["a"]);
+    broker.advance(PERIOD.saturating_sub(MILLISECOND));
+    let second = send_delayed(&mut broker, &["b"]);
+    assert_eq!((broker.reply(first), broker.wake_at), (None, Some(broker.now.plus(MILLISECOND))));
+    broker.now = broker.now.plus(MILLISECOND);
+    broker.step(Event::Timer);
+    assert_eq!((broker.log.jobs.len(), broker.reply(first)), (1, None));
+    broker.run_to_idle();
+    assert_eq!([broker.reply(first), broker.reply(second)], [Some(Reply::Stored(1)), Some(Reply::Stored(1))]);
+    send_delayed(&mut broker, &["c"]);
+}
+
+#[test]
+fn append_after_an_idle_interval_flushes_immediately() {
+    let mut broker = just_flushed(|_| {});
+    broker.advance(PERIOD);
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+}
+
+#[test]
+fn record_or_byte_threshold_flushes_early_and_resets() {
+    let mut broker = just_flushed(|config| config.store.flush_bytes = 1000);
+    for (enough, count) in [(&["b", "c"][..], 2), (&[&"b".repeat(1000)[..]], 1)] {
+        let early = send_delayed(&mut broker, &["a", "a"]);
+        assert_eq!(broker.call(produce("t", enough)), Reply::Stored(count));
+        assert_eq!(broker.reply(early), Some(Reply::Stored(2)));
+    }
+}
+
+#[test]
+fn backlog_of_several_flushes_waits_only_one_interval() {
+    // With these settings each flush covers one replica, and two flushes may be in flight.
+    let mut broker =
+        just_flushed(|config| (config.store.open_replicas_max, config.store.journal_bytes) = (7, 0));
+    for topic in ["u", "v"] {
+        assert_eq!(broker.call(create(topic)), Reply::Created);
+        broker.advance(PERIOD);
+        assert_eq!(broker.call(produce(topic, &["first"])), Reply::Stored(1));
+    }
+    let ids = ["t", "u", "v"].map(|topic| broker.send(produce(topic, &["a"])));
+    assert!(broker.log.jobs.is_empty());
+    broker.advance(PERIOD);
+    assert!(ids.into_iter().all(|id| broker.reply(id) == Some(Reply::Stored(1))));
+}
+
+#[test]
+fn a_removal_does_not_wait_for_the_interval() {
+    let mut broker = just_flushed(|_| {});
+    send_delayed(&mut broker, &["a"]);
+    let segment = broker.node.ctx.store().replicas().next().unwrap().0;
+    broker.node.remove_replica(segment);
+    broker.step(Event::Timer);
+    broker.run_to_idle();
+    assert_eq!(broker.node.ctx.local_replica(segment), None);
+}
+
+#[test]
+fn backfill_at_a_later_epoch_skips_the_interval() {
+    for (epoch, jobs) in [(Epoch(1), 0), (Epoch(2), 1)] {
+        let mut broker = just_flushed(|_| {});
+        let segment = broker.node.ctx.store().replicas().next().unwrap().0;
+        let header = Header {
+            flags: Flags::compressed(types::Compression::None),
+            payload_len: 1,
+            record_count: 1,
+            base_offset: Offset(1),
+            append_time: broker.wall,
+            epoch: Epoch(1),
+            producer: Producer::default(),
+            payload_crc: 0,
+        };
+        let batches = vec![Batch { header, payload: Bytes::from_static(b"x") }];
+        let waiter = StoreWaiter::Append { segment, from: Offset(1), end: Offset(2) };
+        broker.node.ctx.submit_to_store(waiter, store::Request::Append { segment, epoch, batches });
+        broker.step(Event::Timer);
+        assert_eq!(broker.log.jobs.len(), jobs);
+    }
+}
+
+#[test]
+fn produce_over_the_waiting_record_limit_is_refused() {
+    let mut broker = TestBroker::with(|config| config.records_in_flight_max = Some(3));
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    // A request may exceed the limit if nothing else is waiting.
+    assert_eq!(broker.call(produce("t", &["a"; 4])), Reply::Stored(4));
+    for _ in 0..2 {
+        let ids = [2, 2, 1].map(|count| broker.send(produce("t", &vec!["a"; count])));
+        broker.run_to_idle();
+        let expected = [Reply::Stored(2), Reply::Failed(Reason::Overloaded), Reply::Stored(1)];
+        assert_eq!(ids.map(|id| broker.reply(id).unwrap()), expected);
+    }
+}

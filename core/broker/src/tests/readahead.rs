@@ -1,0 +1,98 @@
+//! Readahead across many ranges: how many reads run at once, and that replies are unaffected.
+
+use super::*;
+
+/// Enough keys to hit every range.
+const KEYS: u64 = 300;
+
+/// A topic of 16 ranges with two batches in each.
+fn broker_with_16_ranges(configure: impl FnOnce(&mut Config)) -> TestBroker {
+    let mut broker = TestBroker::with(configure);
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    for range in 0..15 {
+        assert!(matches!(broker.call(split(range)), Reply::Split { .. }));
+    }
+    for round in 0..2 {
+        let records: Vec<(String, String)> =
+            (0..KEYS).map(|key| (format!("k{key}"), format!("k{key} {round}"))).collect();
+        let records: Vec<(&str, &str)> = records.iter().map(|(key, value)| (&**key, &**value)).collect();
+        assert!(matches!(broker.call(produce_keyed("t", &records)), Reply::Stored(_)));
+    }
+    broker
+}
+
+fn fetch_all() -> Fetch {
+    Fetch { max: 1000, ..fetch("t") }
+}
+
+/// Runs the queued reads round by round, and returns the size of each round.
+fn read_in_rounds(broker: &mut TestBroker) -> Vec<usize> {
+    let mut rounds = Vec::new();
+    loop {
+        broker.log.hold_reads = true;
+        broker.run_to_idle();
+        broker.log.hold_reads = false;
+        let waiting = broker.log.jobs.len();
+        if waiting == 0 {
+            return rounds;
+        }
+        rounds.push(waiting);
+        broker.run_jobs(waiting);
+    }
+}
+
+#[test]
+fn small_ranges_are_read_concurrently() {
+    let mut cached = broker_with_16_ranges(|_| {});
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let id = broker.send(Request::Fetch(fetch_all()));
+    // The reader starts at the root range and discovers the children as it goes.
+    assert_eq!(read_in_rounds(&mut broker), [1, 2, 8, 5]);
+    let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+    let page = Page::decode(fetched);
+    assert_eq!(page.values.len() as u64, 2 * KEYS);
+    assert_eq!(page, cached.fetch_page(fetch_all()), "same order as from the tail cache");
+}
+
+#[test]
+fn no_readahead_when_one_range_fills_the_fetch() {
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let id = broker.send(Request::Fetch(Fetch { max: 5, ..fetch_all() }));
+    assert_eq!(read_in_rounds(&mut broker), [1]);
+    let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+    assert_eq!(fetched.count, 5);
+}
+
+#[test]
+fn concurrent_fetches_share_readahead() {
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let ids: Vec<RequestId> = (0..3).map(|_| broker.send(Request::Fetch(fetch_all()))).collect();
+    let reads: usize = read_in_rounds(&mut broker).into_iter().sum();
+    for id in ids {
+        let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("expected a fetch reply") };
+        assert_eq!(u64::from(fetched.count), 2 * KEYS);
+    }
+    assert!((16..40).contains(&reads), "{reads} reads");
+}
+
+#[test]
+fn failed_readahead_is_retried() {
+    let mut broker = broker_with_16_ranges(|config| config.store.tail_cache_bytes = 0);
+    let id = broker.send(Request::Fetch(fetch_all()));
+    broker.log.hold_reads = true;
+    broker.run_to_idle();
+    broker.log.hold_reads = false;
+    // The first read succeeds. The second round, including its readahead, fails.
+    broker.run_jobs(1);
+    broker.log.fail_reads = Some(ErrorKind::Io);
+    broker.run_to_idle();
+    broker.log.fail_reads = None;
+    let Some(Reply::Fetched(fetched)) = broker.reply(id) else { panic!("one range was read") };
+    let first = Page::decode(fetched);
+    let second = broker.fetch_page(Fetch { cursor: Some(first.cursor), ..fetch_all() });
+    assert!(!first.values.is_empty() && !second.values.is_empty());
+    let mut values: Vec<String> = first.values.into_iter().chain(second.values).collect();
+    values.sort_unstable();
+    values.dedup();
+    assert_eq!(values.len() as u64, 2 * KEYS);
+}

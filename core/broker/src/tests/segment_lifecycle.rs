@@ -1,0 +1,286 @@
+//! The segment life cycle: rolling by size, restarts and corruption.
+
+use metadata::vnode::RegisterSegment;
+use storage::store;
+use types::SegmentId;
+
+use super::*;
+use crate::SealCause;
+
+fn sealed(broker: &TestBroker) -> Vec<(u64, SealCause)> {
+    let sealed = broker.log_events.iter().filter_map(|log_event| match log_event {
+        LogEvent::SegmentSealed { end, cause, .. } => Some((end.0, *cause)),
+        _ => None,
+    });
+    sealed.collect()
+}
+
+#[test]
+fn full_segment_is_sealed_after_the_batch_that_filled_it() {
+    let mut broker = TestBroker::with(|config| config.segment_bytes = 400);
+    assert_eq!(broker.call(create("t")), Reply::Created);
+    let ids: Vec<_> = (0..10).map(|_| broker.send(produce("t", &["0123456789"; 3]))).collect();
+    broker.run_to_idle();
+    for id in ids {
+        assert_eq!(broker.reply(id), Some(Reply::Stored(3)));
+    }
+    // 72 + 3 * 27 bytes a batch: three of them pass 400 bytes.
+    assert_eq!(sealed(&broker), [(9, SealCause::Size), (18, SealCause::Size), (27, SealCause::Size)]);
+    assert_eq!(broker.fetch_page(Fetch { max: 1000, ..fetch("t") }).values.len(), 30);
+}
+
+#[test]
+fn restart_seals_the_active_segment_and_opens_a_new_one() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a", "b"])), Reply::Stored(2));
+    broker.restart();
+    assert!(broker.ready);
+    assert_eq!(sealed(&broker), [(2, SealCause::Restart)]);
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
+    assert_eq!(broker.call(produce("t", &["c"])), Reply::Stored(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
+    broker.restart();
+    broker.restart();
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
+}
+
+#[test]
+fn crash_after_any_job_loses_no_acked_record() {
+    // Crash after any number of jobs, and again during recovery. Acknowledged records must survive in order,
+    // exactly once.
+    let mut max_acked = 0;
+    for first_jobs in 0..60 {
+        for second_jobs in [0, 1, 3, 6, 10, 15] {
+            max_acked = max_acked.max(crash_twice_and_check(first_jobs, second_jobs));
+        }
+    }
+    assert_eq!(max_acked, 8, "the last case crashes after every produce is acknowledged");
+}
+
+/// Returns the number of produce requests acknowledged before the first crash.
+fn crash_twice_and_check(first_jobs: usize, second_jobs: usize) -> usize {
+    let case = format!("{first_jobs} jobs, then {second_jobs}");
+    let mut broker = TestBroker::with(|config| config.segment_bytes = 300);
+    let mut sent = vec![(broker.send(create("t")), "")];
+    let mut budget = broker.run_jobs(first_jobs);
+    for value in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        sent.push((broker.send(produce("t", &[value, value])), value));
+        budget = broker.run_jobs(budget);
+    }
+    let stored =
+        |broker: &mut TestBroker, id| broker.reply(id).is_some_and(|reply| reply == Reply::Stored(2));
+    let acknowledged: Vec<&str> =
+        sent.iter().filter(|(id, _)| stored(&mut broker, *id)).map(|(_, value)| *value).collect();
+    broker.restart_and_run_jobs(second_jobs);
+    broker.restart();
+    assert!(broker.ready, "{case}: {:?}", broker.stop);
+    let values = broker.fetch_page(Fetch { max: 1000, ..fetch("t") }).values;
+    assert!(values.chunks(2).all(|pair| pair[0] == pair[1]), "{case}: batches are atomic: {values:?}");
+    let firsts: Vec<&str> = values.chunks(2).map(|pair| pair[0].as_str()).collect();
+    assert_eq!(firsts[..acknowledged.len()], acknowledged, "{case}");
+    assert!(firsts.windows(2).all(|pair| pair[0] < pair[1]), "{case}: {firsts:?}");
+    acknowledged.len()
+}
+
+#[test]
+fn a_registered_segment_without_a_replica_is_no_loss() {
+    let mut broker = TestBroker::with_topic();
+    let id = broker.send(produce("t", &["a"]));
+    // The registration becomes durable, but the replica is never created.
+    while let Some(completion) = broker.raft.run_one() {
+        broker.step(Event::Disk(Volume::Raft, completion));
+    }
+    assert_eq!(broker.reply(id), None);
+    broker.restart();
+    assert!(broker.log_events.iter().any(|log_event| matches!(log_event, LogEvent::SegmentMissing { .. })));
+    assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
+    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["b"]);
+}
+
+#[test]
+fn range_continues_after_its_only_replica_is_corrupted() {
+    let mut broker = TestBroker::with_topic();
+    for value in ["a", "b", "c"] {
+        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+    }
+    // Let the replica checkpoint its durable end, so that the damage cannot look like a torn tail.
+    broker.advance(Duration::from_secs(3));
+    // The second batch: 72 bytes of header and 18 of payload each.
+    broker.log.flip(".log", 90 + 72 + 5);
+    broker.restart();
+    assert!(broker.ready);
+    let lost = |broker: &TestBroker| {
+        let lost = broker.log_events.iter().filter_map(|log_event| match log_event {
+            LogEvent::RecordsLost { end, resumes_at, .. } => Some((end.0, resumes_at.0)),
+            _ => None,
+        });
+        lost.collect::<Vec<_>>()
+    };
+    let [(end, resumes_at)] = lost(&broker)[..] else { panic!("{:?}", broker.log_events) };
+    assert!(end == 1 && resumes_at > 3, "acknowledged offsets are never reused: {end} to {resumes_at}");
+    // Readers get the intact records and skip the gap, which is logged once. The range stays writable.
+    assert_eq!(broker.call(produce("t", &["d"])), Reply::Stored(1));
+    let page = broker.fetch_page(Fetch { max: 1, ..fetch("t") });
+    assert_eq!(page.values, ["a"]);
+    let skips = |broker: &TestBroker| {
+        let skips = broker.log_events.iter().filter_map(|log_event| match log_event {
+            LogEvent::Maintenance(crate::api::maintenance_config::LogEvent::Skipped {
+                offsets,
+                lost,
+                ..
+            }) => Some((*offsets, *lost)),
+            _ => None,
+        });
+        skips.collect::<Vec<_>>()
+    };
+    for _ in 0..2 {
+        let next = Fetch { cursor: Some(page.cursor.clone()), ..fetch("t") };
+        assert_eq!(broker.fetch_page(next).values, ["d"]);
+        assert_eq!(skips(&broker), [(resumes_at - 1, resumes_at - 1)]);
+    }
+    broker.restart();
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "d"]);
+    assert_eq!(lost(&broker).len(), 1, "the loss is logged once: {:?}", broker.log_events);
+    assert!(
+        broker.log.dirs().iter().filter(|dir| dir.contains("-s")).count() >= 2,
+        "the corrupt replica is kept"
+    );
+    // Other topics are unaffected.
+    assert_eq!(broker.call(create("u")), Reply::Created);
+    assert_eq!(broker.call(produce("u", &["x"])), Reply::Stored(1));
+}
+
+/// The node knows an active segment's acknowledged end, so the gap is exact.
+#[test]
+fn corrupt_active_segment_skips_only_acked_offsets() {
+    let mut broker = TestBroker::with_topic();
+    for value in ["a", "b", "c"] {
+        assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
+    }
+    broker.advance(Duration::from_secs(3));
+    let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
+    broker.log.flip(".log", 90 + 72 + 5);
+    // Quarantine the replica, as a failed read would.
+    broker.quarantine(segment, store::FailReason::Other);
+    assert_eq!(
+        broker.call(produce("t", &["d"])),
+        failed(Reason::Storage),
+        "the produce hit the quarantined replica"
+    );
+    broker.run_to_idle();
+    assert_eq!(broker.call(produce("t", &["e"])), Reply::Stored(1));
+    let gap = broker.log_events.iter().find_map(|log_event| match log_event {
+        LogEvent::RecordsLost { end, resumes_at, .. } => Some((end.0, resumes_at.0)),
+        _ => None,
+    });
+    assert_eq!(gap, Some((1, 3)));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "e"]);
+}
+
+/// An I/O error or a quarantine alone does not prove that records are lost.
+#[test]
+fn quarantined_but_intact_replica_blocks_its_range() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let (segment, ..) = broker.node.ctx.meta.active_segments().next().unwrap();
+    broker.quarantine(segment, store::FailReason::Eio);
+    broker.restart();
+    assert!(broker.log_events.iter().any(|log_event| matches!(log_event, LogEvent::RangeStopped { .. })));
+    assert!(!broker.log_events.iter().any(|log_event| matches!(log_event, LogEvent::RecordsLost { .. })));
+    assert_eq!(broker.call(produce("t", &["b"])), failed(Reason::Storage));
+    let page = broker.fetch_page(fetch("t"));
+    assert_eq!(page.values, ["a"]);
+    let next = Request::Fetch(Fetch { cursor: Some(page.cursor), wait_ms: 1000, ..fetch("t") });
+    assert_eq!(broker.call(next), failed(Reason::Storage));
+}
+
+#[test]
+fn replicas_without_metadata_abort_startup() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    // Try an empty Raft directory, the leftovers of a failed start, and a Raft log without any topic.
+    let raft = std::mem::take(&mut broker.raft);
+    for other in [Disk::default(), TestBroker::new().raft] {
+        broker.raft = other;
+        for start in 1..=3 {
+            broker.stop = None;
+            broker.restart();
+            assert!(!broker.ready, "start {start}");
+            assert_eq!(broker.stop, Some(StopReason::Orphans { replicas: 1 }), "start {start}");
+        }
+    }
+    broker.raft = raft;
+    broker.restart();
+    assert!(broker.ready);
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
+}
+
+#[test]
+fn metadata_survives_its_snapshots() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let cursor = broker.fetch_page(fetch("t")).cursor;
+    // Write about 60 kB of entries per round, enough to compact the log.
+    let group = |n: usize| Some(Bytes::from(format!("{n:0>200}")));
+    for round in 0..100 {
+        for n in 0..250 {
+            let group = group(round * 250 + n);
+            broker.send(Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }));
+        }
+        broker.run_to_idle();
+    }
+    assert!(broker.replies.iter().all(|(_, reply)| *reply == Reply::Committed));
+    assert!(broker.raft.has_file(".snap"), "the log was compacted");
+    broker.restart();
+    assert!(broker.ready, "{:?}", broker.stop);
+    for n in [0, 24_999] {
+        let page = broker.fetch_page(Fetch { group: group(n), ..fetch("t") });
+        assert_eq!(page.values, [""; 0], "group {n} is at the end");
+    }
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
+}
+
+#[test]
+fn requests_are_refused_until_recovery_completes() {
+    let config = Config::new(NodeId(1), 7);
+    let mut node = Node::new(config);
+    let mut actions = Actions::new();
+    let id = RequestId { connection: ConnectionId(1), number: 1 };
+    let session = Session { user: "u".into(), revision: 0 };
+    node.step(Instant(1), Event::Start, &mut actions);
+    actions.clear();
+    node.step(Instant(1), Event::Request { id, session, request: Request::Fetch(fetch("t")) }, &mut actions);
+    node.flush(&mut actions);
+    let reply = actions.into_iter().find_map(|action| match action {
+        Action::Reply { reply, .. } => Some(reply),
+        _ => None,
+    });
+    assert_eq!(reply, Some(failed(Reason::Unavailable)));
+}
+
+/// A previous process's proposal commits late, leaving an active segment that this node owns but never
+/// opened.
+#[test]
+fn segment_registered_by_an_earlier_process_is_sealed() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    broker.restart();
+    broker.run_to_idle();
+    let (segment, start) = {
+        let vnode = broker.node.ctx.meta.vnodes().next().unwrap();
+        let (topic, _) = vnode.topics().next().unwrap();
+        let (id, range) = vnode.ranges_of(topic).next().unwrap();
+        (SegmentId { range: id, seq: range.next_segment_seq }, range.sealed_end)
+    };
+    let replicas = vec![broker.config.node];
+    broker.apply_command(&Command::RegisterSegment(RegisterSegment {
+        segment,
+        start,
+        replicas,
+        opened_at: broker.wall,
+    }));
+    broker.run_to_idle();
+    assert_eq!(broker.call(produce("t", &["b"])), Reply::Stored(1));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
+}

@@ -1,0 +1,81 @@
+//! Tracks in-flight flushes.
+//!
+//! A *flush group* is a set of jobs submitted together. Two groups may be in flight: one that the disk is
+//! running and one queued behind it. This module counts them and decides what may join the queued one.
+//! `flush` decides what goes into a new group.
+//!
+//! A disk that finds both groups queued runs them as one. Appends that join later then get the next fsync, as
+//! they would have anyway.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::SegmentId;
+
+const GROUPS_IN_FLIGHT_MAX: usize = 2;
+
+#[derive(Debug, Default)]
+struct FlushGroup {
+    /// Jobs not yet completed.
+    jobs: usize,
+    /// Replicas whose log files this group appends to.
+    files: BTreeSet<SegmentId>,
+    /// Bytes written to those files.
+    bytes: u64,
+}
+
+/// In-flight flush groups by id, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct InflightFlushes {
+    groups: BTreeMap<u64, FlushGroup>,
+    last_id: u64,
+}
+
+impl InflightFlushes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Append bytes in flight to replica log files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.groups.values().map(|group| group.bytes).sum()
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.groups.len() < GROUPS_IN_FLIGHT_MAX
+    }
+
+    /// Allocates an id for a new group, which counts as in flight once it has a job.
+    pub(super) fn begin(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Adds a job that later appends cannot join.
+    pub(super) fn add_job(&mut self, id: u64) {
+        self.groups.entry(id).or_default().jobs += 1;
+    }
+
+    /// Adds a job that writes `bytes` to a replica's log file.
+    pub(super) fn add_file_job(&mut self, id: u64, segment: SegmentId, bytes: u64) {
+        let group = self.groups.entry(id).or_default();
+        group.jobs += 1;
+        group.bytes += bytes;
+        group.files.insert(segment);
+    }
+
+    /// Returns the queued group and a `dirty` replica whose file it already fsyncs, unless the group has
+    /// reached `bytes_max`.
+    pub(super) fn joinable(&self, dirty: &BTreeSet<SegmentId>, bytes_max: u64) -> Option<(u64, SegmentId)> {
+        let is_joinable = |(_, group): &(&u64, &FlushGroup)| !self.has_capacity() && group.bytes < bytes_max;
+        let (id, group) = self.groups.last_key_value().filter(is_joinable)?;
+        Some((*id, *group.files.intersection(dirty).next()?))
+    }
+
+    pub(super) fn on_job_completed(&mut self, id: u64) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        group.jobs -= 1;
+        if group.jobs == 0 {
+            self.groups.remove(&id);
+        }
+    }
+}

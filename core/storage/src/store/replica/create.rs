@@ -1,0 +1,234 @@
+//! Replica creation.
+//!
+//! A directory belongs to the store once it contains a `copy.meta` for its segment. Creation writes that file
+//! first and fsyncs every directory entry. An earlier crash therefore leaves nothing that looks like a
+//! replica, and foreign files are never touched.
+
+use types::WallTime;
+
+use super::log::{FrameBoundary, Log};
+use super::{Replica, Task};
+use crate::disk::{self, ErrorKind, FileId, Name, Output, Step};
+use crate::format::meta::Meta;
+use crate::mutants::Mutant;
+use crate::segment::index::SparseIndex;
+use crate::segment::layout;
+use crate::store::shared_state::{JobOwner, SharedState};
+use crate::store::{Error, Reply, RequestId};
+
+#[derive(Debug)]
+pub(super) struct CreateTask {
+    request: RequestId,
+    file: FileId,
+    recycled: Option<Name>,
+    /// Index of the job step that creates the marker, if any.
+    marker_step: Option<usize>,
+    stage: CreateStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CreateStage {
+    /// Waiting for the store to drop below its open file limit.
+    AwaitDescriptor { expect_full: bool },
+    /// Creating the directory and its files in one job.
+    All,
+    /// The directory already exists; checking whether it is empty.
+    ListDir,
+    /// Creating the files in an existing directory.
+    Files,
+}
+
+impl Replica {
+    /// Starts creating the replica described by `meta`.
+    pub(in crate::store) fn create(
+        shared: &mut SharedState,
+        request: RequestId,
+        meta: Meta,
+        expect_full: bool,
+    ) -> Self {
+        let mut replica =
+            Self::new(Meta { first_journal_sequence: shared.journal.current_sequence(), ..meta });
+        let stage = CreateStage::AwaitDescriptor { expect_full };
+        let task = CreateTask { request, file: shared.new_file(), recycled: None, marker_step: None, stage };
+        replica.task = Some(Box::new(Task::Create(task)));
+        if shared.may_open() {
+            replica.begin_creation(shared);
+        } else {
+            replica.wait_for_descriptor(shared);
+        }
+        replica
+    }
+
+    /// Submits the creation job if it was waiting for a file descriptor.
+    pub(super) fn begin_creation(&mut self, shared: &mut SharedState) {
+        let Some(Task::Create(CreateTask {
+            stage: CreateStage::AwaitDescriptor { expect_full },
+            request,
+            file,
+            ..
+        })) = self.task.as_deref()
+        else {
+            return;
+        };
+        let recycled = if *expect_full { shared.take_file() } else { None };
+        let task = CreateTask {
+            request: *request,
+            file: *file,
+            recycled,
+            marker_step: None,
+            stage: CreateStage::All,
+        };
+        shared.opening += 1;
+        self.submit_create(shared, task);
+    }
+
+    fn submit_create(&mut self, shared: &mut SharedState, mut task: CreateTask) {
+        let segment = self.meta.segment;
+        let dir = layout::dir(segment);
+        let log = layout::log(segment, self.meta.base);
+        let mut steps = Vec::new();
+        if task.stage == CreateStage::All {
+            steps.push(Step::CreateDir(dir.clone()));
+        } else {
+            shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
+            // The failed attempt may have been for another base.
+            let failed = shared.half_created.get(&segment).copied();
+            for base in failed.into_iter().chain([self.meta.base]) {
+                shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::log(segment, base))]);
+            }
+        }
+        steps.extend(self.meta_steps(shared));
+        match &task.recycled {
+            Some(name) => {
+                let from = shared.recycle_path(name.clone());
+                steps.push(Step::Rename { from, to: log.clone() });
+                steps.push(Step::SyncDir(Some(shared.recycle_dir())));
+            }
+            None => steps.push(Step::Create { file: task.file, path: log.clone() }),
+        }
+        let syncs = !shared.config.has_mutant(Mutant::SkipDirSync);
+        if syncs {
+            steps.push(Step::SyncDir(Some(dir)));
+            steps.push(Step::SyncDir(None));
+        }
+        // Create the marker only after the replica's directory is durable. Otherwise a power loss could leave
+        // a marker for a replica that never existed.
+        if !shared.markers.contains(&segment) {
+            if task.stage != CreateStage::All {
+                shared.submit(JobOwner::BestEffort, vec![Step::RemoveDir(layout::marker(segment))]);
+            }
+            task.marker_step = Some(steps.len());
+            steps.push(Step::CreateDir(layout::marker(segment)));
+            steps.extend(syncs.then_some(Step::SyncDir(None)));
+        }
+        if task.recycled.is_some() {
+            steps.push(Step::Open { file: task.file, path: log });
+        }
+        self.task = Some(Box::new(Task::Create(task)));
+        shared.submit(JobOwner::Task(segment), steps);
+    }
+
+    pub(super) fn on_create_step(
+        &mut self,
+        shared: &mut SharedState,
+        task: CreateTask,
+        result: Result<Output, disk::Error>,
+    ) {
+        let segment = self.meta.segment;
+        match (task.stage, result) {
+            (CreateStage::All | CreateStage::Files, Ok(output)) => self.on_created(shared, &task, &output),
+            (CreateStage::All, Err(error)) if error.kind == ErrorKind::Exists && error.step == 0 => {
+                if shared.half_created.contains_key(&segment) {
+                    return self.submit_create(shared, CreateTask { stage: CreateStage::Files, ..task });
+                }
+                self.task = Some(Box::new(Task::Create(CreateTask { stage: CreateStage::ListDir, ..task })));
+                shared.submit(JobOwner::Task(segment), vec![Step::List(Some(layout::dir(segment)))]);
+            }
+            (CreateStage::ListDir, Ok(Output::Entries(entries))) => {
+                // A previous process may have crashed between creating the directory and its `copy.meta`.
+                if entries.iter().all(|entry| entry.name == layout::META_TMP && !entry.is_dir) {
+                    return self.submit_create(shared, CreateTask { stage: CreateStage::Files, ..task });
+                }
+                self.fail_create(shared, &task, Error::Exists);
+                let is_replica_file =
+                    |name: &str| layout::is_log(name) || layout::is_index(name) || name == layout::META_TMP;
+                if self.meta.rebuilding
+                    && self.queue.is_empty()
+                    && entries.iter().all(|entry| is_replica_file(&entry.name))
+                {
+                    // A replica belongs here, so this one has lost its `copy.meta`. Repair it as if that file
+                    // were corrupt.
+                    *self = Self::unreadable(segment);
+                }
+            }
+            (CreateStage::AwaitDescriptor { .. }, Ok(_)) => unreachable!("no job was submitted"),
+            (CreateStage::ListDir, Ok(Output::Done | Output::Length(_) | Output::Data(_))) => {
+                self.fail_create(shared, &task, Error::Exists);
+            }
+            (
+                CreateStage::AwaitDescriptor { .. }
+                | CreateStage::All
+                | CreateStage::ListDir
+                | CreateStage::Files,
+                Err(error),
+            ) => {
+                let is_full = error.kind == ErrorKind::Full;
+                if is_full {
+                    shared.on_disk_full();
+                }
+                let created_nothing = task.stage == CreateStage::ListDir
+                    || (is_full && task.stage == CreateStage::All && error.step == 0);
+                let created_marker = task.marker_step.is_some_and(|step| step < error.step);
+                self.fail_create(shared, &task, Error::Storage(error));
+                if !created_nothing {
+                    shared.half_created.insert(segment, self.meta.base);
+                    if is_full {
+                        self.roll_back_create(shared, created_marker);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_created(&mut self, shared: &mut SharedState, task: &CreateTask, output: &Output) {
+        let segment = self.meta.segment;
+        let allocated = match output {
+            Output::Length(len) => *len,
+            Output::Done | Output::Data(_) | Output::Entries(_) => 0,
+        };
+        shared.half_created.remove(&segment);
+        shared.markers.insert(segment);
+        self.meta_tmp_absent = true;
+        let boundary = FrameBoundary { end: self.meta.base, position: 0 };
+        let path = layout::log(segment, self.meta.base);
+        let mut log = Log::new(path, boundary, SparseIndex::default(), allocated, WallTime::default());
+        log.set_file(shared, segment, task.file);
+        self.log = Some(Box::new(log));
+        shared.reply(task.request, Reply::Created);
+    }
+
+    /// Cleans up after a creation that failed with `ENOSPC`. The node keeps running, so startup cleanup would
+    /// not do it.
+    fn roll_back_create(&self, shared: &mut SharedState, created_marker: bool) {
+        let (segment, dir) = (self.meta.segment, layout::dir(self.meta.segment));
+        // Any of these files may be absent.
+        shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::log(segment, self.meta.base))]);
+        shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
+        // Remove the marker first, in the same job as the replica. A marker on its own would indicate lost
+        // records.
+        let mut steps = Vec::from_iter(created_marker.then(|| Step::RemoveDir(layout::marker(segment))));
+        steps.extend((!shared.markers.contains(&segment)).then_some(Step::SyncDir(None)));
+        steps.extend([Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))]);
+        shared.submit(JobOwner::BestEffort, steps);
+        shared.submit(
+            JobOwner::CreateRollback(segment),
+            vec![Step::SyncDir(Some(dir.clone())), Step::RemoveDir(dir), Step::SyncDir(None)],
+        );
+    }
+
+    fn fail_create(&mut self, shared: &mut SharedState, task: &CreateTask, error: Error) {
+        shared.submit(JobOwner::BestEffort, vec![Step::Close(task.file)]);
+        self.deleted = true;
+        shared.reply(task.request, Reply::Failed(error));
+    }
+}

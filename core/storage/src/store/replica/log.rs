@@ -1,0 +1,314 @@
+//! A replica's open log, and its end positions in memory, in the file and on stable storage.
+//!
+//! ```text
+//! 0 ───── written ───── synced ───── submitted ───── appended
+//!   fsynced in       durable in the   in flight        accepted
+//!   the log file     log file or
+//!                    the journal
+//! ```
+//!
+//! Frames past `written` are buffered in memory, where readers find them. `written <= synced <= appended`.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use types::{Offset, SegmentId, WallTime};
+
+use crate::disk::{FileId, Path, Step};
+use crate::format::batch::{Batch, HEADER_BYTES};
+use crate::segment::index::SparseIndex;
+use crate::store::shared_state::{JobOwner, SharedState};
+use crate::store::{FailReason, RequestId};
+
+/// Memory per cached batch beyond its records: the header, cache bookkeeping, and the rest of its request
+/// buffer. This dominates for small batches.
+const CACHED_OVERHEAD_BYTES: usize = 256;
+
+/// A position between two frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) struct FrameBoundary {
+    /// Offset of the next record.
+    pub(in crate::store) end: Offset,
+    /// Byte position of the next frame.
+    pub(in crate::store) position: u64,
+}
+
+/// A frame that is not yet known to be durable in the log file.
+#[derive(Debug)]
+pub(in crate::store) struct BufferedFrame {
+    pub(in crate::store) header: [u8; HEADER_BYTES],
+    pub(in crate::store) batch: Batch,
+    /// The end of the frame.
+    pub(in crate::store) boundary: FrameBoundary,
+}
+
+/// An append that has not been acknowledged.
+#[derive(Debug)]
+pub(in crate::store) struct PendingAppend {
+    pub(in crate::store) request: RequestId,
+    pub(in crate::store) boundary: FrameBoundary,
+}
+
+/// An open log, whose end has been established.
+#[derive(Debug)]
+pub(in crate::store) struct Log {
+    path: Path,
+    file: Option<(FileId, u64)>,
+    /// An in-flight flush is opening the file, so reads must wait.
+    pub(super) opening: bool,
+    /// Allocated length. Writing below it does not change the file's length.
+    pub(super) allocated: u64,
+    pub(in crate::store) appended: FrameBoundary,
+    /// Submitted to the log file or the journal.
+    pub(in crate::store) submitted: FrameBoundary,
+    /// Submitted to the log file.
+    pub(in crate::store) file_submitted: FrameBoundary,
+    /// End position of the last data that went to the log file without being journaled.
+    pub(in crate::store) file_only: u64,
+    pub(in crate::store) synced: FrameBoundary,
+    pub(in crate::store) written: FrameBoundary,
+    /// The highest log position held by each of the two journal files.
+    pub(in crate::store) journaled: [u64; 2],
+    pub(super) last_time: WallTime,
+    pub(super) index: SparseIndex,
+    pub(super) buffered: VecDeque<BufferedFrame>,
+    pub(super) pending_appends: VecDeque<PendingAppend>,
+    /// This replica's in-flight flushes.
+    pub(super) flushes: u32,
+    cache: VecDeque<Batch>,
+    /// A write failed.
+    pub(super) stopped: Option<FailReason>,
+    /// The log was opened read-only while quarantined, so its tail may exist only in the page cache.
+    pub(super) tail_unsynced: bool,
+}
+
+impl Log {
+    pub(super) fn new(
+        path: Path,
+        boundary: FrameBoundary,
+        index: SparseIndex,
+        allocated: u64,
+        last_time: WallTime,
+    ) -> Self {
+        Self {
+            path,
+            file: None,
+            opening: false,
+            allocated,
+            appended: boundary,
+            submitted: boundary,
+            file_submitted: boundary,
+            file_only: boundary.position,
+            synced: boundary,
+            written: boundary,
+            journaled: [0; 2],
+            last_time,
+            index,
+            buffered: VecDeque::new(),
+            pending_appends: VecDeque::new(),
+            flushes: 0,
+            cache: VecDeque::new(),
+            stopped: None,
+            tail_unsynced: false,
+        }
+    }
+
+    pub(super) fn path(&self) -> Path {
+        self.path.clone()
+    }
+
+    pub(super) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Whether all accepted frames are in the log file and no flush is in flight.
+    pub(super) fn is_flushed(&self) -> bool {
+        self.flushes == 0 && self.buffered.is_empty()
+    }
+
+    pub(super) fn has_pending_appends(&self) -> bool {
+        !self.pending_appends.is_empty()
+    }
+
+    /// Whether everything submitted so far is durable or already ahead in the journal.
+    ///
+    /// More frames may be journaled only then. Recovery assumes that journaled frames follow durable data,
+    /// and treats bad bytes before them as corruption.
+    pub(in crate::store) fn may_journal(&self) -> bool {
+        self.file_only <= self.synced.position
+    }
+
+    /// Whether the file has allocated blocks for all accepted frames, or preallocation is disabled.
+    ///
+    /// Only such frames are journaled, because startup must replay them before they can be read, even on a
+    /// full volume.
+    pub(super) fn is_preallocated(&self, shared: &SharedState) -> bool {
+        self.appended.position <= self.allocated || shared.config.preallocate_bytes.1 == 0
+    }
+
+    /// Bytes accepted and not yet sent to the disk.
+    pub(in crate::store) fn unsent_bytes(&self) -> u64 {
+        self.appended.position - self.submitted.position
+    }
+
+    /// Returns the handle and marks it as recently used. Panics unless [`has_file`](Self::has_file).
+    pub(super) fn file(&mut self, shared: &mut SharedState, segment: SegmentId) -> FileId {
+        let (file, lru_key) = self.file.expect("the caller has checked that the file is open");
+        self.file = Some((file, shared.touch_file(segment, Some(lru_key))));
+        file
+    }
+
+    /// Returns the handle. If the file is closed, allocates one and adds an open step to `steps`.
+    pub(super) fn file_or_open(
+        &mut self,
+        shared: &mut SharedState,
+        segment: SegmentId,
+        steps: &mut Vec<Step>,
+    ) -> FileId {
+        if self.has_file() {
+            return self.file(shared, segment);
+        }
+        let file = shared.new_file();
+        steps.push(Step::Open { file, path: self.path.clone() });
+        self.set_file(shared, segment, file);
+        self.opening = true;
+        file
+    }
+
+    pub(super) fn set_file(&mut self, shared: &mut SharedState, segment: SegmentId, file: FileId) {
+        let lru_key = shared.touch_file(segment, self.file.map(|(_, lru_key)| lru_key));
+        self.file = Some((file, lru_key));
+    }
+
+    pub(super) fn close(&mut self, shared: &mut SharedState) {
+        if let Some((file, lru_key)) = self.file.take() {
+            shared.on_file_closed(lru_key);
+            shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
+        }
+    }
+
+    /// Drops everything past `boundary`, which becomes the final end. The log must be fully flushed.
+    pub(super) fn trim(&mut self, boundary: FrameBoundary) {
+        (self.appended, self.submitted, self.file_submitted) = (boundary, boundary, boundary);
+        (self.synced, self.written, self.file_only) = (boundary, boundary, boundary.position);
+        self.allocated = boundary.position;
+        self.index.truncate(boundary.position);
+        while self.cache.back().is_some_and(|batch| batch.header.end_offset() > boundary.end) {
+            self.cache.pop_back();
+        }
+    }
+
+    /// Drops all non-durable frames after a failed write, and stops accepting appends.
+    pub(super) fn stop(&mut self, reason: FailReason) {
+        self.stopped = Some(reason);
+        self.appended = self.synced;
+        self.submitted = self.synced;
+        self.file_submitted = self.written;
+        self.index.truncate(self.synced.position);
+        let synced = self.synced.position;
+        self.buffered.retain(|frame| frame.boundary.position <= synced);
+    }
+
+    /// Records that the log file is fsynced up to `boundary`, and moves those frames to the tail cache.
+    pub(super) fn on_written(
+        &mut self,
+        shared: &mut SharedState,
+        segment: SegmentId,
+        boundary: FrameBoundary,
+    ) {
+        self.written = boundary;
+        let mut bytes = 0;
+        for frame in self.buffered.drain(..self.buffered_count_upto(boundary.position)) {
+            bytes += frame.batch.payload.len() + CACHED_OVERHEAD_BYTES;
+            self.cache.push_back(frame.batch);
+        }
+        if bytes > 0 {
+            shared.on_cached(segment, boundary.end, bytes);
+        }
+    }
+
+    /// Number of buffered frames that end at or before `position`.
+    fn buffered_count_upto(&self, position: u64) -> usize {
+        self.buffered.partition_point(|frame| frame.boundary.position <= position)
+    }
+
+    /// The buffered frames between two byte positions, as alternating header and payload slices.
+    pub(super) fn frames(&self, from: u64, to: u64) -> Vec<Bytes> {
+        let frames =
+            self.buffered.range(self.buffered_count_upto(from)..self.buffered_count_upto(to.max(from)));
+        // Use one allocation for all headers.
+        let mut headers = BytesMut::with_capacity(frames.len() * HEADER_BYTES);
+        frames.clone().for_each(|frame| headers.extend_from_slice(&frame.header));
+        let (mut headers, mut data) = (headers.freeze(), Vec::with_capacity(frames.len() * 2));
+        for frame in frames {
+            data.push(headers.split_to(HEADER_BYTES));
+            data.push(frame.batch.payload.clone());
+        }
+        data
+    }
+
+    /// Releases memory that only an active log needs. The log must be fully flushed.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.buffered = VecDeque::new();
+        self.pending_appends.shrink_to_fit();
+        self.cache.shrink_to_fit();
+        self.index.shrink_to_fit();
+    }
+
+    /// Drops the cached batches below an offset.
+    pub(super) fn evict_cached(&mut self, end: Offset) {
+        while self.cache.front().is_some_and(|batch| batch.header.base_offset < end) {
+            self.cache.pop_front();
+        }
+    }
+
+    /// Reads durable batches from memory, starting with the one that contains `from`. Returns `None` on a
+    /// miss.
+    pub(super) fn read_cached(&self, from: Offset, bytes_max: usize) -> Option<Vec<Batch>> {
+        let first = self.cache.partition_point(|batch| batch.header.end_offset() <= from);
+        let first_buffered = self.buffered.partition_point(|frame| frame.boundary.end <= from);
+        let mut in_memory = self
+            .cache
+            .range(first..)
+            .chain(self.buffered.range(first_buffered..).map(|frame| &frame.batch))
+            .peekable();
+        let is_hit = in_memory.peek().is_some_and(|batch| batch.header.base_offset <= from);
+        let mut bytes = 0;
+        let mut batches: Vec<Batch> = Vec::new();
+        for batch in in_memory.filter(|_| is_hit) {
+            bytes += batch.header.frame_len();
+            let follows =
+                batches.last().is_none_or(|last| last.header.end_offset() == batch.header.base_offset);
+            let fits = batches.is_empty() || bytes <= bytes_max as u64;
+            if !fits || !follows || batch.header.end_offset() > self.synced.end {
+                break;
+            }
+            batches.push(batch.clone());
+        }
+        (!batches.is_empty()).then_some(batches)
+    }
+
+    /// Whether `file` is the log's current handle.
+    pub(super) fn is_file(&self, file: FileId) -> bool {
+        self.file.is_some_and(|(open, _)| open == file)
+    }
+
+    /// Bytes to preallocate while the log is idle: the same amount as after a flush, once half of it has been
+    /// used. `None` if enough remains, or the log is busy or has failed.
+    pub(super) fn idle_prealloc_len(&self, shared: &SharedState) -> Option<u64> {
+        let (min, max) = shared.config.preallocate_bytes;
+        let (end, len) = (self.appended.position, self.appended.position.clamp(min, max));
+        let eligible = self.has_file() && self.is_flushed() && self.stopped.is_none() && !self.tail_unsynced;
+        (eligible && len > 0 && self.allocated.saturating_sub(end) < len / 2)
+            .then(|| len.next_multiple_of(shared.config.block_bytes))
+    }
+
+    /// Zeros to write after a flush that ends at `end`. They pad to a block boundary and, unless many bytes
+    /// are in flight, preallocate space for later flushes.
+    pub(super) fn padding_len(&self, shared: &SharedState, end: u64, in_flight: u64) -> u64 {
+        let (min, max) = shared.config.preallocate_bytes;
+        let grows = end > self.allocated && in_flight < shared.config.preallocate_below_bytes;
+        let prealloc = if grows { end.clamp(min, max) } else { 0 };
+        (end + prealloc).next_multiple_of(shared.config.block_bytes) - end
+    }
+}

@@ -1,0 +1,203 @@
+//! Store startup: discovers the replicas in the data directory.
+//!
+//! Startup reads one small file per replica, and logs are opened on first use. Each directory is fsynced
+//! first, because a killed process may have left entries that exist only in the page cache. The journal is
+//! replayed before any request is served ([`journal_replay`]).
+//!
+//! A directory without a matching `copy.meta` is either left from an interrupted creation and removed
+//! ([`leftovers`]), or foreign, in which case it is reported and left untouched. An invalid `copy.meta` means
+//! that the replica is corrupt. A failed read is retried later.
+//!
+//! There may be thousands of replicas, so the number of in-flight jobs is bounded.
+
+mod journal_replay;
+mod leftovers;
+
+use std::collections::VecDeque;
+
+use types::SegmentId;
+
+use self::journal_replay::ReplayProgress;
+use self::leftovers::Leftover;
+use super::journal::{Journal, State};
+use super::replica::{Replica, read_meta};
+use super::shared_state::JobOwner;
+use super::{Action, LogEvent, Store};
+use crate::disk::{self, Entry, ErrorKind, FileId, Output, Step};
+use crate::format::meta::Meta;
+use crate::mutants::Mutant;
+use crate::segment::layout;
+
+/// Replicas processed concurrently.
+const PARALLEL: usize = 64;
+/// Maximum number of foreign directories reported.
+const FOREIGN_MAX: usize = 100;
+
+#[derive(Debug)]
+pub(super) enum StartupJob {
+    /// The data directory is being listed.
+    Root,
+    /// The recycled files are being listed.
+    Recycled,
+    /// A `copy.meta` is being read.
+    Meta(SegmentId, FileId),
+    /// A directory without a `copy.meta` is being inspected.
+    Leftover(SegmentId, Leftover),
+    /// A journal file is being opened.
+    JournalOpen(usize),
+    /// A journal file is being read.
+    JournalRead(usize),
+    /// A replica is being quarantined because the journal lost frames of unknown replicas.
+    Quarantine,
+    /// The journal's headers are being erased.
+    JournalReset,
+}
+
+/// Startup progress.
+#[derive(Debug, Default)]
+pub(super) struct Startup {
+    pub(super) done: bool,
+    waiting: VecDeque<SegmentId>,
+    in_flight: usize,
+    foreign: Vec<String>,
+    /// Number of directories removed that interrupted creations had left.
+    leftovers_removed: usize,
+    has_journal: bool,
+    replay: ReplayProgress,
+}
+
+impl Store {
+    pub(super) fn begin_startup(&mut self) {
+        self.shared.submit(JobOwner::Startup(StartupJob::Root), vec![Step::SyncDir(None), Step::List(None)]);
+    }
+
+    pub(super) fn on_startup_job(&mut self, job: StartupJob, result: Result<Output, disk::Error>) {
+        match (job, result) {
+            (StartupJob::Root, Ok(output)) => self.on_root_listed(entries(output)),
+            (StartupJob::Root, Err(error)) => self.shared.actions.push(Action::StartFailed(error)),
+            (StartupJob::Recycled, result) => {
+                self.startup.in_flight -= 1;
+                self.remove_recycled(result.map(entries).unwrap_or_default());
+            }
+            (StartupJob::Meta(segment, file), result) => {
+                self.startup.in_flight -= 1;
+                self.shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
+                self.on_meta_read(segment, result);
+            }
+            (StartupJob::Leftover(segment, leftover), result) => {
+                self.startup.in_flight -= 1;
+                self.on_leftover_step(segment, leftover, result);
+            }
+            (StartupJob::JournalOpen(file_index), result) => {
+                return self.on_journal_opened(file_index, result);
+            }
+            (StartupJob::JournalRead(file_index), result) => return self.on_journal_read(file_index, result),
+            (StartupJob::Quarantine, result) => return self.on_startup_quarantine(&result),
+            (StartupJob::JournalReset, result) => return self.on_journal_reset(&result),
+        }
+        self.continue_startup();
+    }
+
+    fn on_root_listed(&mut self, entries: Vec<Entry>) {
+        let recycle = self.shared.recycle_dir();
+        for entry in entries.into_iter().filter(|entry| entry.is_dir) {
+            if let Some(segment) = layout::parse_marker(&entry.name) {
+                self.shared.markers.insert(segment);
+                continue;
+            }
+            match layout::parse_dir(&entry.name) {
+                Some(segment) => self.startup.waiting.push_back(segment),
+                None if entry.name == recycle.as_str() => {
+                    self.startup.in_flight += 1;
+                    let list = vec![Step::List(Some(recycle.clone()))];
+                    self.shared.submit(JobOwner::Startup(StartupJob::Recycled), list);
+                }
+                None if entry.name == Journal::dir().as_str() => self.startup.has_journal = true,
+                None => self.report_foreign(entry.name),
+            }
+        }
+    }
+
+    fn continue_startup(&mut self) {
+        while self.startup.in_flight < PARALLEL {
+            let Some(segment) = self.startup.waiting.pop_front() else { break };
+            self.startup.in_flight += 1;
+            let file = self.shared.new_file();
+            let mut steps = read_meta(segment, file);
+            if self.shared.config.has_mutant(Mutant::AdoptUnsyncedNames) {
+                steps.remove(0);
+            }
+            self.shared.submit(JobOwner::Startup(StartupJob::Meta(segment, file)), steps);
+        }
+        if self.startup.in_flight == 0 && self.startup.waiting.is_empty() && !self.startup.done {
+            if std::mem::take(&mut self.startup.has_journal) {
+                return self.open_journal();
+            }
+            self.finish_startup();
+        }
+    }
+
+    fn finish_startup(&mut self) {
+        self.startup.done = true;
+        self.shared.starting = false;
+        let ReplayProgress { files, keep_journal, sequence, .. } = std::mem::take(&mut self.startup.replay);
+        self.shared.journal.resume_after(sequence);
+        if keep_journal {
+            self.shared.journal.state = State::Unusable;
+        } else if let ([Some(a), Some(b)], State::Absent) = (files, self.shared.journal.state) {
+            self.shared.journal.set_ready([a, b]);
+        }
+        if self.startup.leftovers_removed > 0 {
+            self.shared.log_event(LogEvent::LeftoversRemoved { directories: self.startup.leftovers_removed });
+        }
+        let foreign = std::mem::take(&mut self.startup.foreign);
+        self.shared.actions.push(Action::Started { replicas: self.replicas.len(), foreign });
+    }
+
+    fn on_meta_read(&mut self, segment: SegmentId, result: Result<Output, disk::Error>) {
+        let data = match result {
+            Ok(Output::Data(data)) => data,
+            Ok(Output::Done | Output::Length(_) | Output::Entries(_)) => Default::default(),
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                return self.inspect_leftover(segment);
+            }
+            Err(error) => {
+                self.shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
+                self.shared.meta_retries.push_back(segment);
+                self.replicas.insert(segment, Replica::with_pending_meta(segment));
+                return;
+            }
+        };
+        match Meta::decode(&data) {
+            Ok(meta) if meta.segment != segment => self.report_foreign(segment.to_string()),
+            Ok(meta) => {
+                // Continue journal generations from the highest that any replica has recorded, even if the
+                // journal files are lost. Otherwise a future loss could appear to predate a replica.
+                self.startup.replay.sequence = self.startup.replay.sequence.max(meta.first_journal_sequence);
+                if meta.sealed_at.is_some() {
+                    self.shared.on_sealed(segment);
+                }
+                let mut replica = Replica::new(meta);
+                replica.load_meta(&mut self.shared, meta);
+                self.replicas.insert(segment, replica);
+            }
+            Err(error) => {
+                self.shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
+                self.replicas.insert(segment, Replica::unreadable(segment));
+            }
+        }
+    }
+
+    fn report_foreign(&mut self, name: String) {
+        if self.startup.foreign.len() < FOREIGN_MAX {
+            self.startup.foreign.push(name);
+        }
+    }
+}
+
+fn entries(output: Output) -> Vec<Entry> {
+    match output {
+        Output::Entries(entries) => entries,
+        Output::Done | Output::Length(_) | Output::Data(_) => Vec::new(),
+    }
+}

@@ -1,0 +1,105 @@
+//! A connection that bypasses the client's task and channels, to keep their overhead out of the measurement.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::link::{Link, Received};
+use client::{Error, Options, Request, Response, Transport};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// Minimum and maximum buffer capacity reserved for one read.
+const READ_BYTES: (usize, usize) = (1024, 16 * 1024 * 1024);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A socket and its protocol state. The ticket `T` is returned with each response.
+pub(super) struct RawConnection<T> {
+    stream: Transport,
+    link: Link<Option<T>>,
+}
+
+impl<T> RawConnection<T> {
+    /// Connects and authenticates.
+    pub(super) async fn open(options: &Options) -> Result<Self, Error> {
+        let stream = Transport::open(options).await?;
+        let mut connection = Self { stream, link: Link::new(options.frame_bytes_max) };
+        let string = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
+        let auth = Request::Auth { username: string(&options.user), password: string(&options.password) };
+        connection.link.send(&auth, None);
+        let login = async {
+            connection.flush().await?;
+            connection.next_response().await
+        };
+        match timeout(LOGIN_TIMEOUT, login).await.map_err(|_| Error::TimedOut)?? {
+            (_, Response::Error(reason)) => Err(Error::Refused(reason)),
+            (_, Response::Ok(_) | Response::UnknownError(_)) => Ok(connection),
+        }
+    }
+
+    /// Encodes a request into the send buffer.
+    pub(super) fn send(&mut self, request: &Request, ticket: T) {
+        self.link.send(request, Some(ticket));
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<(), Error> {
+        self.stream.write_all_buf(self.link.outgoing()).await.map_err(network_error)?;
+        self.stream.flush().await.map_err(network_error)
+    }
+
+    pub(super) fn unsent_bytes(&mut self) -> usize {
+        self.link.outgoing().len()
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.link.in_flight()
+    }
+
+    /// Reads until a complete response is available.
+    pub(super) async fn next_response(&mut self) -> Result<(Option<T>, Response), Error> {
+        loop {
+            if let Some(response) = self.try_next_response()? {
+                return Ok(response);
+            }
+            self.reserve_read_capacity();
+            match self.stream.read_buf(self.link.incoming()).await {
+                Ok(0) => return Err(Error::Closed),
+                Ok(_) => {}
+                Err(error) => return Err(network_error(error)),
+            }
+        }
+    }
+
+    /// Reserves space for the rest of a large frame, so that it is never moved. Small frames reuse one small
+    /// buffer.
+    fn reserve_read_capacity(&mut self) {
+        let missing = self.link.missing_bytes();
+        self.link.incoming().reserve(missing.clamp(READ_BYTES.0, READ_BYTES.1));
+    }
+
+    /// Decodes a buffered response without reading from the socket.
+    pub(super) fn try_next_response(&mut self) -> Result<Option<(Option<T>, Response)>, Error> {
+        match self.link.receive()? {
+            None => Ok(None),
+            Some(Received::Response(ticket, response)) => Ok(Some((ticket, response))),
+            _ => {
+                unreachable!("this connection opens no streams")
+            }
+        }
+    }
+
+    /// Performs one read or write, whichever is ready first. Cancel safe.
+    pub(super) async fn transfer(&mut self) -> Result<(), Error> {
+        self.reserve_read_capacity();
+        let (outgoing, incoming) = self.link.buffers();
+        match self.stream.transfer(outgoing, incoming).await.map_err(network_error)? {
+            Some(0) => Err(Error::Closed),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn network_error(error: io::Error) -> Error {
+    Error::Network(Arc::new(error))
+}

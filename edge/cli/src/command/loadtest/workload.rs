@@ -1,0 +1,174 @@
+//! Generates one connection's requests and accounts for their responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use client::{Fetch, Payload, Produce, ProduceIdempotent, Request, Response, batch_codec};
+use types::record::RecordScanner;
+use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+
+use super::Run;
+use super::stats::Tally;
+use super::tag::{Ledger, RecordTag};
+
+pub(super) struct Workload {
+    run: Arc<Run>,
+    connection: u32,
+    ledger: Ledger,
+    /// Start of the next fetch.
+    cursor: Option<Bytes>,
+    /// The first sequence number of each in-flight request.
+    in_flight: BTreeSet<u64>,
+    /// For an idempotent producer: its id, and the broker's and the local clock when the id was issued.
+    producer: Option<(ProducerId, u64, Instant)>,
+}
+
+/// Context returned with a request's response.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    /// The actual send time in a closed loop, or the scheduled one in an open loop.
+    pub(super) sent_at: Instant,
+    /// Sequence number of the request's first record.
+    first: u64,
+}
+
+impl Workload {
+    pub(super) fn new(run: &Arc<Run>, connection: u32) -> Self {
+        let (ledger, cursor, in_flight, producer) = (Ledger::new(connection), None, BTreeSet::new(), None);
+        Self { run: Arc::clone(run), connection, ledger, cursor, in_flight, producer }
+    }
+
+    /// Makes all further produce requests idempotent.
+    pub(super) fn set_producer_id(&mut self, id: u64, now_ms: u64) {
+        self.producer = Some((ProducerId(id), now_ms, Instant::now()));
+    }
+
+    /// Builds a request's sequence header. The load test never retries, so the broker may forget every
+    /// completed request.
+    fn producer_sequence(&self, first: u64) -> Option<ProducerSequence> {
+        let (producer, now_ms, issued_at) = self.producer?;
+        // No practical run exhausts 32-bit sequence numbers.
+        let first = u32::try_from(first).ok()?;
+        first.checked_add(self.run.args.batch)?;
+        let elapsed_ms = u64::try_from(issued_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let resolved_below =
+            self.in_flight.first().map_or(first, |oldest| u32::try_from(*oldest).unwrap_or(first));
+        let first_sent_at = WallTime(now_ms.saturating_add(elapsed_ms).max(1));
+        Some(ProducerSequence {
+            after: None,
+            producer,
+            epoch: ProducerEpoch(0),
+            first,
+            resolved_below,
+            first_sent_at,
+        })
+    }
+
+    pub(super) fn connection(&self) -> u32 {
+        self.connection
+    }
+
+    pub(super) fn is_producer(&self) -> bool {
+        self.run.args.is_producer(self.connection)
+    }
+
+    pub(super) fn is_subscriber(&self) -> bool {
+        self.run.args.is_subscriber(self.connection)
+    }
+
+    /// Returns the ledger, or `None` if this connection does not produce.
+    pub(super) fn into_ledger(self) -> Option<Ledger> {
+        self.is_producer().then_some(self.ledger)
+    }
+
+    /// Builds the next request. Its latency is measured from `sent_at`.
+    pub(super) fn next_request(&mut self, sent_at: Instant) -> (Request, Ticket) {
+        if self.is_producer() {
+            return self.produce(sent_at);
+        }
+        let fetch = Fetch {
+            topic: Some(Bytes::copy_from_slice(self.run.read_topic(self.connection).as_bytes())),
+            cursor: self.cursor.clone(),
+            max: self.run.args.max,
+            ..Fetch::default()
+        };
+        let fetch =
+            if self.run.args.checksums { Request::FetchBatches(fetch) } else { Request::Fetch(fetch) };
+        (fetch, Ticket { sent_at, first: 0 })
+    }
+
+    fn produce(&mut self, sent_at: Instant) -> (Request, Ticket) {
+        let args = &self.run.args;
+        let first = self.ledger.reserve(args.batch);
+        let nanos =
+            u64::try_from(sent_at.saturating_duration_since(self.run.epoch).as_nanos()).unwrap_or(u64::MAX);
+        let mut records = BytesMut::with_capacity(self.run.shape.bytes().saturating_mul(args.batch as usize));
+        for sequence in first..first + u64::from(args.batch) {
+            RecordTag { run: self.run.id, connection: self.connection, sequence, nanos }
+                .put_record(self.run.shape, &mut records);
+        }
+        let topic = Some(Bytes::copy_from_slice(self.run.topic_of(self.connection, first).as_bytes()));
+        let produce = Produce { topic, records: records.freeze(), count: args.batch };
+        let request = if let Some(sequence) = self.producer_sequence(first) {
+            Request::ProduceIdempotent(ProduceIdempotent {
+                sequence,
+                batch: batch_codec::compress(produce, args.compression),
+            })
+        } else if args.checksums || !args.compression.is_none() {
+            Request::ProduceBatch(batch_codec::compress(produce, args.compression))
+        } else {
+            Request::Produce(produce)
+        };
+        self.in_flight.insert(first);
+        (request, Ticket { sent_at, first })
+    }
+
+    /// Counts a response in `tally`. Returns whether the request succeeded.
+    pub(super) fn on_response(&mut self, ticket: Ticket, response: Response, tally: &mut Tally) -> bool {
+        self.in_flight.remove(&ticket.first);
+        match response {
+            Response::Ok(payload) => {
+                let (records, bytes) = self.on_success(ticket, payload);
+                tally.operations += 1;
+                tally.records += records;
+                tally.bytes += bytes;
+                true
+            }
+            Response::Error(reason) => {
+                tally.record_error(reason.to_string());
+                false
+            }
+            Response::UnknownError(token) => {
+                tally.record_error(String::from_utf8_lossy(&token).into_owned());
+                false
+            }
+        }
+    }
+
+    /// Updates the ledger or cursor, and returns the response's record count and value bytes.
+    fn on_success(&mut self, ticket: Ticket, payload: Payload) -> (u64, u64) {
+        if let Payload::Stored(count) = payload {
+            self.ledger.acknowledge(ticket.first, count);
+            return (u64::from(count), u64::from(count) * self.run.args.record_size as u64);
+        }
+        let (count, slices, next_cursor) = if let Payload::Page(page) = payload {
+            (u64::from(page.count), page.records, page.next_cursor)
+        } else if let Payload::Batches(page) = payload {
+            let count = page.count();
+            (count, page.batches.into_iter().map(|batch| batch.records).collect(), page.next_cursor)
+        } else {
+            return (0, 0);
+        };
+        // Restart from the beginning after reaching the end of the topic.
+        self.cursor = (count > 0).then_some(next_cursor);
+        (count, value_bytes(&slices))
+    }
+}
+
+/// Sums the value sizes of encoded records.
+pub(super) fn value_bytes(slices: &[Bytes]) -> u64 {
+    let spans = slices.iter().flat_map(|slice| RecordScanner::new(slice));
+    spans.map(|span| span.map_or(0, |span| span.value_bytes as u64)).sum()
+}

@@ -1,0 +1,78 @@
+//! Error codes: the broker's, and those that the CLI raises itself.
+
+use client::Reason;
+
+/// A stable error code with its explanation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Code {
+    pub(crate) name: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) next_step: &'static str,
+}
+
+impl From<Reason> for Code {
+    fn from(reason: Reason) -> Self {
+        Self { name: reason.as_str(), description: reason.description(), next_step: reason.next_step() }
+    }
+}
+
+/// Each entry is `NAME = code => next step`. Its doc comment is also the description that users see.
+macro_rules! codes {
+    ($(#[doc = $doc:literal] $constant:ident = $name:literal => $next_step:literal,)*) => {
+        impl Code {
+            $(
+                #[doc = $doc]
+                pub(crate) const $constant: Self =
+                    Self { name: $name, description: $doc.trim_ascii_start(), next_step: $next_step };
+            )*
+
+            /// All codes that the CLI raises itself.
+            #[cfg(test)]
+            pub(crate) const LOCAL: &[Self] = &[$(Self::$constant,)*];
+        }
+    };
+}
+
+codes! {
+    /// The broker's response is invalid.
+    BAD_RESPONSE = "bad_response" =>
+        "Check that `--port` is a Malachi client port and that the versions match. If the broker requires \
+         TLS, use `--tls`.",
+    /// The operation was cancelled before it completed.
+    CANCELLED = "cancelled" => "Run the command again if you still want the change.",
+    /// Cannot connect to the broker.
+    CONNECT_FAILED = "connect_failed" =>
+        "Check `--host`, `--port` and any firewall, or start a broker with `malachi server`.",
+    /// The connection to the broker was lost.
+    CONNECTION_LOST = "connection_lost" =>
+        "Check the broker's log, then retry. If the broker requires TLS, use `--tls`.",
+    /// The broker's host name did not resolve.
+    DNS_FAILED = "dns_failed" =>
+        "Check `--host` (or `MALACHI_HOST`) and DNS. Give the port separately, with `--port`.",
+    /// An input line is not a valid record.
+    INVALID_INPUT = "invalid_input" =>
+        "Fix that line, or check `--format`. Skip the acknowledged records when you retry.",
+    /// The arguments are incomplete or contradict each other.
+    INVALID_USAGE = "invalid_usage" => "Correct the arguments; see the command's `--help`.",
+    /// The load test failed verification, lost connections or exceeded `--max-errors`.
+    LOADTEST_FAILED = "loadtest_failed" => "See the report on standard output, and the broker's log.",
+    /// A file, pipe or other resource on this machine failed.
+    LOCAL_ERROR = "local_error" =>
+        "Check the path, its permissions, and this machine's free space and resource limits.",
+    /// The topic has no segment with that ID.
+    NO_SUCH_SEGMENT = "no_such_segment" => "See `malachi segment ls TOPIC`.",
+    /// The broker did not respond in time.
+    REQUEST_TIMEOUT = "request_timeout" =>
+        "Check the network, and run `malachi cluster status` against another broker.",
+    /// A certificate or key file cannot be loaded.
+    TLS_CONFIG = "tls_config" => "Check that `--ca`, `--cert` and `--cert-key` name readable PEM files.",
+    /// The TLS handshake failed.
+    TLS_FAILED = "tls_failed" =>
+        "The broker's certificate must match the host name and be signed by a trusted CA (see `--ca`). If \
+         the broker does not use TLS, omit the TLS flags.",
+    /// Verification found unhealthy replicas.
+    UNHEALTHY_REPLICAS = "unhealthy_replicas" =>
+        "Run `malachi explain node NODE` for the affected nodes, and verify again after the repair.",
+    /// The broker returned an error code that this client does not know.
+    UNKNOWN_ERROR = "unknown_error" => "Upgrade this client to the broker's version.",
+}

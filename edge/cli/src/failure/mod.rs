@@ -1,0 +1,262 @@
+//! Reports errors and retries on standard error, in one format for all commands.
+//!
+//! Commands return errors with `?`. [`report`] derives the code, cause and next step from the error's type,
+//! and takes the operation, its target and the broker from the command line.
+
+mod code;
+mod retry;
+
+use std::fmt::Display;
+use std::io;
+use std::sync::OnceLock;
+
+use clap::{ArgMatches, FromArgMatches};
+use client::{Effect, Error, Reason};
+use serde_json::{Map, Value, json};
+
+pub(crate) use self::code::Code;
+pub(crate) use self::retry::RetryLog;
+use crate::connect::ConnectArgs;
+use crate::input::batcher;
+use crate::print::{self, Style};
+
+/// The arguments that say what a command acts on. This is an allowlist, so that no password is printed.
+const TARGET_ARGS: &[&str] = &[
+    "topic",
+    "group",
+    "to_group",
+    "member",
+    "range",
+    "other_range",
+    "segment",
+    "node",
+    "name",
+    "pattern",
+    "flag",
+    "file",
+];
+/// Commands that change nothing, so that their outcome is never in doubt.
+const READ_ONLY: &[&str] = &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add"];
+
+static INVOCATION: OnceLock<Invocation> = OnceLock::new();
+static USER: OnceLock<String> = OnceLock::new();
+
+/// Records the command line for later reports.
+pub(crate) fn set_invocation(matches: &ArgMatches) {
+    INVOCATION.get_or_init(|| Invocation::new(matches));
+}
+
+/// Records the login user for later reports. Its default depends on the command.
+pub(crate) fn set_user(user: &str) {
+    USER.get_or_init(|| user.to_owned());
+}
+
+/// Creates an error with a cause that is more specific than the code's description.
+pub(crate) fn error(code: impl Into<Code>, cause: impl Display) -> anyhow::Error {
+    Failure::new(code.into(), cause).into()
+}
+
+/// Creates an error for invalid arguments.
+pub(crate) fn usage(cause: impl Display) -> anyhow::Error {
+    error(Code::INVALID_USAGE, cause)
+}
+
+/// Converts the error code in a dry run's response into an error.
+pub(crate) fn refusal(token: &[u8]) -> anyhow::Error {
+    Reason::from_token(token)
+        .map_or_else(|| Error::RefusedUnknown(print::lossy(token)), Error::Refused)
+        .into()
+}
+
+/// Converts an error from connecting or logging in, when no request can have been applied yet.
+pub(crate) fn on_connect(error: Error) -> anyhow::Error {
+    Failure { outcome_unknown: false, ..Failure::from(&error) }.into()
+}
+
+/// Prints an error: as text, or as one line of JSON with `--json`.
+pub(crate) fn report(error: &anyhow::Error) {
+    let (invocation, failure) = (Invocation::get(), Failure::classify(error));
+    let code = &failure.code;
+    let outcome_unknown = failure.outcome_unknown && invocation.writes;
+    let next_step = match &invocation.broker {
+        Some(broker) if [Code::CONNECT_FAILED, Code::CONNECTION_LOST].contains(code) => {
+            format!("Is the server running at {broker}? {}", code.next_step)
+        }
+        _ => code.next_step.to_owned(),
+    };
+    if invocation.json {
+        let mut fields = invocation.to_json(&failure);
+        fields["outcome_unknown"] = outcome_unknown.into();
+        fields["next_step"] = next_step.into();
+        return print::note(&json!({ "error": fields }));
+    }
+    let label = Style::Failure.on_stderr("Error:");
+    print::note(&format_args!("{label} {}", print::printable(&failure.to_string())));
+    print::note(&format_args!("  Operation: {}", invocation.describe()));
+    if let Some(broker) = &invocation.broker {
+        let user = USER.get().map(|user| format!(" (as user {user:?})")).unwrap_or_default();
+        print::note(&format_args!("  Broker:    {broker}{user}"));
+    }
+    if outcome_unknown {
+        print::note(&"  Outcome:   Unknown. The request may have been applied, or may still be.");
+    }
+    print::note(&format_args!("  Next step: {next_step}"));
+}
+
+/// What the user asked this process to do.
+#[derive(Debug, Default)]
+struct Invocation {
+    /// The subcommand, such as `topic create`.
+    operation: String,
+    /// Kinds and names, such as `("topic", "orders")`.
+    target: Vec<(&'static str, String)>,
+    /// `None` for commands that do not connect.
+    broker: Option<String>,
+    writes: bool,
+    json: bool,
+}
+
+impl Invocation {
+    fn get() -> &'static Self {
+        INVOCATION.get_or_init(Self::default)
+    }
+
+    fn new(mut matches: &ArgMatches) -> Self {
+        let mut path = Vec::new();
+        while let Some((name, inner)) = matches.subcommand() {
+            path.push(name);
+            matches = inner;
+        }
+        let value = |id| Some(matches.try_get_raw(id).ok()??.next()?.to_string_lossy().into_owned());
+        let is = |id, expected: &str| value(id).is_some_and(|value| value == expected);
+        let kind = |id| match id {
+            "name" if path.contains(&"policy") => "policy",
+            "name" => "user",
+            _ => id,
+        };
+        let connect = value("host").and_then(|_| ConnectArgs::from_arg_matches(matches).ok());
+        let read_only = path.iter().any(|word| READ_ONLY.contains(word))
+            || (path == ["consume"] && value("group").is_none());
+        Self {
+            operation: path.join(" "),
+            target: TARGET_ARGS.iter().filter_map(|&id| Some((kind(id), value(id)?))).collect(),
+            broker: connect.map(|connect| connect.all_addresses()),
+            writes: !read_only && !is("dry_run", "true"),
+            // The `--format` of `produce` describes its input.
+            json: is("json", "true") || (is("format", "json") && path != ["produce"]),
+        }
+    }
+
+    /// For example, `group reset (topic "orders", group "billing")`.
+    fn describe(&self) -> String {
+        let target: Vec<_> = self.target.iter().map(|(kind, name)| format!("{kind} {name:?}")).collect();
+        if target.is_empty() {
+            self.operation.clone()
+        } else {
+            format!("{} ({})", self.operation, target.join(", "))
+        }
+    }
+
+    fn to_json(&self, failure: &Failure) -> Value {
+        let target: Map<_, _> =
+            self.target.iter().map(|(kind, name)| ((*kind).into(), json!(name))).collect();
+        json!({
+            "code": failure.code.name,
+            "cause": failure.cause,
+            "operation": self.operation,
+            "target": target,
+            "broker": self.broker,
+            "user": USER.get(),
+        })
+    }
+}
+
+/// An error with its code.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{}: {cause}", code.name)]
+struct Failure {
+    code: Code,
+    cause: String,
+    outcome_unknown: bool,
+}
+
+impl Failure {
+    fn new(code: Code, cause: impl Display) -> Self {
+        Self { code, cause: cause.to_string(), outcome_unknown: false }
+    }
+
+    /// Classifies the first error of a known type in the chain. Any context around it prefixes the cause.
+    fn classify(error: &anyhow::Error) -> Self {
+        let mut context = String::new();
+        for source in error.chain() {
+            let failure = if let Some(failure) = source.downcast_ref::<Self>() {
+                failure.clone()
+            } else if let Some(error) = source.downcast_ref::<Error>() {
+                error.into()
+            } else if source.is::<batcher::Error>() {
+                Self::new(Code::INVALID_INPUT, source)
+            } else if source.is::<client::TlsConfigError>() {
+                Self::new(Code::TLS_CONFIG, source)
+            } else if source.is::<io::Error>() || source.is::<tokio::task::JoinError>() {
+                Self::new(Code::LOCAL_ERROR, source)
+            } else {
+                context += &format!("{source}: ");
+                continue;
+            };
+            return Self { cause: context + &failure.cause, ..failure };
+        }
+        // The remaining errors come from decoding the records or JSON in a response.
+        Self::new(Code::BAD_RESPONSE, format_args!("{error:#}"))
+    }
+}
+
+impl From<&Error> for Failure {
+    fn from(error: &Error) -> Self {
+        let plain = |code: Code| Self::new(code, code.description);
+        let detailed = |code: Code, detail: &dyn Display| {
+            Self::new(code, format_args!("{}: {detail}", code.description.trim_end_matches('.')))
+        };
+        let failure = match error {
+            Error::Refused(reason) => plain((*reason).into()),
+            Error::RefusedUnknown(token) => detailed(Code::UNKNOWN_ERROR, token),
+            Error::UnknownOutcome(last) => Self::from(&**last),
+            Error::ConnectFailed(io) if io.kind() == io::ErrorKind::NotFound => {
+                detailed(Code::DNS_FAILED, io)
+            }
+            Error::ConnectFailed(io) => detailed(Code::CONNECT_FAILED, io),
+            Error::Network(_) | Error::Closed => detailed(Code::CONNECTION_LOST, error),
+            Error::Tls(io) => detailed(Code::TLS_FAILED, io),
+            Error::TimedOut => plain(Code::REQUEST_TIMEOUT),
+            Error::Protocol(detail) => detailed(Code::BAD_RESPONSE, detail),
+            Error::InvalidUsage(detail) => Self::new(Code::INVALID_USAGE, detail),
+            Error::TooLarge { .. } => Self::new(Reason::FrameTooLarge.into(), error),
+        };
+        Self { outcome_unknown: error.effect() == Effect::Unknown, ..failure }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_keep_their_context_and_tell_whether_the_request_was_sent() {
+        let failure = Failure::classify(&anyhow::Error::from(Error::TimedOut).context("cannot commit"));
+        assert_eq!(
+            failure.to_string(),
+            "request_timeout: cannot commit: The broker did not respond in time."
+        );
+        assert!(failure.outcome_unknown);
+
+        let failure = Failure::from(&Error::ConnectFailed(io::Error::from(io::ErrorKind::TimedOut).into()));
+        assert_eq!(failure.to_string(), "connect_failed: Cannot connect to the broker: timed out");
+        assert!(!failure.outcome_unknown);
+    }
+
+    #[test]
+    fn local_codes_differ_from_broker_codes() {
+        for code in Code::LOCAL {
+            assert_eq!(Reason::from_token(code.name.as_bytes()), None);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Validates the records that a drill's readers receive.
+//!
+//! Each value holds its writer's name and a sequence number, and the rest derives from those, so a reader can
+//! detect records that were never sent. A *serial* writer sends a batch only after the previous one is
+//! acknowledged. Its records must therefore appear without gaps, even when a replica is corrupt.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::Page;
+
+/// Bytes of each record's value.
+const VALUE_BYTES: usize = 256;
+
+/// Generates the value of a writer's record.
+pub(crate) fn value(writer: &str, number: u64) -> Vec<u8> {
+    let mut value = format!("{writer} {number:010} ").into_bytes();
+    let mut random = super::Random::new(number ^ u64::from(writer.bytes().map(u32::from).sum::<u32>()) << 40);
+    while value.len() < VALUE_BYTES {
+        value.extend(random.next().to_be_bytes());
+    }
+    value.truncate(VALUE_BYTES);
+    value
+}
+
+/// Returns a value's writer and sequence number, or `None` if no writer could have produced it.
+fn parse_value(bytes: &[u8]) -> Option<(String, u64)> {
+    let mut words = bytes.splitn(3, |byte| *byte == b' ');
+    let (writer, number) = (words.next()?, words.next()?);
+    let writer = std::str::from_utf8(writer).ok()?.to_owned();
+    let number = std::str::from_utf8(number).ok()?.parse().ok()?;
+    (value(&writer, number) == bytes).then_some((writer, number))
+}
+
+/// Tracks which records one reader has received from each writer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadChecker {
+    /// Per writer: the first missing sequence number, and the numbers received above it.
+    writers: BTreeMap<String, (u64, BTreeSet<u64>)>,
+    /// Records received, including duplicates.
+    pub(crate) records: u64,
+    pub(crate) duplicates: u64,
+}
+
+impl ReadChecker {
+    /// Records a page, or returns the first violation in it.
+    pub(crate) fn check_page(&mut self, page: &Page) -> Result<(), String> {
+        let records = page.decode_records().map_err(|error| format!("a page does not decode: {error}"))?;
+        for record in records {
+            let Some((writer, number)) = parse_value(&record.value) else {
+                return Err(format!(
+                    "received a record that was never written: {:?}",
+                    &record.value[..record.value.len().min(32)]
+                ));
+            };
+            if record.key.as_deref() != Some(writer.as_bytes()) {
+                return Err(format!("record {number} of {writer} has the wrong key {:?}", record.key));
+            }
+            self.records += 1;
+            let (below, above) = self.writers.entry(writer.clone()).or_default();
+            if number < *below || !above.insert(number) {
+                self.duplicates += 1;
+                continue;
+            }
+            if is_serial(&writer) && number != *below {
+                return Err(format!("{writer}: record {number} arrived before record {below}"));
+            }
+            while above.remove(below) {
+                *below += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// The writer's lowest sequence number that has not been received.
+    pub(crate) fn first_missing(&self, writer: &str) -> u64 {
+        self.writers.get(writer).map_or(0, |(below, _)| *below)
+    }
+}
+
+/// Whether the named writer waits for each batch before sending the next.
+pub(crate) fn is_serial(writer: &str) -> bool {
+    writer.starts_with("serial")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::Record;
+
+    fn page(records: &[(&str, u64)]) -> Page {
+        let mut bytes = bytes::BytesMut::new();
+        for (writer, number) in records {
+            let key = Some(writer.to_string().into());
+            let value = value(writer, *number).into();
+            Record { key, value, timestamp: 0, headers: Vec::new() }.encode(&mut bytes);
+        }
+        let count = u32::try_from(records.len()).unwrap();
+        Page { count, records: vec![bytes.freeze()], next_cursor: bytes::Bytes::new(), lost: 0 }
+    }
+
+    #[test]
+    fn checker_detects_gaps_and_corrupt_records() {
+        let mut checker = ReadChecker::default();
+        checker
+            .check_page(&page(&[("serial-0", 0), ("many-0", 3), ("serial-0", 1), ("serial-0", 0)]))
+            .unwrap();
+        assert_eq!((checker.records, checker.duplicates), (4, 1));
+        assert_eq!(
+            (
+                checker.first_missing("serial-0"),
+                checker.first_missing("many-0"),
+                checker.first_missing("serial-1")
+            ),
+            (2, 0, 0)
+        );
+        assert!(checker.clone().check_page(&page(&[("serial-0", 3)])).is_err());
+        let mut corrupt = page(&[("serial-0", 2)]);
+        let mut bytes = corrupt.records[0].to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        corrupt.records = vec![bytes.into()];
+        assert!(checker.check_page(&corrupt).is_err());
+        checker.check_page(&page(&[("many-0", 0), ("many-0", 2), ("many-0", 1)])).unwrap();
+        assert_eq!(checker.first_missing("many-0"), 4);
+    }
+}

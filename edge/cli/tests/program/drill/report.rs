@@ -1,0 +1,117 @@
+//! Writes a drill's results as a section of `docs/internals/drills.md`.
+
+use std::fmt::Write;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::DrillConfig;
+use super::load::Outcome;
+use super::replicas::Totals;
+use super::rig::SETTINGS;
+
+/// One injected fault and its impact.
+#[derive(Debug)]
+pub(crate) struct FaultRecord {
+    /// Time from the start of the drill to recovery.
+    pub(crate) at: Duration,
+    pub(crate) description: String,
+    pub(crate) duration: Duration,
+    /// The longest gap between acknowledgements on any topic.
+    pub(crate) pause: Duration,
+    /// Time from the end of the fault to recovery.
+    pub(crate) recovery_time: Duration,
+}
+
+/// Results of the final verification.
+#[derive(Debug)]
+pub(crate) struct FinalCheck {
+    pub(crate) outcome: Outcome,
+    /// Time from the end of the workload until all replicas were in sync.
+    pub(crate) convergence_time: Duration,
+    pub(crate) records: u64,
+    pub(crate) duplicates: u64,
+    pub(crate) totals: Totals,
+}
+
+/// Replaces the drill's previous results in the document.
+pub(crate) fn write(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check: &FinalCheck) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/drills.md");
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, replace_section(&text, name, &section(name, config, faults, final_check))).unwrap();
+}
+
+/// Replaces the section titled `name`, or appends it if there is none.
+fn replace_section(text: &str, name: &str, section: &str) -> String {
+    let heading = format!("## {name}\n");
+    let Some(start) = text.find(&heading) else { return format!("{}\n\n{section}", text.trim_end()) };
+    let rest = &text[start + heading.len()..];
+    match rest.find("\n## ") {
+        Some(next) => format!("{}{section}{}", &text[..start], &rest[next..]),
+        None => format!("{}{section}", &text[..start]),
+    }
+}
+
+fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check: &FinalCheck) -> String {
+    let FinalCheck { outcome, convergence_time, records, duplicates, totals } = final_check;
+    let acked: u64 = outcome.writers.iter().map(|writer| writer.acked()).sum();
+    let settings = SETTINGS.map(|(name, value)| format!("`{name}={value}`")).join(", ");
+    let mut out = format!("## {name}\n\nCommit {}, seed {}, {settings}.\n\n", commit(), config.seed);
+    out.push_str(
+        "| time (s) | fault | duration (s) | longest write pause (s) | recovery (s) \
+         |\n|---:|---|---:|---:|---:|\n",
+    );
+    for FaultRecord { at, description, duration, pause, recovery_time } in faults {
+        let [at, duration, pause, recovery_time] =
+            [at, duration, pause, recovery_time].map(Duration::as_secs_f64);
+        writeln!(out, "| {at:.0} | {description} | {duration:.1} | {pause:.2} | {recovery_time:.1} |")
+            .unwrap();
+    }
+    writeln!(
+        out,
+        "\n{acked} records were acknowledged, and all were read back from all three nodes. {records} are \
+         stored, including {duplicates} duplicates from retries after unknown outcomes ({} records were \
+         resent). Readers completed {} full topic scans.\n\nAll replicas were in sync {:.1} s after the \
+         load ended: {} segments ({} sealed), {:.1} MiB and {} records on each node, byte-identical.\n",
+        outcome.resent,
+        outcome.full_scans,
+        convergence_time.as_secs_f64(),
+        totals.segments,
+        totals.sealed,
+        totals.bytes as f64 / f64::from(1 << 20),
+        totals.records,
+    )
+    .unwrap();
+    out.push_str("Client errors:\n\n| client: error | count |\n|---|---:|\n");
+    for (description, count) in &outcome.errors {
+        writeln!(out, "| {description} | {count} |").unwrap();
+    }
+    out
+}
+
+fn commit() -> String {
+    let output = Command::new("git").args(["describe", "--always", "--dirty"]).output();
+    output.map_or_else(
+        |_| "unknown".to_owned(),
+        |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::replace_section;
+
+    #[test]
+    fn section_is_replaced_or_appended() {
+        let text = "# Drills\n\nWhat.\n\n## Chaos\n\nold\n\n## Storage\n\nolder\n";
+        assert_eq!(
+            replace_section(text, "Chaos", "## Chaos\n\nnew\n"),
+            "# Drills\n\nWhat.\n\n## Chaos\n\nnew\n\n## Storage\n\nolder\n"
+        );
+        assert_eq!(
+            replace_section(text, "Storage", "## Storage\n"),
+            "# Drills\n\nWhat.\n\n## Chaos\n\nold\n\n## Storage\n"
+        );
+        assert_eq!(replace_section("# Drills\n", "Chaos", "## Chaos\n"), "# Drills\n\n## Chaos\n");
+    }
+}

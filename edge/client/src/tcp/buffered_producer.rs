@@ -1,0 +1,197 @@
+//! Batches single records without a linger timer.
+//!
+//! A batch is sent as soon as nothing is in flight, or when it is full. The next batch accumulates while a
+//! response is pending, so a lone record is sent immediately and batches grow with load.
+//!
+//! Invariants:
+//! - Records are stored in submission order, to the extent that [`Producer`] preserves it.
+//! - Each receipt completes exactly once. After a failure, every later record fails with the same error, so
+//!   that none can overtake the failed one.
+
+use tokio::sync::{mpsc, oneshot};
+use types::record::Record;
+
+use super::client::{CHECKSUM_BYTES, PRODUCE_OVERHEAD_BYTES, SEQUENCE_BYTES};
+use super::producer::Receipts;
+use super::{Client, Producer};
+use crate::{Batch, Error};
+
+/// Queued records before `send` applies backpressure.
+const QUEUE_CAPACITY: usize = 1024;
+
+/// Batching settings for a [`BufferedProducer`].
+#[derive(Clone, Copy, Debug)]
+pub struct BufferOptions {
+    /// Maximum batch size in bytes, capped at the frame limit. A larger record is sent alone. Default: 256
+    /// KiB.
+    pub batch_bytes: usize,
+    /// Maximum batches in flight, at least 1. While one is in flight, only full batches are sent. Default: 4.
+    pub in_flight_max: usize,
+}
+
+impl Default for BufferOptions {
+    fn default() -> Self {
+        Self { batch_bytes: 256 * 1024, in_flight_max: 4 }
+    }
+}
+
+/// Produces single records to one topic and batches them automatically. Clones share the buffer.
+#[derive(Clone, Debug)]
+pub struct BufferedProducer {
+    commands: mpsc::Sender<Command>,
+    record_bytes_max: usize,
+}
+
+/// The pending delivery result of one record. Dropping it does not cancel the send.
+#[derive(Debug)]
+pub struct Receipt {
+    stored: oneshot::Receiver<Result<(), Error>>,
+}
+
+impl Receipt {
+    /// Waits until the record is stored durably or its delivery fails.
+    pub async fn stored(self) -> Result<(), Error> {
+        // The sender is dropped if the producer task has exited.
+        self.stored.await.unwrap_or(Err(Error::Closed))
+    }
+}
+
+#[derive(Debug)]
+enum Command {
+    Append(Record, oneshot::Sender<Result<(), Error>>),
+    Flush(oneshot::Sender<Result<(), Error>>),
+}
+
+impl BufferedProducer {
+    pub(super) fn start(client: &Client, topic: &str, options: BufferOptions) -> Self {
+        let (commands, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let overhead = PRODUCE_OVERHEAD_BYTES + CHECKSUM_BYTES + SEQUENCE_BYTES;
+        let capacity = client.frame_bytes_max().saturating_sub(overhead + topic.len());
+        let task = Task {
+            producer: client.producer(topic, options.in_flight_max),
+            commands: receiver,
+            batch_bytes: options.batch_bytes.clamp(1, capacity.max(1)),
+            pending: PendingBatch::default(),
+            overflow: None,
+            flushes: Vec::new(),
+        };
+        tokio::spawn(task.run());
+        Self { commands, record_bytes_max: capacity }
+    }
+
+    /// Queues a record for sending in the background, waiting if the queue is full. A record that exceeds the
+    /// frame limit fails with [`Error::TooLarge`] and does not affect other records.
+    pub async fn send(&self, record: Record) -> Result<Receipt, Error> {
+        let (bytes, max) = (record.encoded_len(), self.record_bytes_max);
+        if bytes > max {
+            return Err(Error::TooLarge { bytes, max });
+        }
+        let (sender, stored) = oneshot::channel();
+        self.commands.send(Command::Append(record, sender)).await.map_err(|_| Error::Closed)?;
+        Ok(Receipt { stored })
+    }
+
+    /// Waits until all previously queued records are stored, or returns the first failure.
+    pub async fn flush(&self) -> Result<(), Error> {
+        let (sender, done) = oneshot::channel();
+        self.commands.send(Command::Flush(sender)).await.map_err(|_| Error::Closed)?;
+        done.await.unwrap_or(Err(Error::Closed))
+    }
+}
+
+#[derive(Default)]
+struct PendingBatch {
+    batch: Batch,
+    receipts: Receipts,
+}
+
+struct Task {
+    producer: Producer,
+    commands: mpsc::Receiver<Command>,
+    batch_bytes: usize,
+    pending: PendingBatch,
+    /// A record that did not fit in the pending batch.
+    overflow: Option<(Record, oneshot::Sender<Result<(), Error>>)>,
+    /// Callers waiting in `flush`.
+    flushes: Vec<oneshot::Sender<Result<(), Error>>>,
+}
+
+impl Task {
+    async fn run(mut self) {
+        if let Err(error) = self.serve().await {
+            self.fail_all(&error).await;
+        }
+    }
+
+    /// Runs until all handles are dropped and all records are stored, or until a batch fails permanently.
+    async fn serve(&mut self) -> Result<(), Error> {
+        let mut open = true;
+        loop {
+            let full = self.is_full();
+            let should_send = self.producer.is_idle() || (full && self.producer.has_capacity());
+            if should_send && !self.pending.batch.is_empty() {
+                let PendingBatch { batch, receipts } = std::mem::take(&mut self.pending);
+                self.producer.dispatch(batch, receipts).await;
+                if let Some((record, receipt)) = self.overflow.take() {
+                    self.append(record, receipt);
+                }
+                continue;
+            }
+            if self.producer.is_idle() {
+                // The pending batch is empty too, so all flushes are complete.
+                self.flushes.drain(..).for_each(|flush| drop(flush.send(Ok(()))));
+                if !open {
+                    return Ok(());
+                }
+            }
+            let accepting = open && !full && self.flushes.is_empty();
+            tokio::select! {
+                command = self.commands.recv(), if accepting => match command {
+                    None => open = false,
+                    Some(command) => self.drain_commands(command),
+                },
+                () = self.producer.wait_for_oldest() => self.producer.complete_oldest().await?,
+            }
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.overflow.is_some() || self.pending.batch.bytes() >= self.batch_bytes
+    }
+
+    /// Handles `command` and any others already queued, so that their records share a batch.
+    fn drain_commands(&mut self, command: Command) {
+        let mut command = Some(command);
+        while let Some(next) = command {
+            match next {
+                Command::Append(record, receipt) => self.append(record, receipt),
+                Command::Flush(flush) => self.flushes.push(flush),
+            }
+            if self.is_full() || !self.flushes.is_empty() {
+                return;
+            }
+            command = self.commands.try_recv().ok();
+        }
+    }
+
+    fn append(&mut self, record: Record, receipt: oneshot::Sender<Result<(), Error>>) {
+        let (batch, receipts) = (&mut self.pending.batch, &mut self.pending.receipts);
+        if !batch.is_empty() && batch.bytes() + record.encoded_len() > self.batch_bytes {
+            self.overflow = Some((record, receipt));
+            return;
+        }
+        batch.push(&record);
+        receipts.push(receipt);
+    }
+
+    /// Fails all unsent records and every record queued from now on.
+    async fn fail_all(mut self, error: &Error) {
+        let unsent = self.pending.receipts.into_iter().chain(self.overflow.map(|(_, receipt)| receipt));
+        // The caller may have dropped the receipt.
+        unsent.chain(self.flushes).for_each(|receipt| drop(receipt.send(Err(error.clone()))));
+        while let Some(command) = self.commands.recv().await {
+            let (Command::Append(_, receipt) | Command::Flush(receipt)) = command;
+            let _ = receipt.send(Err(error.clone()));
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! Turns the core's log events into log lines and metrics. Messages are constant; values go in fields.
+//!
+//! `range`, `segment` and `node` are ids. They are accompanied by the names `topic` and `node_name`, unless
+//! this node does not know the name.
+
+#![warn(clippy::wildcard_enum_match_arm, reason = "every event needs a log line")]
+
+mod maintenance;
+pub(crate) mod names;
+mod repair;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use broker::{LogEvent, RegistrationConflict, Volume};
+use storage::segment::layout;
+use storage::{raft_log, store};
+use types::NodeId;
+
+use self::names::{NameCache, NameSource, Names, join};
+use crate::audit::{AuditRecord, Kind};
+use crate::metrics::{Metrics, seal_cause_label};
+use crate::telemetry::truncate;
+
+/// How long after startup store events may wait for the metadata.
+const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum deferred events. Further ones are logged at once.
+const DEFERRED_MAX: usize = 1024;
+
+/// Logs the core's events, with names beside the ids.
+///
+/// The store can finish recovery before the metadata that names its segments, so its events are deferred
+/// until startup ends or `DEFER_TIMEOUT` passes.
+#[derive(Debug)]
+pub(crate) struct EventLogger {
+    cache: NameCache,
+    deferred: Vec<LogEvent>,
+    defer_until: Option<Instant>,
+}
+
+impl EventLogger {
+    pub(crate) fn new() -> Self {
+        Self {
+            cache: NameCache::default(),
+            deferred: Vec::new(),
+            defer_until: Some(Instant::now() + DEFER_TIMEOUT),
+        }
+    }
+
+    pub(crate) fn log(&mut self, event: LogEvent, source: &dyn NameSource) {
+        let can_defer = self.defer_until.is_some() && self.deferred.len() < DEFERRED_MAX;
+        if can_defer && matches!(event, LogEvent::Store(_)) {
+            self.deferred.push(event);
+        } else {
+            log(&event, &mut Names { source, cache: &mut self.cache });
+        }
+    }
+
+    /// Logs the deferred events and stops deferring.
+    pub(crate) fn flush(&mut self, source: &dyn NameSource) {
+        self.defer_until = None;
+        for event in std::mem::take(&mut self.deferred) {
+            self.log(event, source);
+        }
+    }
+
+    /// Flushes if startup is taking too long, for example because there is no quorum.
+    pub(crate) fn flush_if_due(&mut self, source: &dyn NameSource) {
+        if self.defer_until.is_some_and(|deadline| deadline <= Instant::now()) {
+            self.flush(source);
+        }
+    }
+}
+
+/// Logs an event at the appropriate level.
+fn log(event: &LogEvent, names: &mut Names<'_>) {
+    match event {
+        LogEvent::TopicCreated { topic, range } => {
+            // The lookup also caches the name for events that follow the topic's deletion.
+            let topic = names.topic(*range).unwrap_or_else(|| topic.clone());
+            tracing::info!(topic, %range, "topic created");
+        }
+        LogEvent::TopicSealed { topic } => tracing::info!(topic, "topic sealed"),
+        LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
+        LogEvent::RangeReplaced { range } => {
+            tracing::info!(topic = names.topic(*range), %range, "range split or merged");
+        }
+        LogEvent::SegmentOpened { segment, base, replicas, paused, rolled } => {
+            let [paused_ms, rolled_ms] =
+                [paused, rolled].map(|time| time.map(|time| time.as_secs_f64() * 1000.0));
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, offset = %base, replicas, paused_ms, rolled_ms,
+                "segment opened"
+            );
+        }
+        LogEvent::GroupRebalanced { topic, group, generation, members } => {
+            let group = String::from_utf8_lossy(group);
+            tracing::info!(topic, group = truncate(&group), generation, members, "consumer group rebalanced");
+        }
+        LogEvent::AccountLocked { user, address, failures, until } => {
+            tracing::warn!(
+                user = &**user,
+                client = &**address,
+                failures,
+                until_ms = until.0,
+                "account locked"
+            );
+            let detail = format!("attempt_count={failures} locked_until={}", until.0);
+            AuditRecord {
+                kind: Kind::AuthLockout,
+                actor: user,
+                client: address.parse().ok(),
+                action: "account_locked",
+                failure: None,
+                object: user,
+                detail: &detail,
+            }
+            .write();
+        }
+        LogEvent::SeedFailed { detail } => tracing::warn!(reason = detail, "failed to create default users"),
+        LogEvent::SegmentSealed { segment, end, cause } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, offset = %end, cause = seal_cause_label(*cause),
+                "segment sealed"
+            );
+        }
+        LogEvent::SegmentStuck { segment, detail } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, reason = detail,
+                "segment failed in storage"
+            );
+        }
+        LogEvent::RangeStopped { range, detail } => {
+            tracing::error!(
+                topic = names.topic(*range), %range, reason = detail,
+                "range stopped accepting writes because its replica is out of service"
+            );
+        }
+        LogEvent::RecordsLost { segment, end, resumes_at } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, offset = %end, %resumes_at,
+                "records lost: the only replica is corrupt, so the range resumes after the gap"
+            );
+        }
+        LogEvent::SegmentMissing { segment } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment,
+                "segment replica is missing; sealed the segment as empty"
+            );
+        }
+        LogEvent::ReadFailed { segment, offset, detail } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, %offset, reason = detail,
+                "read failed"
+            );
+        }
+        LogEvent::Store(event) => log_store(event, names),
+        LogEvent::RaftLog(event) => log_raft(event),
+        LogEvent::UnknownFiles { count, names: directories } => {
+            tracing::warn!(
+                volume = volume(Volume::Log),
+                count,
+                directories = directories.join(","),
+                "ignored unrecognized directories in the data directory"
+            );
+        }
+        LogEvent::OrphansFound { replicas, names: segments, removing } => {
+            let topics = join(segments.iter().map(|segment| names.topic(layout::parse_dir(segment)?.range)));
+            tracing::warn!(
+                replicas,
+                topics,
+                segments = segments.join(","),
+                removing,
+                "found orphaned segment replicas"
+            );
+        }
+        LogEvent::ReplicaDeleteFailed { segment, detail } => {
+            let (node, reason) =
+                split_node_prefix(detail).map_or((None, &**detail), |(node, reason)| (Some(node), reason));
+            let node_name = node.and_then(|node| names.node(node));
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, node = node.map(display), node_name, reason,
+                "failed to delete segment replica"
+            );
+        }
+        LogEvent::Maintenance(event) => maintenance::log(event, names),
+        LogEvent::Repair(event) => repair::log(event, names),
+        LogEvent::UnsupportedVersion { group, version, build } => {
+            tracing::error!(
+                vnode = group,
+                version,
+                build,
+                "stopped applying entries: the metadata version is newer than this build supports; \
+                 upgrade this node to resume serving"
+            );
+        }
+        LogEvent::RaftReplicaLost { group } => {
+            tracing::error!(
+                vnode = group,
+                "Raft replica is corrupt or was rolled back; its Raft group will replace it"
+            );
+        }
+        LogEvent::MetadataStopped { detail } => {
+            tracing::error!(reason = detail, "metadata is read-only until the node restarts");
+        }
+        LogEvent::RegistrationConflict(RegistrationConflict::Removed) => tracing::error!(
+            "this node was permanently removed from the cluster; restart it with empty data directories \
+             to join as a new node"
+        ),
+        LogEvent::RegistrationConflict(RegistrationConflict::NameTaken { by }) => tracing::error!(
+            node = %by,
+            node_name = names.node(*by),
+            "cannot join the cluster: another node has the same name; remove that node with --force if \
+             it is dead, or change MALACHI_NODE_NAME"
+        ),
+        LogEvent::RegistrationConflict(RegistrationConflict::Renamed { registered }) => tracing::warn!(
+            node_name = truncate(registered),
+            "MALACHI_NODE_NAME is ignored: a node keeps the name it first registered with"
+        ),
+    }
+}
+
+fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
+    match event {
+        store::LogEvent::TornTail { segment, position, bytes } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, position, bytes,
+                "torn tail dropped"
+            );
+        }
+        store::LogEvent::Quarantined { segment, reason, detail } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, reason = fail_reason_label(*reason), detail,
+                "segment failed in storage; replica quarantined"
+            );
+        }
+        store::LogEvent::Stopped { segment, reason, detail } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, reason = fail_reason_label(*reason), detail,
+                "segment failed in storage; replica no longer accepts writes"
+            );
+        }
+        store::LogEvent::OpenFailed { segment, reason, detail } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, reason = fail_reason_label(*reason), detail,
+                "failed to open segment"
+            );
+        }
+        store::LogEvent::MetaUnreadable { segment, detail } => {
+            tracing::error!(
+                topic = names.topic(segment.range), %segment, detail,
+                "replica metadata is unreadable; replica left untouched"
+            );
+        }
+        store::LogEvent::MetaRecovered { segment } => {
+            tracing::info!(topic = names.topic(segment.range), %segment, "replica metadata is readable again")
+        }
+        store::LogEvent::MetaRewritten { segment } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment,
+                "rewrote corrupt replica metadata file copy.meta"
+            );
+        }
+        store::LogEvent::LeftoversRemoved { directories } => {
+            tracing::info!(directories, "deleted partially created segment replicas");
+        }
+        store::LogEvent::IndexRebuilt { segment } => {
+            tracing::info!(topic = names.topic(segment.range), %segment, "index rebuilt");
+        }
+    }
+}
+
+/// Splits `on <node id>: <reason>`, the form in which the core reports a failure on another node.
+fn split_node_prefix(detail: &str) -> Option<(NodeId, &str)> {
+    let (node, reason) = detail.strip_prefix("on ")?.split_once(": ")?;
+    Some((NodeId(u128::from_str_radix(node, 16).ok()?), reason))
+}
+
+fn fail_reason_label(reason: store::FailReason) -> &'static str {
+    match reason {
+        store::FailReason::Enospc => "enospc",
+        store::FailReason::Eio => "eio",
+        store::FailReason::Erofs => "erofs",
+        store::FailReason::Other => "other",
+    }
+}
+
+fn log_raft(event: &raft_log::LogEvent) {
+    match event {
+        raft_log::LogEvent::TornTail { file, position } => {
+            tracing::info!(file, position, "raft log torn tail dropped")
+        }
+        raft_log::LogEvent::Damage { file, position, records } => {
+            tracing::error!(file, position, records, "raft log is corrupt");
+        }
+        raft_log::LogEvent::GroupDamaged { group, detail } => {
+            tracing::error!(vnode = %group, detail, "raft group is corrupt")
+        }
+        raft_log::LogEvent::UnlistedGroupsPossible => {
+            tracing::error!("raft log corruption may have erased entire raft groups");
+        }
+        raft_log::LogEvent::Failed { detail } => tracing::error!(reason = detail, "raft log failed"),
+        raft_log::LogEvent::PreallocationFailed { detail } => {
+            tracing::warn!(reason = detail, "failed to preallocate the next raft log file; will retry");
+        }
+        raft_log::LogEvent::RemovalFailed { detail } => {
+            tracing::warn!(reason = detail, "failed to delete old raft log file")
+        }
+    }
+}
+
+/// Updates the metrics for an event.
+#[allow(clippy::wildcard_enum_match_arm, reason = "few events have a metric of their own")]
+pub(crate) fn count(event: &LogEvent, metrics: &Metrics) {
+    metrics.record_log_event(kind(event));
+    match event {
+        LogEvent::SegmentOpened { paused, rolled, .. } => metrics.record_segment_opened(*paused, *rolled),
+        LogEvent::SegmentSealed { cause, .. } => metrics.record_segment_sealed(*cause),
+        LogEvent::AccountLocked { .. } => {
+            metrics.lockouts.inc();
+            metrics.record_audit_event(Kind::AuthLockout);
+        }
+        LogEvent::Maintenance(event) => metrics.maintenance.record(event),
+        _ => {}
+    }
+}
+
+/// The event's `kind` metric label.
+fn kind(event: &LogEvent) -> &'static str {
+    match event {
+        LogEvent::TopicCreated { .. } => "topic_created",
+        LogEvent::TopicSealed { .. } => "topic_sealed",
+        LogEvent::TopicDeleted { .. } => "topic_deleted",
+        LogEvent::RangeReplaced { .. } => "range_replaced",
+        LogEvent::SegmentOpened { .. } => "segment_opened",
+        LogEvent::SegmentSealed { .. } => "segment_sealed",
+        LogEvent::GroupRebalanced { .. } => "group_assigned",
+        LogEvent::AccountLocked { .. } => "account_locked",
+        LogEvent::SeedFailed { .. } => "default_users_failed",
+        LogEvent::SegmentStuck { .. } => "segment_stuck",
+        LogEvent::RangeStopped { .. } => "range_stopped",
+        LogEvent::RecordsLost { .. } => "records_lost",
+        LogEvent::SegmentMissing { .. } => "segment_missing",
+        LogEvent::ReadFailed { .. } => "read_failed",
+        LogEvent::UnknownFiles { .. } => "unrecognized_directories",
+        LogEvent::OrphansFound { .. } => "orphans_found",
+        LogEvent::ReplicaDeleteFailed { .. } => "replica_delete_failed",
+        LogEvent::Maintenance(event) => maintenance::kind(event),
+        LogEvent::Repair(event) => repair::kind(event),
+        LogEvent::UnsupportedVersion { .. } => "version_mismatch",
+        LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
+        LogEvent::MetadataStopped { .. } => "metadata_stopped",
+        LogEvent::RegistrationConflict(_) => "registration_conflict",
+        LogEvent::Store(event) => match event {
+            store::LogEvent::TornTail { .. } => "torn_tail",
+            store::LogEvent::Quarantined { .. } => "replica_quarantined",
+            store::LogEvent::Stopped { .. } => "replica_stopped",
+            store::LogEvent::OpenFailed { .. } => "replica_open_failed",
+            store::LogEvent::MetaUnreadable { .. } => "replica_meta_unreadable",
+            store::LogEvent::IndexRebuilt { .. } => "index_rebuilt",
+            store::LogEvent::MetaRecovered { .. } => "replica_meta_readable",
+            store::LogEvent::MetaRewritten { .. } => "replica_meta_rewritten",
+            store::LogEvent::LeftoversRemoved { .. } => "partial_replicas_deleted",
+        },
+        LogEvent::RaftLog(event) => match event {
+            raft_log::LogEvent::TornTail { .. } => "raft_torn_tail",
+            raft_log::LogEvent::Damage { .. } => "raft_log_corrupt",
+            raft_log::LogEvent::GroupDamaged { .. } => "raft_group_corrupt",
+            raft_log::LogEvent::UnlistedGroupsPossible => "raft_groups_possibly_lost",
+            raft_log::LogEvent::Failed { .. } => "raft_failed",
+            raft_log::LogEvent::RemovalFailed { .. } => "raft_file_delete_failed",
+            raft_log::LogEvent::PreallocationFailed { .. } => "raft_prealloc_failed",
+        },
+    }
+}
+
+/// The name of a data directory in logs.
+pub(crate) fn volume(volume: Volume) -> &'static str {
+    match volume {
+        Volume::Log => "log",
+        Volume::Raft => "raft",
+    }
+}

@@ -1,0 +1,72 @@
+//! Log lines for segment failover and replica repair.
+
+use broker::maintenance::repair::{Failure, RepairLogEvent};
+
+use super::names::{Names, join};
+
+/// Logs an event at the appropriate level.
+pub(super) fn log(event: &RepairLogEvent, names: &mut Names<'_>) {
+    match event {
+        RepairLogEvent::Sealed { segment, end, complete } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, offset = %end, complete_replicas = complete,
+                "failover sealed a segment without its primary"
+            );
+        }
+        RepairLogEvent::Unavailable { segment, counted: responded, needed, suppressed } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, responded, needed, suppressed,
+                "cannot seal segment: too few replicas reported their end offset; will retry"
+            );
+        }
+        RepairLogEvent::Repaired { segment, node } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
+                "segment replica repaired"
+            );
+        }
+        RepairLogEvent::RepairFailed { segment, node, failure, suppressed } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
+                reason = failure_label(*failure), suppressed,
+                "failed to repair segment replica; will retry"
+            );
+        }
+        RepairLogEvent::Moved { segment, replicas } => {
+            let nodes = join(replicas.iter().map(|node| Some(node.to_string())));
+            let node_names = join(replicas.iter().map(|node| names.node(*node)));
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, nodes, node_names,
+                "segment replica set changed"
+            );
+        }
+        RepairLogEvent::NoReplacement { segment, node, suppressed } => {
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
+                suppressed,
+                "no eligible node to replace an out-of-service segment replica"
+            );
+        }
+    }
+}
+
+fn failure_label(failure: Failure) -> &'static str {
+    match failure {
+        Failure::NoSource => "no_source",
+        Failure::Target => "target_failed",
+        Failure::OutOfService => "out_of_service",
+        Failure::Inconsistent => "inconsistent",
+    }
+}
+
+/// The event's `kind` metric label.
+pub(super) fn kind(event: &RepairLogEvent) -> &'static str {
+    match event {
+        RepairLogEvent::Sealed { .. } => "segment_failover",
+        RepairLogEvent::Unavailable { .. } => "segment_unavailable",
+        RepairLogEvent::Repaired { .. } => "replica_repaired",
+        RepairLogEvent::RepairFailed { .. } => "replica_repair_failed",
+        RepairLogEvent::Moved { .. } => "segment_moved",
+        RepairLogEvent::NoReplacement { .. } => "no_replacement_node",
+    }
+}

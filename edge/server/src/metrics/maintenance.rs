@@ -1,0 +1,179 @@
+//! Metrics for retention, orphan collection, scrubbing and automatic split/merge.
+
+use broker::api::maintenance_config::{ExpiryRefusal, LogEvent, ScrubResult, SkipOrigin, SplitLimit};
+use prometheus::{Histogram, IntCounter, IntCounterVec};
+
+use super::Registrar;
+
+#[derive(Debug)]
+pub(crate) struct MaintenanceSeries {
+    sweep_seconds: Histogram,
+    sweeps_skipped: IntCounter,
+    expired: IntCounter,
+    expired_bytes: IntCounter,
+    expire_failures: IntCounterVec,
+    unresolved_policies: IntCounter,
+    skips: IntCounterVec,
+    offsets_skipped: IntCounterVec,
+    lost_skips: IntCounter,
+    lost_offsets_skipped: IntCounter,
+    orphans_left: IntCounter,
+    orphans_removed: IntCounter,
+    scrubbed: IntCounterVec,
+    integrity_failures: IntCounter,
+    splits_and_merges: IntCounterVec,
+    splits_refused: IntCounterVec,
+}
+
+impl MaintenanceSeries {
+    pub(super) fn new(registrar: &Registrar<'_>) -> Self {
+        let skip_labels = ["reader", "origin", "span"];
+        let series = Self {
+            sweep_seconds: registrar.latency_histogram(
+                "malachi_retention_sweep_duration_seconds",
+                "Duration of retention sweeps over the vnodes this node leads, excluding skipped sweeps",
+            ),
+            sweeps_skipped: registrar.counter(
+                "malachi_retention_sweeps_skipped_total",
+                "Retention sweeps skipped because the current policies could not be read",
+            ),
+            expired: registrar
+                .counter("malachi_retention_segments_expired_total", "Segments deleted by retention"),
+            expired_bytes: registrar
+                .counter("malachi_retention_bytes_expired_total", "Bytes of segments deleted by retention"),
+            expire_failures: registrar.counters(
+                "malachi_retention_expire_failures_total",
+                "Segment expirations that the metadata rejected, by reason; the next sweep retries them",
+                &["reply"],
+            ),
+            unresolved_policies: registrar.counter(
+                "malachi_retention_unresolved_policy_sweeps_total",
+                "Times a retention sweep found a topic bound to an undefined policy",
+            ),
+            skips: registrar.counters(
+                "malachi_retention_skips_total",
+                "Times a consumer skipped expired records; origin `cursor` means it lost records that it \
+                 had not read",
+                &skip_labels,
+            ),
+            offsets_skipped: registrar.counters(
+                "malachi_retention_offsets_skipped_total",
+                "Offsets that consumers skipped because they had expired; span `upper_bound` means the \
+                 consumer read only part of the range and may have missed fewer",
+                &skip_labels,
+            ),
+            lost_skips: registrar.counter(
+                "malachi_damaged_skips_total",
+                "Times a consumer skipped records that have no intact replica",
+            ),
+            lost_offsets_skipped: registrar.counter(
+                "malachi_damaged_offsets_skipped_total",
+                "Upper bound on the offsets that consumers skipped because no replica was intact",
+            ),
+            orphans_left: registrar.counter(
+                "malachi_retention_orphan_directories_left_total",
+                "Replicas of expired segments left behind on unreachable nodes",
+            ),
+            orphans_removed: registrar.counter(
+                "malachi_retention_orphan_directories_removed_total",
+                "Orphaned segment replicas deleted",
+            ),
+            scrubbed: registrar.counters(
+                "malachi_storage_scrub_segments_total",
+                "Sealed replicas scrubbed, by result; for replicated segments, the node that runs the \
+                 repair counts `repaired` and `unrepairable`",
+                &["result"],
+            ),
+            integrity_failures: registrar.counter(
+                "malachi_storage_integrity_failures_total",
+                "Sealed replicas that failed verification",
+            ),
+            splits_and_merges: registrar.counters(
+                "malachi_auto_split_changes_total",
+                "Automatic range splits and merges, counted by the vnode leader",
+                &["change"],
+            ),
+            splits_refused: registrar.counters(
+                "malachi_range_splits_refused_total",
+                "Times a range exceeded a split threshold but was not split, by cause; see `malachi \
+                 explain range`",
+                &["cause"],
+            ),
+        };
+        // Export zeros from the start: an alert cannot detect the first increment of an absent series.
+        for result in
+            [ScrubResult::Verified, ScrubResult::Repaired, ScrubResult::Damaged, ScrubResult::Unrepairable]
+        {
+            series.scrubbed.with_label_values(&[scrub_result_label(result)]).reset();
+        }
+        for change in ["split", "merge"] {
+            series.splits_and_merges.with_label_values(&[change]).reset();
+        }
+        for cause in SplitLimit::ALL.map(SplitLimit::label).into_iter().chain(["metadata"]) {
+            series.splits_refused.with_label_values(&[cause]).reset();
+        }
+        series
+    }
+
+    /// Updates the metrics for a maintenance event.
+    pub(crate) fn record(&self, event: &LogEvent) {
+        match event {
+            LogEvent::SegmentExpired { bytes, unreachable_replicas, .. } => {
+                self.expired.inc();
+                self.expired_bytes.inc_by(*bytes);
+                self.orphans_left.inc_by(*unreachable_replicas as u64);
+            }
+            LogEvent::ExpiryRefused { reason, .. } => {
+                let reply = match reason {
+                    ExpiryRefusal::Migrating => "migrating",
+                    ExpiryRefusal::Other => "other",
+                };
+                self.expire_failures.with_label_values(&[reply]).inc();
+            }
+            LogEvent::RetentionSkipped => self.sweeps_skipped.inc(),
+            LogEvent::RetentionSwept { elapsed } => self.sweep_seconds.observe(elapsed.as_secs_f64()),
+            LogEvent::PolicyUnresolved { .. } => self.unresolved_policies.inc(),
+            LogEvent::Scrubbed { result, .. } => {
+                self.scrubbed.with_label_values(&[scrub_result_label(*result)]).inc();
+            }
+            LogEvent::ReplicaDamaged { .. } => self.integrity_failures.inc(),
+            LogEvent::OrphanRemoved { .. } => self.orphans_removed.inc(),
+            LogEvent::OrphanSweepSkipped { .. } => {}
+            LogEvent::RangeSplit { .. } => self.splits_and_merges.with_label_values(&["split"]).inc(),
+            LogEvent::RangesMerged { .. } => self.splits_and_merges.with_label_values(&["merge"]).inc(),
+            LogEvent::RangeLimited { limit, .. } => {
+                self.splits_refused.with_label_values(&[limit.label()]).inc()
+            }
+            LogEvent::AutoSplitRefused { .. } => self.splits_refused.with_label_values(&["metadata"]).inc(),
+            LogEvent::Skipped { group, offsets, lost, origin, exact, .. } => {
+                if *lost > 0 {
+                    self.lost_skips.inc();
+                    self.lost_offsets_skipped.inc_by(*lost);
+                }
+                let expired = offsets.saturating_sub(*lost);
+                if expired == 0 {
+                    return;
+                }
+                let reader = if group.is_some() { "group" } else { "none" };
+                let origin = match origin {
+                    SkipOrigin::Cursor => "cursor",
+                    SkipOrigin::Start => "start",
+                };
+                let labels = [reader, origin, if *exact { "exact" } else { "upper_bound" }];
+                self.skips.with_label_values(&labels).inc();
+                self.offsets_skipped.with_label_values(&labels).inc_by(expired);
+            }
+        }
+    }
+}
+
+/// The name of a scrub result in metric labels and log fields.
+pub(crate) fn scrub_result_label(result: ScrubResult) -> &'static str {
+    match result {
+        ScrubResult::Verified => "verified",
+        ScrubResult::Repaired => "repaired",
+        ScrubResult::Damaged => "damaged",
+        ScrubResult::Unrepairable => "unrepairable",
+        ScrubResult::Skipped => "skipped",
+    }
+}

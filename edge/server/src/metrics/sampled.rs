@@ -1,0 +1,268 @@
+//! Metrics sampled at scrape time: core gauges, disk counters and process statistics.
+//!
+//! The core is queried through its input queue. If it does not reply in time, the previous sample is exported
+//! together with its age.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use broker::{Gauges, GroupLags, Volume};
+use prometheus::proto::{Bucket, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge};
+
+use super::process::ProcessStats;
+use super::series::{CoreAccessor, core_counters, core_series};
+use super::{Registrar, volume};
+use crate::disk::{DURATION_BUCKETS, Durations, Snapshot};
+
+/// A snapshot of the core and its disks.
+#[derive(Clone, Debug)]
+pub(crate) struct CoreStats {
+    pub(crate) gauges: Gauges,
+    /// The consumer groups with the highest lag, in the vnodes this node leads.
+    pub(crate) lags: Arc<GroupLags>,
+    /// Length of the core's client queue, in batches.
+    pub(crate) requests_waiting: usize,
+    /// Length of the core's disk completion queue.
+    pub(crate) completions_waiting: usize,
+    pub(crate) log: Snapshot,
+    pub(crate) raft: Snapshot,
+}
+
+/// Reads one value from a disk's counters.
+type DiskAccessor = fn(&Snapshot) -> u64;
+
+/// The sampled series and the most recent sample.
+#[derive(Debug)]
+pub(crate) struct SampledMetrics {
+    started: Instant,
+    last: Mutex<Option<(Instant, CoreStats)>>,
+    uptime: Gauge,
+    age: Gauge,
+    memory: IntGauge,
+    descriptors: IntGauge,
+    descriptors_max: IntGauge,
+    sessions: IntGauge,
+    core: Vec<(IntGauge, CoreAccessor)>,
+    /// The gauges for segments and for vnodes.
+    domain_violations: [IntGauge; 2],
+    core_counters: Vec<(IntCounter, CoreAccessor)>,
+    disks: Vec<(IntCounterVec, DiskAccessor)>,
+}
+
+impl SampledMetrics {
+    pub(super) fn new(registrar: &Registrar<'_>) -> Self {
+        let domain_violations = registrar.gauges(
+            "malachi_domain_violations",
+            "Segments and vnodes that span fewer failure domains than MALACHI_LOG_MIN_DOMAINS, in the \
+             vnodes this node leads",
+            &["kind"],
+        );
+        let memory = registrar.gauges("malachi_memory_bytes", "Resident memory of the process", &["kind"]);
+        Self {
+            started: Instant::now(),
+            last: Mutex::default(),
+            uptime: registrar.float_gauge("malachi_uptime_seconds", "Time since the process started"),
+            age: registrar.float_gauge(
+                "malachi_core_sample_age_seconds",
+                "Age of the sample behind the core and disk metrics; grows while the core thread is \
+                 unresponsive",
+            ),
+            memory: memory.with_label_values(&["total"]),
+            descriptors: registrar
+                .gauge("malachi_open_descriptors", "Open file descriptors, including sockets"),
+            descriptors_max: registrar
+                .gauge("malachi_open_descriptors_max", "Limit on open file descriptors"),
+            sessions: registrar.gauge("malachi_active_sessions", "Session tokens held by this node"),
+            core: core_series(registrar),
+            domain_violations: ["segment", "vnode"].map(|kind| domain_violations.with_label_values(&[kind])),
+            core_counters: core_counters(registrar),
+            disks: disk_series(registrar),
+        }
+    }
+
+    /// Updates the registered series and returns the families that are rebuilt on every scrape.
+    pub(super) fn update(&self, stats: Option<CoreStats>, sessions: usize) -> Vec<MetricFamily> {
+        let now = Instant::now();
+        let process = ProcessStats::read();
+        self.uptime.set(now.duration_since(self.started).as_secs_f64());
+        set(&self.memory, process.memory_bytes);
+        set(&self.descriptors, process.descriptors);
+        set(&self.descriptors_max, process.descriptors_max);
+        set(&self.sessions, sessions as u64);
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(stats) = stats {
+            *last = Some((now, stats));
+        }
+        let Some((at, stats)) = &*last else { return Vec::new() };
+        self.age.set(now.duration_since(*at).as_secs_f64());
+        for (gauge, value) in &self.core {
+            set(gauge, value(stats));
+        }
+        let domain_violations = stats.gauges.domain_violations;
+        for (gauge, count) in
+            self.domain_violations.iter().zip([domain_violations.segments, domain_violations.vnodes])
+        {
+            set(gauge, count as u64);
+        }
+        for (counter, value) in &self.core_counters {
+            counter.inc_by(value(stats).saturating_sub(counter.get()));
+        }
+        let disks = [(Volume::Log, stats.log), (Volume::Raft, stats.raft)];
+        for (counters, value) in &self.disks {
+            for (disk, snapshot) in &disks {
+                let counter = counters.with_label_values(&[volume(*disk)]);
+                // Both values are monotonic, and the lock excludes concurrent updates.
+                counter.inc_by(value(snapshot).saturating_sub(counter.get()));
+            }
+        }
+        let mut families = super::lag::families(&stats.lags);
+        families.extend(DURATIONS.map(|series| durations(series, &disks)));
+        families
+    }
+}
+
+fn set(gauge: &IntGauge, value: u64) {
+    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+}
+
+fn disk_series(registrar: &Registrar<'_>) -> Vec<(IntCounterVec, DiskAccessor)> {
+    let series: [(&str, &str, DiskAccessor); 7] = [
+        (
+            "malachi_disk_flushes_total",
+            "Group commits: batches of disk jobs written and fsynced together",
+            |s| s.flushes,
+        ),
+        (
+            "malachi_disk_flushed_jobs_total",
+            "Disk jobs included in flushes; divide by flushes for the average batch size",
+            |s| s.flushed_jobs,
+        ),
+        ("malachi_disk_written_bytes_total", "Bytes written to disk, including zero-fill", |s| {
+            s.written_bytes
+        }),
+        ("malachi_disk_write_calls_total", "Write system calls", |s| s.write_calls),
+        ("malachi_disk_reads_total", "File read operations", |s| s.reads),
+        ("malachi_disk_read_bytes_total", "Bytes read from files", |s| s.read_bytes),
+        ("malachi_disk_failures_total", "Failed disk jobs", |s| s.failures),
+    ];
+    series
+        .into_iter()
+        .map(|(name, help, value)| (registrar.counters(name, help, &["volume"]), value))
+        .collect()
+}
+
+/// A disk histogram: name, help text and accessor.
+type HistogramSeries = (&'static str, &'static str, fn(&Snapshot) -> Durations);
+
+/// Histograms rebuilt from the disk counters on every scrape.
+pub(super) const DURATIONS: [HistogramSeries; 2] = [
+    ("malachi_disk_sync_duration_seconds", "Latency of file and directory fsyncs", |s| s.sync_durations),
+    (
+        "malachi_storage_flush_duration_seconds",
+        "Latency of successful flushes that wrote data, including write and fsync",
+        |s| s.flush_durations,
+    ),
+];
+
+fn durations((name, help, accessor): HistogramSeries, disks: &[(Volume, Snapshot)]) -> MetricFamily {
+    let mut family = MetricFamily::default();
+    family.set_name(name.to_owned());
+    family.set_help(help.to_owned());
+    family.set_field_type(MetricType::HISTOGRAM);
+    let metrics = disks.iter().map(|(disk, snapshot)| {
+        let mut label = LabelPair::default();
+        label.set_name("volume".to_owned());
+        label.set_value(volume(*disk).to_owned());
+        let mut metric = Metric::from_label(vec![label]);
+        metric.set_histogram(histogram(&accessor(snapshot)));
+        metric
+    });
+    family.set_metric(metrics.collect());
+    family
+}
+
+fn histogram(durations: &Durations) -> Histogram {
+    let mut cumulative = 0;
+    // Skip the unbounded last bucket: the encoder derives `+Inf` from the sample count.
+    let buckets = durations.buckets[..DURATION_BUCKETS - 1].iter().zip(0..).map(|(count, power)| {
+        cumulative += count;
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(1e-6 * 2_f64.powi(power));
+        bucket.set_cumulative_count(cumulative);
+        bucket
+    });
+    let buckets = buckets.collect();
+    let mut histogram = Histogram::default();
+    histogram.set_bucket(buckets);
+    histogram.set_sample_count(durations.count());
+    histogram.set_sample_sum(durations.sum.as_secs_f64());
+    histogram
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::Metrics;
+    use super::*;
+
+    #[test]
+    fn last_sample_is_served_when_the_core_does_not_reply() {
+        let metrics = Metrics::new();
+        assert!(!metrics.render(None, 0).contains("malachi_disk_sync_duration_seconds"), "no sample yet");
+        let mut buckets = [0; DURATION_BUCKETS];
+        (buckets[3], buckets[DURATION_BUCKETS - 1]) = (2, 1);
+        let sync_durations = Durations { buckets, sum: Duration::from_millis(5) };
+        let flush_durations = Durations { buckets, sum: Duration::from_millis(8) };
+        let log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
+        let store = storage::store::Gauges { buffered_bytes: 12, journal_usable: true, ..Default::default() };
+        let raft_log = storage::raft_log::Gauges { entry_bytes: 13, ..Default::default() };
+        let gauges = Gauges {
+            streams: 4,
+            produces_in_flight: (1, 100),
+            orphan_replicas: 2,
+            producers: (3, 8),
+            dedup: broker::DedupStats { duplicates: 5, ..Default::default() },
+            quorums: broker::QuorumStats { reached: 6, missed: 1 },
+            failures: broker::StorageFailures { enospc: 2, ..Default::default() },
+            store,
+            raft_log,
+            ..Gauges::default()
+        };
+        let stats = CoreStats {
+            gauges,
+            lags: Arc::default(),
+            requests_waiting: 9,
+            completions_waiting: 0,
+            log,
+            raft: Snapshot::default(),
+        };
+        for text in [metrics.render(Some(stats), 0), metrics.render(None, 0)] {
+            for line in [
+                "malachi_streams 4",
+                "malachi_produce_bytes_in_flight 100",
+                "malachi_core_requests_waiting 9",
+                "malachi_store_pinned_bytes 12",
+                "malachi_store_journal_usable 1",
+                "malachi_store_orphaned_replicas 2",
+                "malachi_producers 3",
+                r#"malachi_producer_requests_total{outcome="duplicate"} 5"#,
+                r#"malachi_producer_requests_total{outcome="clock_ahead"} 0"#,
+                r#"malachi_replication_commits_total{result="no_quorum"} 1"#,
+                r#"malachi_storage_failures_total{reason="enospc"} 2"#,
+                r#"malachi_storage_failures_total{reason="eio"} 0"#,
+                "malachi_raft_log_entry_bytes 13",
+                r#"malachi_disk_flushes_total{volume="log"} 7"#,
+                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000004"} 0"#,
+                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000008"} 2"#,
+                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="+Inf"} 3"#,
+                r#"malachi_disk_sync_duration_seconds_sum{volume="log"} 0.005"#,
+                r#"malachi_disk_sync_duration_seconds_count{volume="raft"} 0"#,
+                r#"malachi_storage_flush_duration_seconds_sum{volume="log"} 0.008"#,
+            ] {
+                assert!(text.lines().any(|actual| actual == line), "{line}\n{text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Tracks a connection's in-flight requests and what to do with each reply.
+//!
+//! Produce requests overlap only with each other. Request numbers are never reused.
+
+use std::collections::VecDeque;
+
+use broker::{FetchFormat, Request};
+use tokio::time::Instant;
+use wire::{ApiKey, Reason};
+
+use super::translate::NewPassword;
+use crate::audit::Change;
+use bytes::Bytes;
+
+/// Maximum in-flight produce requests per connection.
+pub(super) const IN_FLIGHT_MAX: usize = 1024;
+/// In-flight produce bytes per connection at which no further request starts. A single request may exceed it.
+const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// An in-flight request.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) correlation_id: u32,
+    pub(super) operation: ApiKey,
+    pub(super) received_at: Instant,
+    /// Decompressed size of the request's records.
+    pub(super) bytes: usize,
+    pub(super) continuation: Continuation,
+    /// The change to audit when the reply arrives.
+    pub(super) change: Option<Box<Change>>,
+}
+
+/// What to do with the core's reply.
+#[derive(Debug)]
+pub(super) enum Continuation {
+    /// Send the reply to the client, with records in this form.
+    Respond(FetchFormat),
+    /// Send the reply to the client and, on success, open the stream.
+    OpenStream,
+    /// The reply is an admin check. If it passed, respond with this error.
+    Refuse(Reason),
+    /// The reply is an admin check. If it passed, hash the password.
+    HashPassword(NewPassword, Bytes),
+    /// The password is being hashed. Submit the change to the core when that is done.
+    ApplyPassword(NewPassword),
+}
+
+/// The in-flight requests, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct InFlightRequests {
+    /// `None` marks a request that completed out of order.
+    slots: VecDeque<Option<Slot>>,
+    /// Request number of the first slot.
+    first: u64,
+    count: usize,
+    bytes: usize,
+    /// Whether the in-flight request must run alone.
+    is_exclusive: bool,
+    /// Whether the in-flight request is a fetch, which may long-poll.
+    is_polling: bool,
+    /// Whether the in-flight request may open a stream.
+    is_opening_stream: bool,
+}
+
+impl InFlightRequests {
+    /// Creates an empty set whose first request number is `first`.
+    pub(super) fn starting_at(first: u64) -> Self {
+        Self { first, ..Self::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub(super) fn is_polling(&self) -> bool {
+        self.is_polling
+    }
+
+    /// Whether decoding must pause, because an open stream changes the meaning of the next frame.
+    pub(super) fn is_opening_stream(&self) -> bool {
+        self.is_opening_stream
+    }
+
+    pub(super) fn can_start(&self, request: &Request) -> bool {
+        let overlaps = request.can_pipeline() && !self.is_exclusive;
+        let has_capacity = self.count < IN_FLIGHT_MAX
+            && self.slots.len() < 2 * IN_FLIGHT_MAX
+            && self.bytes < IN_FLIGHT_BYTES_MAX;
+        self.count == 0 || (overlaps && has_capacity)
+    }
+
+    /// Records a request as in flight and returns its number.
+    pub(super) fn start(&mut self, slot: Slot, request: &Request) -> u64 {
+        self.is_polling = matches!(request, Request::Fetch(_));
+        self.is_opening_stream = matches!(request, Request::Subscribe(_) | Request::OpenStream(_));
+        self.push(slot, request.can_pipeline())
+    }
+
+    /// Records work outside the core, such as hashing, that must run alone. Returns its number.
+    pub(super) fn start_exclusive(&mut self, slot: Slot) -> u64 {
+        self.is_polling = false;
+        self.push(slot, false)
+    }
+
+    fn push(&mut self, slot: Slot, overlaps: bool) -> u64 {
+        let number = self.first + self.slots.len() as u64;
+        self.count += 1;
+        self.bytes += slot.bytes;
+        self.is_exclusive = !overlaps;
+        self.slots.push_back(Some(slot));
+        number
+    }
+
+    /// Removes a request. Returns `None` if it is not in flight.
+    pub(super) fn finish(&mut self, number: u64) -> Option<Slot> {
+        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        let slot = self.slots.get_mut(index)?.take()?;
+        self.count -= 1;
+        self.bytes -= slot.bytes;
+        self.is_exclusive = false;
+        self.is_polling = false;
+        self.is_opening_stream = false;
+        while let Some(None) = self.slots.front() {
+            self.slots.pop_front();
+            self.first += 1;
+        }
+        Some(slot)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use broker::{Fetch, Produce};
+
+    use super::*;
+
+    fn produce() -> Request {
+        Request::Produce(Produce {
+            compression: types::Compression::None,
+            topic: None,
+            records: Bytes::new(),
+            count: 0,
+            crc: 0,
+            sequence: None,
+        })
+    }
+
+    fn fetch() -> Request {
+        let format = FetchFormat::Records;
+        Request::Fetch(Fetch {
+            topic: None,
+            cursor: None,
+            group: None,
+            member: None,
+            max: 0,
+            wait_ms: 0,
+            format,
+        })
+    }
+
+    fn slot(correlation_id: u32) -> Slot {
+        sized(correlation_id, 1)
+    }
+
+    fn sized(correlation_id: u32, bytes: usize) -> Slot {
+        let continuation = Continuation::Respond(FetchFormat::Records);
+        Slot {
+            correlation_id,
+            operation: ApiKey::Produce,
+            received_at: Instant::now(),
+            bytes,
+            continuation,
+            change: None,
+        }
+    }
+
+    #[test]
+    fn only_produce_requests_are_pipelined() {
+        let mut in_flight = InFlightRequests::starting_at(7);
+        assert!(in_flight.can_start(&fetch()));
+        let (first, second) = (in_flight.start(slot(1), &produce()), in_flight.start(slot(2), &produce()));
+        assert_eq!((first, second), (7, 8));
+        assert!(in_flight.can_start(&produce()) && !in_flight.can_start(&fetch()));
+        assert_eq!(in_flight.finish(second).unwrap().correlation_id, 2);
+        assert_eq!(in_flight.finish(first).unwrap().correlation_id, 1);
+        assert!(in_flight.finish(first).is_none(), "the request already finished");
+        let poll = in_flight.start(slot(3), &fetch());
+        assert_eq!(poll, 9);
+        assert!(in_flight.is_polling() && !in_flight.can_start(&produce()));
+        in_flight.finish(poll).unwrap();
+        assert!(in_flight.is_empty() && !in_flight.is_polling());
+        in_flight.start_exclusive(slot(4));
+        assert!(!in_flight.can_start(&produce()));
+    }
+
+    #[test]
+    fn count_and_bytes_are_bounded_but_one_oversized_request_is_allowed() {
+        let mut in_flight = InFlightRequests::default();
+        in_flight.start(sized(1, IN_FLIGHT_BYTES_MAX + 1), &produce());
+        assert!(!in_flight.can_start(&produce()));
+        in_flight.finish(0).unwrap();
+        for id in 0..u32::try_from(IN_FLIGHT_MAX).unwrap() {
+            assert!(in_flight.can_start(&produce()));
+            in_flight.start(slot(id), &produce());
+        }
+        assert!(!in_flight.can_start(&produce()));
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads the replicas that a disk would hold after a power loss that discards all unsynced data.
+//!
+//! It copies the durable bytes to a new disk and starts a store on it, which sees what the next boot would.
+//! The original disk is unaffected.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use storage::disk::Disk;
+use storage::format::batch::Batch;
+use storage::segment::layout;
+use storage::store::{Action, Config, Extent, Reply, Request, RequestId, State, Status, Store};
+use types::{Instant, SegmentId};
+
+use super::consume::decode_records;
+use super::model::{RecordId, parse_record_id};
+use crate::cluster::node::Node;
+use crate::disk::SimDisk;
+use crate::invariants::{Violation, ensure, inv_30};
+
+/// Size of each read, in bytes.
+const READ_BYTES: usize = 1 << 20;
+
+/// The durable contents of one replica.
+#[derive(Clone, Debug)]
+pub(super) struct ReplicaImage {
+    pub(super) extent: Extent,
+    /// The readable batches, in order from the base offset.
+    pub(super) batches: Vec<Batch>,
+    /// The records of `batches`, in order.
+    pub(super) record_ids: Vec<RecordId>,
+    /// Part of the replica was unreadable.
+    pub(super) is_damaged: bool,
+}
+
+impl ReplicaImage {
+    /// Whether the replica is fully readable and counts towards quorums.
+    pub(super) fn is_intact(&self) -> bool {
+        !self.is_damaged && inv_30::is_eligible(&self.extent)
+    }
+}
+
+struct Inspector {
+    disk: SimDisk,
+    store: Store,
+    replies: BTreeMap<RequestId, Reply>,
+    has_started: bool,
+    next_request: u64,
+}
+
+/// Caches a disk's intact sealed replicas by directory. A replica is read again only if its bytes change.
+#[derive(Default)]
+pub(in crate::cluster) struct ReplicaCache(RefCell<BTreeMap<String, CacheEntry>>);
+
+struct CacheEntry {
+    segment: SegmentId,
+    digest: u64,
+    image: Rc<ReplicaImage>,
+}
+
+/// Hashes a replica directory, excluding indexes because the store rebuilds them on demand.
+fn digest(disk: &SimDisk, dir: &str) -> u64 {
+    disk.digest_of(dir, |name| !layout::is_index(name))
+}
+
+/// Returns a node's durable replicas, omitting those without a usable `copy.meta`.
+pub(super) fn replicas(node: &Node) -> Result<BTreeMap<SegmentId, Rc<ReplicaImage>>, Violation> {
+    let (disk, mut cache) = (&node.disks[0], node.replica_cache.0.borrow_mut());
+    cache.retain(|dir, entry| entry.digest == digest(disk, dir));
+    let mut all = recover(disk, disk.durable_snapshot(|name| !cache.contains_key(name)), &mut cache)?;
+    all.extend(cache.values().map(|entry| (entry.segment, entry.image.clone())));
+    Ok(all)
+}
+
+/// Returns one durable replica without recovering the others.
+pub(super) fn replica(node: &Node, segment: SegmentId) -> Result<Option<Rc<ReplicaImage>>, Violation> {
+    let (disk, mut cache, dir) = (&node.disks[0], node.replica_cache.0.borrow_mut(), layout::dir(segment));
+    if let Some(entry) = cache.get(dir.as_str()).filter(|entry| entry.digest == digest(disk, dir.as_str())) {
+        return Ok(Some(entry.image.clone()));
+    }
+    // The names of replica directories and their marker files end with the segment's name.
+    let durable = disk.durable_snapshot(|name| {
+        name.ends_with(dir.as_str()) || !(name.contains("-r") && name.contains("-s"))
+    });
+    Ok(recover(disk, durable, &mut cache)?.remove(&segment))
+}
+
+fn recover(
+    disk: &SimDisk,
+    durable: SimDisk,
+    cache: &mut BTreeMap<String, CacheEntry>,
+) -> Result<BTreeMap<SegmentId, Rc<ReplicaImage>>, Violation> {
+    let config = Config { preallocate_bytes: (0, 0), prealloc_files_max: 0, ..Config::default() };
+    let mut inspector = Inspector {
+        disk: durable,
+        store: Store::new(config),
+        replies: BTreeMap::new(),
+        has_started: false,
+        next_request: 0,
+    };
+    inspector.start()?;
+    let is_present = |status: &Status| matches!(status, Status::Present(_));
+    let segments: Vec<SegmentId> = inspector
+        .store
+        .replicas()
+        .filter(|(_, status)| is_present(status))
+        .map(|(segment, _)| segment)
+        .collect();
+    let mut all = BTreeMap::new();
+    for segment in segments {
+        let Some(image) = inspector.read(segment)?.map(Rc::new) else { continue };
+        if image.is_intact() && image.extent.state == State::Sealed {
+            let dir = layout::dir(segment).as_str().to_owned();
+            let original_digest = digest(disk, &dir);
+            // Do not cache a replica that needed journal replay, because it depends on more than its own
+            // files.
+            if original_digest == digest(&inspector.disk, &dir) {
+                cache.insert(dir, CacheEntry { segment, digest: original_digest, image: image.clone() });
+            }
+        }
+        all.insert(segment, image);
+    }
+    Ok(all)
+}
+
+impl Inspector {
+    fn start(&mut self) -> Result<(), Violation> {
+        let mut out = Vec::new();
+        self.store.start(&mut out);
+        self.perform(out)?;
+        while !self.has_started {
+            ensure(self.step()?, "START", || "the store hangs at startup on the durable image".to_owned())?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, segment: SegmentId) -> Result<Option<ReplicaImage>, Violation> {
+        let Reply::Inspected(extent) = self.call(Request::Inspect { segment })? else { return Ok(None) };
+        let mut image =
+            ReplicaImage { extent, batches: Vec::new(), record_ids: Vec::new(), is_damaged: false };
+        let mut from = extent.base;
+        while from < extent.end {
+            match self.call(Request::Read { segment, from, bytes_max: READ_BYTES })? {
+                Reply::Read(batches) => {
+                    let end = batches.last().map_or(extent.end, |batch| batch.header.end_offset());
+                    image.batches.extend(batches);
+                    from = end;
+                }
+                _ => {
+                    image.is_damaged = true;
+                    break;
+                }
+            }
+        }
+        for batch in &image.batches {
+            let records = decode_records(batch.header.flags.compression(), &batch.payload)?;
+            image.record_ids.extend(records.iter().filter_map(|record| parse_record_id(&record.value)));
+        }
+        Ok(Some(image))
+    }
+
+    fn call(&mut self, request: Request) -> Result<Reply, Violation> {
+        let id = RequestId(self.next_request);
+        self.next_request += 1;
+        let mut out = Vec::new();
+        self.store.request(Instant(1), id, request, &mut out);
+        self.perform(out)?;
+        loop {
+            if let Some(reply) = self.replies.remove(&id) {
+                return Ok(reply);
+            }
+            let progressed = self.step()?;
+            ensure(progressed, "INV-5", || "the store on the durable image does not reply".to_owned())?;
+        }
+    }
+
+    /// Advances the store and the disk. Returns false if there was nothing to do.
+    fn step(&mut self) -> Result<bool, Violation> {
+        let mut out = Vec::new();
+        self.store.flush(Instant(0), &mut out);
+        self.perform(out)?;
+        let mut progressed = self.disk.step().is_some();
+        while let Some(completion) = self.disk.pop_completion() {
+            progressed = true;
+            let mut out = Vec::new();
+            self.store.complete(Instant(1), completion, &mut out);
+            self.perform(out)?;
+        }
+        Ok(progressed)
+    }
+
+    fn perform(&mut self, actions: Vec<Action>) -> Result<(), Violation> {
+        for action in actions {
+            match action {
+                Action::Disk(job) => self.disk.submit(job),
+                Action::Started { .. } => self.has_started = true,
+                Action::StartFailed(error) => {
+                    return Err(Violation::new(
+                        "START",
+                        format!("the store fails to start on the durable image: {error}"),
+                    ));
+                }
+                Action::Reply(id, reply) => {
+                    self.replies.insert(id, reply);
+                }
+                Action::LogEvent(_) => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,331 @@
+//! Scripted replication scenarios that the random schedule rarely produces. Each uses three nodes and three
+//! replicas, one of which is missing data.
+
+use std::time::Duration;
+
+use broker::test_hooks::CLUSTER_GROUP;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use storage::segment::layout;
+use types::{NodeId, SegmentId};
+
+use super::idempotent::IdempotentProducers;
+use super::model::Model;
+use super::produce::Producer;
+use super::targeted_faults::TargetedFaults;
+use super::{Records, durable_image};
+use crate::cluster::client::Op;
+use crate::cluster::world::{Setup, SimEvent, World};
+use crate::cluster::{Failure, Options, Summary, run_scenario};
+use crate::disk::Layer;
+use crate::invariants::{Violation, ensure};
+
+const STEP: u64 = 20_000;
+/// Number of requests written before a follower starts to lag.
+const INITIAL_REQUESTS: usize = 4;
+/// Size of a batch header in bytes.
+const HEADER: u64 = storage::format::batch::HEADER_BYTES as u64;
+
+/// Three nodes, one topic, one client.
+pub(super) fn three_node_world(seed: u64, options: Options) -> World {
+    let setup = Setup {
+        vnodes: 1,
+        vnode_replicas: 3,
+        snapshot_entries: 1000,
+        log_file_bytes: 256 * 1024,
+        nodes_max: 3,
+        batch_micros: 0,
+        replace_after: Duration::from_secs(300),
+    };
+    let rng = SmallRng::seed_from_u64(seed);
+    let mut world = World::with_setup(seed, options, setup, rng, SmallRng::seed_from_u64(!seed), 3);
+    world.is_scenario = true;
+    let mut records = Records::new(seed);
+    let settings = records.settings.as_mut().expect("Records::new sets the settings");
+    (settings.replication_factor, settings.segment_bytes, settings.segment_age, settings.audit_one_in) =
+        (3, 1 << 20, None, 1);
+    let mut rng = SmallRng::seed_from_u64(seed);
+    records.topics.truncate(1);
+    records.readers.clear();
+    records.producers = vec![Producer::new(0, 1, &mut rng)];
+    records.model = Model::default();
+    // Scenarios count requests, so the client must not retry.
+    records.idempotent = IdempotentProducers::default();
+    records.targeted = TargetedFaults::default();
+    world.records = records;
+    world
+}
+
+impl World {
+    /// Advances time until `condition` holds, for at most 30 s.
+    fn wait_until(
+        &mut self,
+        description: &str,
+        condition: impl Fn(&mut Self) -> bool,
+    ) -> Result<(), Violation> {
+        let deadline = self.now + 30_000_000;
+        while !condition(self) {
+            ensure(self.now < deadline, "SCENARIO", || {
+                format!("timed out waiting for {description}: {}", self.describe())
+            })?;
+            let until = self.now + STEP;
+            self.run_until(until)?;
+        }
+        Ok(())
+    }
+
+    /// Sends `requests` produce requests sequentially and requires each to be acknowledged.
+    fn produce_acked(&mut self, via: NodeId, requests: usize) -> Result<(), Violation> {
+        for _ in 0..requests {
+            let before = self.summary.records_acknowledged;
+            self.produce_on(via, 0)?;
+            self.wait_until("a reply", |world| world.records.producers[0].is_idle())?;
+            let last = self.records.producers[0].last_reply.clone();
+            let is_acked = self.summary.records_acknowledged > before;
+            ensure(is_acked, "SCENARIO", || format!("produce failed: {last}"))?;
+        }
+        Ok(())
+    }
+
+    /// Boots the cluster and writes to a new topic. Returns its active segment and replica nodes, primary
+    /// first.
+    pub(super) fn setup_segment(&mut self) -> Result<(SegmentId, [NodeId; 3]), Violation> {
+        self.boot_all();
+        self.wait(Self::convergence_blocker)?;
+        let first = self.ids()[0];
+        self.request(first, Op::Create("r0".to_owned()))?;
+        self.wait_until("the topic", |world| world.latest_state_of("r0").is_some())?;
+        self.wait_until("the topic to reach every node", |world| world.convergence_blocker().is_none())?;
+        self.produce_acked(first, INITIAL_REQUESTS)?;
+        let active = self.latest_state_of("r0").and_then(|active| {
+            let (segment, listed) = active.segments().find(|(_, listed)| listed.is_active())?;
+            Some((segment, listed.replicas.clone().try_into().ok()?))
+        });
+        active.ok_or_else(|| Violation::new("SCENARIO", "expected an active segment with three replicas"))
+    }
+}
+
+/// One follower lags and the other loses its replica directory while stopped. The primary loses power, either
+/// before that follower restarts or during its rebuild. No acknowledged record may be lost once the primary
+/// returns.
+pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    run_scenario("lagging-and-deleted-replicas", &mut world, |world| {
+        let (_, [primary, deleted]) = world.setup_lagging_and_deleted()?;
+        if seed.is_multiple_of(2) {
+            world.stop_process(primary, true);
+            world.boot(deleted)?;
+        } else {
+            world.boot(deleted)?;
+            world.wait_until("the connection", |world| {
+                let process = world.nodes[&primary].process.as_ref();
+                process.is_some_and(|process| process.connections.contains_key(&deleted))
+            })?;
+            let delay = world.fault_rng.random_range(0..30_000);
+            let until = world.now + delay;
+            world.run_until(until)?;
+            world.stop_process(primary, true);
+        }
+        world.heal_network();
+        let until = world.now + 15_000_000;
+        world.run_until(until)?;
+        world.schedule_in(1, SimEvent::Boot(primary));
+        world.heal()
+    })
+}
+
+/// One follower lags, the other's replica is corrupted at an offset the first has not reached, and the
+/// primary loses power. The corrupt replica is quarantined, and its readable prefix must not determine the
+/// segment's end.
+pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    run_scenario("lagging-and-corrupt-replicas", &mut world, |world| {
+        let (segment, [primary, corrupt]) = world.setup_lagging_follower()?;
+        world.stop_process(corrupt, true);
+        let prefix = format!("{}/", layout::dir(segment).as_str());
+        let image = durable_image::replica(&world.nodes[&corrupt], segment)?;
+        let disk = &mut world.node(corrupt).disks[0];
+        let leading_batches = image.iter().flat_map(|image| &image.batches).take(INITIAL_REQUESTS + 2);
+        let at: u64 = leading_batches.map(|batch| batch.payload.len() as u64 + HEADER).sum();
+        for (path, _) in disk.list(Layer::Durable) {
+            if path.strip_prefix(&prefix).is_some_and(layout::is_log) {
+                disk.corrupt(&path, at - 8, &[4]);
+            }
+        }
+        world.records.damaged.insert((corrupt, segment));
+        world.boot(corrupt)?;
+        world.wait_until("the node with the corrupt replica", |world| {
+            world.nodes[&corrupt].process.as_ref().is_some_and(|process| process.ready)
+        })?;
+        world.stop_process(primary, true);
+        world.heal_network();
+        let until = world.now + 15_000_000;
+        world.run_until(until)?;
+        world.schedule_in(1, SimEvent::Boot(primary));
+        world.heal()
+    })
+}
+
+/// A segment is sealed empty while its primary is partitioned. Its other replicas are deleted, and their
+/// fences with them. When the primary returns with a pending write, the followers must not let it recreate
+/// the segment.
+pub fn stale_primary_of_empty_segment(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    if let Some(settings) = &mut world.records.settings {
+        settings.segment_bytes = 4000;
+    }
+    run_scenario("stale-primary-of-empty-segment", &mut world, |world| {
+        let (_, [primary, ..]) = world.setup_segment()?;
+        let mut stored = INITIAL_REQUESTS;
+        let empty = loop {
+            let state = world.latest_state_of("r0");
+            let open = state.and_then(|state| state.segments().find(|(_, listed)| listed.is_active()));
+            let empty = open.filter(|(_, listed)| {
+                listed.start.0 > 0 && listed.start.0 == world.summary.records_acknowledged
+            });
+            if let Some((segment, _)) = empty.filter(|(_, listed)| listed.replicas[0] == primary) {
+                break segment;
+            }
+            ensure(stored < 60, "SCENARIO", || "no segment is ever empty".to_owned())?;
+            world.produce_acked(primary, 1)?;
+            stored += 1;
+        };
+        for other in world.ids().into_iter().filter(|other| *other != primary) {
+            world.network.links.cut.extend([(primary, other), (other, primary)]);
+        }
+        world.on_partition();
+        world.wait_until("the removal of the empty segment", |world| {
+            world.latest_state_of("r0").is_some_and(|state| state.segment(empty).is_none())
+        })?;
+        let until = world.now + 1_000_000 + world.fault_rng.random_range(0..2_000_000);
+        world.run_until(until)?;
+        world.produce_on(primary, 0)?;
+        let until = world.now + world.fault_rng.random_range(0..500_000);
+        world.run_until(until)?;
+        world.heal_network();
+        world.heal()
+    })
+}
+
+/// A node that receives no metadata updates is asked to create replicas for new topics. It is then isolated
+/// for longer than orphan collection takes. It must not delete those replicas based on its stale metadata.
+pub fn replica_of_unknown_topic(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    run_scenario("replica-of-unknown-topic", &mut world, |world| {
+        let (segment, _) = world.setup_segment()?;
+        let group = world.groups().into_iter().find(|group| *group != CLUSTER_GROUP);
+        let leader = group.and_then(|group| world.leader(group)).map(|(id, _)| id);
+        let mut others = world.ids().into_iter().filter(|id| Some(*id) != leader);
+        let (Some(leader), Some(isolated), Some(other)) = (leader, others.next(), others.next()) else {
+            return Err(Violation::new("SCENARIO", format!("the vnode of {segment} has no leader")));
+        };
+        world.network.links.cut.extend([(leader, isolated), (isolated, leader), (isolated, other)]);
+        for number in 0..12 {
+            let topic = format!("t{seed}-{number}");
+            world.request(other, Op::Create(topic.clone()))?;
+            let until = world.now + STEP;
+            world.run_until(until)?;
+            world.request(other, Op::Produce(topic))?;
+        }
+        world.wait_until("a replica of an unknown topic", |world| {
+            world.has_replica_of_unknown_topic(isolated)
+        })?;
+        world.network.links.cut.insert((other, isolated));
+        world.on_partition();
+        let until = world.now + 40_000_000;
+        world.run_until(until)?;
+        world.heal_network();
+        world.heal()
+    })
+}
+
+/// One follower lags, and the primary loses power while the other's deleted replica is only partly rebuilt.
+/// The rebuilding replica must not be mistaken for one that never held more records.
+pub fn lagging_and_rebuilding_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    run_scenario("lagging-and-rebuilding-replicas", &mut world, |world| {
+        let (segment, [primary, deleted]) = world.setup_lagging_and_deleted()?;
+        let dir = layout::dir(segment).as_str().to_owned();
+        world.boot(deleted)?;
+        let deadline = world.now + 20_000_000;
+        while !world.has_durable_replica(deleted, segment, &dir)? {
+            ensure(world.now < deadline, "SCENARIO", || "the replica was never rebuilt".to_owned())?;
+            let until = world.now + 100;
+            world.run_until(until)?;
+        }
+        world.stop_process(primary, true);
+        world.heal_network();
+        let until = world.now + 15_000_000;
+        world.run_until(until)?;
+        world.schedule_in(1, SimEvent::Boot(primary));
+        world.heal()
+    })
+}
+
+/// A replica of a sealed segment is deleted and its volume stays full. The segment must be counted as
+/// under-replicated and then repaired on a fourth node.
+pub fn repair_on_full_volume(seed: u64, options: Options) -> Result<Summary, Failure> {
+    let mut world = three_node_world(seed, options);
+    if let Some(settings) = &mut world.records.settings {
+        (settings.segment_bytes, settings.split_rate) = (4000, None);
+    }
+    run_scenario("repair-on-full-volume", &mut world, |world| {
+        let (segment, [primary, full, _]) = world.setup_segment()?;
+        while world.records.history.end_of(segment).is_none() {
+            world.produce_acked(primary, 1)?;
+        }
+        let fourth = world.add_node();
+        world.boot(fourth)?;
+        world.wait(World::convergence_blocker)?;
+        world.wait_for(|world| world.replication_blocker(3))?;
+        world.stop_process(full, false);
+        world.node(full).disks[0].remove_all(layout::dir(segment).as_str());
+        world.records.damaged.insert((full, segment));
+        world.boot(full)?;
+        world.node(full).disks[0].faults_mut().capacity_bytes = Some(0);
+        let under_replicated = |world: &World| {
+            let processes = world.nodes.values().filter_map(|node| node.process.as_ref());
+            processes.map(|process| process.node.gauges().under_replicated_segments).sum::<usize>()
+        };
+        world.wait_until("the under-replication gauge", |world| under_replicated(world) > 0)?;
+        world.wait_for(|world| {
+            let is_moved = world.records.history.replicas_of(segment).contains(&fourth);
+            Ok((!is_moved).then(|| format!("{segment} still has only two replicas")))
+        })?;
+        world.clear_disk_faults(full);
+        world.wait_for(|world| {
+            Ok((under_replicated(world) > 0)
+                .then(|| "the segment still counts as under-replicated".to_owned()))
+        })?;
+        world.heal()
+    })
+}
+
+impl World {
+    /// Partitions one follower from the primary and writes more records. Returns the segment, its primary and
+    /// the in-sync follower.
+    fn setup_lagging_follower(&mut self) -> Result<(SegmentId, [NodeId; 2]), Violation> {
+        let (segment, [primary, other, lagging]) = self.setup_segment()?;
+        for (from, to) in [(primary, lagging), (lagging, primary)] {
+            self.network.links.cut.insert((from, to));
+        }
+        self.produce_acked(primary, 5)?;
+        Ok((segment, [primary, other]))
+    }
+
+    /// Makes one follower lag, then stops the other and deletes its replica directory.
+    fn setup_lagging_and_deleted(&mut self) -> Result<(SegmentId, [NodeId; 2]), Violation> {
+        let (segment, [primary, deleted]) = self.setup_lagging_follower()?;
+        self.stop_process(deleted, true);
+        self.node(deleted).disks[0].remove_all(layout::dir(segment).as_str());
+        self.records.damaged.insert((deleted, segment));
+        Ok((segment, [primary, deleted]))
+    }
+
+    /// Whether the node has a replica of the segment that would survive a power loss.
+    fn has_durable_replica(&self, id: NodeId, segment: SegmentId, dir: &str) -> Result<bool, Violation> {
+        let disk = &self.nodes[&id].disks[0];
+        let has_dir = disk.list(Layer::Durable).keys().any(|path| path.starts_with(dir));
+        Ok(has_dir && durable_image::replicas(&self.nodes[&id])?.contains_key(&segment))
+    }
+}

@@ -1,0 +1,181 @@
+//! Checks segment metadata whenever a node is the first to apply a new entry.
+//!
+//! - INV-1: a primary uses the replica count that was registered.
+//! - INV-7, INV-13: the segments of a range are contiguous, and only the last may be active.
+//! - INV-12, INV-18: a segment's start offset and its seal never change.
+//! - INV-19: when a seal is first seen, enough disks hold the whole segment to survive any tolerated loss.
+//! - INV-29: a replica added to a sealed segment is already complete on disk.
+//! - INV-31: removing a replica does not reduce the number of complete ones that the set should keep.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::vnode::{Sealed, Segment, SegmentState, Vnode};
+use types::{NodeId, Offset, RaftIndex, SegmentId, VnodeId};
+
+use crate::cluster::world::World;
+use crate::invariants::{Violation, ensure, inv_01, inv_07, inv_12, inv_13, inv_18};
+
+/// The last observed metadata of a segment.
+#[derive(Clone, Debug)]
+struct ObservedSegment {
+    start: Offset,
+    replicas: Vec<NodeId>,
+    sealed: Option<Sealed>,
+}
+
+/// The observed metadata of all segments.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SegmentHistory {
+    segments: BTreeMap<SegmentId, ObservedSegment>,
+    /// The replica count of each active segment, as first reported by either the metadata or its primary.
+    replica_counts: BTreeMap<SegmentId, usize>,
+    newest: BTreeMap<VnodeId, RaftIndex>,
+    /// The segments that each vnode owns in its newest observed state. Kept here because the node with that
+    /// state may be down.
+    listed: BTreeMap<VnodeId, BTreeSet<SegmentId>>,
+}
+
+impl SegmentHistory {
+    /// Returns the end offset of a sealed segment.
+    pub(super) fn end_of(&self, segment: SegmentId) -> Option<Offset> {
+        let observed = self.segments.get(&segment)?;
+        observed.sealed.map(|sealed| observed.start.plus(sealed.length))
+    }
+
+    /// Whether the newest observed metadata lists the segment.
+    pub(super) fn is_listed(&self, segment: SegmentId) -> bool {
+        self.listed.values().any(|listed| listed.contains(&segment))
+    }
+
+    /// Returns the last observed replica set, which is empty for an unknown segment.
+    pub(super) fn replicas_of(&self, segment: SegmentId) -> &[NodeId] {
+        self.segments.get(&segment).map_or(&[], |observed| &observed.replicas)
+    }
+}
+
+/// A metadata change to verify against the disks.
+enum Change {
+    Sealed(SegmentId, Segment),
+    ReplicasAdded(SegmentId, Segment, Vec<NodeId>),
+    /// Carries the previous replica set.
+    ReplicasRemoved(SegmentId, Segment, Vec<NodeId>),
+}
+
+impl World {
+    /// Checks a primary's replica count against the registered one. This covers every segment, whereas
+    /// acknowledgements are only sampled.
+    pub(in crate::cluster) fn on_segment_opened(
+        &mut self,
+        segment: SegmentId,
+        replica_count: usize,
+    ) -> Result<(), Violation> {
+        inv_01::replica_count_matches(
+            segment,
+            replica_count,
+            *self.records.history.replica_counts.entry(segment).or_insert(replica_count),
+        )
+    }
+
+    /// Checks a vnode's state on a node if it is newer than any seen before.
+    pub(in crate::cluster) fn check_segments(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
+        let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
+        let Some(state) = process.node.vnode_metadata(group) else { return Ok(()) };
+        let newest = self.records.history.newest.entry(group).or_default();
+        if state.applied() <= *newest {
+            return Ok(());
+        }
+        *newest = state.applied();
+        check_segment_chains(state)?;
+        // A migrated topic may be deleted on its new vnode before the old one drops it.
+        let owned = |topic| state.topic(topic).is_some_and(|topic| state.owns(&topic.name));
+        let segments = state.segments().map(|(segment, _)| segment);
+        let listed = segments.filter(|segment| owned(segment.range.topic)).collect();
+        self.records.history.listed.insert(group, listed);
+        let mut changes = Vec::new();
+        for (segment, listed) in state.segments() {
+            let sealed = match listed.state {
+                SegmentState::Active => None,
+                SegmentState::Sealed(sealed) => Some(sealed),
+            };
+            let is_same = |observed: &ObservedSegment| {
+                (observed.start, &observed.replicas, observed.sealed)
+                    == (listed.start, &listed.replicas, sealed)
+            };
+            if self.records.history.segments.get(&segment).is_some_and(is_same) {
+                continue;
+            }
+            if sealed.is_none() {
+                let replica_count = listed.replicas.len();
+                inv_01::replica_count_matches(
+                    segment,
+                    *self.records.history.replica_counts.entry(segment).or_insert(replica_count),
+                    replica_count,
+                )?;
+            }
+            let observed = ObservedSegment { start: listed.start, replicas: listed.replicas.clone(), sealed };
+            let Some(before) = self.records.history.segments.insert(segment, observed) else {
+                // Registration and seal may have been applied in the same batch.
+                changes.extend(sealed.map(|_| Change::Sealed(segment, listed.clone())));
+                continue;
+            };
+            inv_12::same_start(segment, before.start, listed.start)?;
+            if before.sealed.is_some() {
+                inv_18::unchanged(segment, before.sealed == sealed)?;
+            } else if sealed.is_some() {
+                changes.push(Change::Sealed(segment, listed.clone()));
+            }
+            let added = listed.replicas.iter().filter(|node| !before.replicas.contains(node));
+            let added: Vec<NodeId> = added.copied().collect();
+            if !added.is_empty() {
+                changes.push(Change::ReplicasAdded(segment, listed.clone(), added));
+            }
+            if before.replicas.iter().any(|node| !listed.replicas.contains(node)) {
+                changes.push(Change::ReplicasRemoved(segment, listed.clone(), before.replicas));
+            }
+        }
+        for (segment, record_ids) in self.records.loss.take_expired(state) {
+            self.mark_dropped(segment, record_ids);
+        }
+        for change in changes {
+            match change {
+                Change::Sealed(segment, listed) => self.audit_seal(segment, &listed)?,
+                Change::ReplicasAdded(segment, listed, nodes) => {
+                    self.audit_added(segment, &listed, &nodes)?
+                }
+                Change::ReplicasRemoved(segment, listed, before) => {
+                    self.audit_removed(segment, &listed, &before)?
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_segment_chains(state: &Vnode) -> Result<(), Violation> {
+    for (topic, _) in state.topics() {
+        for (range, listed) in state.ranges_of(topic) {
+            let mut end = None;
+            let mut active = None;
+            for (segment, listed) in state.segments_of(range) {
+                if let Some(end) = end {
+                    inv_07::follows(segment, listed.start, end)?;
+                }
+                inv_13::one_active(segment, active)?;
+                end = listed.next_start();
+                active = active.or_else(|| listed.is_active().then_some(segment));
+                let mut distinct = listed.replicas.clone();
+                distinct.sort_unstable();
+                distinct.dedup();
+                let is_set = distinct.len() == listed.replicas.len() && !distinct.is_empty();
+                ensure(is_set, "INV-29", || {
+                    format!("{segment} has the invalid replica set {:?}", listed.replicas)
+                })?;
+            }
+            let end_mismatch = active.is_none() && end.is_some_and(|end| end != listed.sealed_end);
+            ensure(!end_mismatch, "INV-7", || {
+                format!("{range:?} ends at {}, its last segment at {end:?}", listed.sealed_end)
+            })?;
+        }
+    }
+    Ok(())
+}

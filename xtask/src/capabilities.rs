@@ -1,0 +1,25 @@
+//! What a test can require of the machine, with `#[ignore = "needs netns, tmpfs"]`.
+
+/// Each capability's name, and a `sh -e` script that succeeds only if the capability works on this machine.
+const PROBES: &[(&str, &str)] = &[
+    ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
+    ("netns", NETNS),
+    ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
+];
+
+/// Containers often permit only some of the operations that the partition tests use, so try each kind.
+const NETNS: &str = "
+    ns=malachi-$$-probe
+    ip netns add $ns
+    trap 'ip netns del $ns' EXIT
+    mkdir -p /etc/netns
+    ip netns exec $ns ip link add name switch type bridge
+    ip link add name probe$$ type veth peer name test netns $ns
+    ip addr add fd6d:ffff::1/64 dev probe$$ nodad";
+
+/// Returns the name and probe of each capability in an ignore reason, or `None` unless the reason is `needs `
+/// followed by known capabilities.
+pub(crate) fn required(reason: &str) -> Option<Vec<(&'static str, &'static str)>> {
+    let names = reason.strip_prefix("needs ")?.split(", ");
+    names.map(|name| PROBES.iter().copied().find(|(known, _)| *known == name)).collect()
+}

@@ -1,0 +1,130 @@
+//! The tasks behind the Makefile: `cargo xtask TASK`. `make help` lists them and their variables.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "command-line output")]
+
+mod capabilities;
+mod check;
+mod shell;
+mod test;
+
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use shell::{Result, cargo, command, json_path, output, run, variable};
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let Err(error) = dispatch(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) else {
+        return ExitCode::SUCCESS;
+    };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn dispatch(arguments: &[&str]) -> Result {
+    let manifest_dir = variable("CARGO_MANIFEST_DIR").ok_or("run this program with `cargo xtask`")?;
+    std::env::set_current_dir(format!("{manifest_dir}/.."))?;
+    match arguments {
+        ["run"] => run_broker(),
+        ["check"] => check::changed_crates(),
+        ["test"] => test::all(),
+        ["verify"] => verify(),
+        ["fix"] => fix(),
+        ["dist"] => dist(),
+        ["drill-chaos"] => test::drill("process_and_network_faults"),
+        ["drill-storage"] => test::drill("storage_faults"),
+        ["fuzz"] => fuzz(),
+        ["bench", name, arguments @ ..] => bench(name, arguments),
+        _ => Err("unknown task; see `make help`".into()),
+    }
+}
+
+fn target_dir() -> Result<String> {
+    let metadata = output(&mut cargo("metadata --no-deps --format-version 1"))?;
+    Ok(json_path(&metadata, "target_directory").ok_or("cargo reported no target directory")?.to_owned())
+}
+
+fn run_broker() -> Result {
+    run(&mut cargo("build --release --locked -p malachi-cli"))?;
+    let malachi = format!("{}/release/malachi", target_dir()?);
+    println!(
+        "
+Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In another terminal, try:
+
+    {malachi} topic create events
+    {malachi} produce events --file README.md
+    {malachi} consume events
+"
+    );
+    let settings = [
+        ("MALACHI_CONFIG_ENV", "dev"),
+        ("MALACHI_LOG_DATA_DIR", "data/log"),
+        ("MALACHI_RA_DATA_DIR", "data/raft"),
+    ];
+    Err(command(&malachi, "server").envs(settings).exec().into())
+}
+
+fn verify() -> Result {
+    test::all()?;
+    run(cargo("doc --locked --workspace --no-deps --document-private-items")
+        .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"))?;
+    let seeds = variable("SEEDS").unwrap_or_else(|| "12000".to_owned());
+    let sim = format!("run --release --locked --quiet -p malachi-sim -- --seeds {seeds} --world");
+    for world in ["store", "raft-log", "raft", "consensus", "membership", "bootstrap", "broker", "cluster"] {
+        run(cargo(&sim).arg(world))?;
+    }
+    for world in ["maintenance", "records", "groups", "loss", "fault-sweep"] {
+        run(cargo(&sim).args([world, "--seconds", "1800"]))?;
+    }
+    Ok(())
+}
+
+fn fix() -> Result {
+    run(&mut cargo("clippy --workspace --all-targets --fix --allow-dirty --allow-staged"))?;
+    run(&mut cargo("fmt --all"))
+}
+
+/// Builds a stripped `malachi` and its symbols, `malachi.debug`. Debuggers and backtraces find the symbols
+/// through a debuglink when both files are in the same directory.
+fn dist() -> Result {
+    run(&mut cargo("build --profile dist --locked -p malachi-cli"))?;
+    let dir = format!("{}/dist/package", target_dir()?);
+    std::fs::create_dir_all(&dir)?;
+    for (options, file) in [
+        ("--only-keep-debug --compress-debug-sections", "malachi.debug"),
+        ("--strip-all --add-gnu-debuglink=malachi.debug", "malachi"),
+    ] {
+        run(command("objcopy", options).args(["../malachi", file]).current_dir(&dir))?;
+        let path = format!("{dir}/{file}");
+        println!("{path}: {} MB", std::fs::metadata(&path)?.len() / 1_000_000);
+    }
+    Ok(())
+}
+
+fn fuzz() -> Result {
+    let crates = ["types", "compression", "wire", "storage", "raft", "consensus", "metadata", "peer"];
+    run(cargo("test --release --locked")
+        .args(crates.map(|name| format!("--package=malachi-{name}")))
+        .env("PROPTEST_CASES", variable("CASES").as_deref().unwrap_or("100000")))
+}
+
+fn bench(name: &str, arguments: &[&str]) -> Result {
+    if name == "storage" {
+        return run(cargo("run --release --locked -p malachi-bench --").args(arguments));
+    }
+    let package = if name == "compare" { "malachi-compare" } else { "malachi-probe" };
+    run(cargo("build --release --locked -p malachi-cli -p").arg(package))?;
+    let target = target_dir()?;
+    let malachi = format!("{target}/release/malachi");
+    let mut benchmark = Command::new(format!("{target}/release/{package}"));
+    if name == "compare" {
+        run(&mut Command::new("bench/compare/install"))?;
+        benchmark.args(["--malachi", &malachi, "--dir", &target]);
+        benchmark.args(["--output", "docs/performance/comparison.md"]);
+        benchmark.args(variable("ROUNDS").map(|rounds| format!("--rounds={rounds}")));
+        benchmark.args(variable("SECONDS_EACH").map(|seconds| format!("--seconds={seconds}")));
+    } else {
+        benchmark.args([&malachi, name]);
+    }
+    run(benchmark.args(arguments))
+}
