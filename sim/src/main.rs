@@ -443,12 +443,14 @@ fn run_bootstrap(arguments: &Arguments) -> Result<RunTotals, String> {
     let totals = run_seeds(arguments, |seed| bootstrap::run(seed, options).map(|summary| total.add(summary)));
     let details = format!(
         "{} nodes, {} boots, {} crashes before a Raft log existed, {} resumed bootstraps, {} runs with \
-         mismatched node lists, {} clusters, {} connections refused, healed within {:.1} s",
+         mismatched node lists, {} with a late member, {} clusters, {} connections refused, \
+         healed within {:.1} s",
         total.nodes,
         total.boots,
         total.early_crashes,
         total.resumed,
         total.mismatched_lists,
+        total.late_members,
         total.clusters,
         total.refused,
         total.heal_micros as f64 / 1e6,

@@ -2,10 +2,30 @@
 
 /// Each capability's name, and a `sh -e` script that succeeds only if the capability works on this machine.
 const PROBES: &[(&str, &str)] = &[
+    ("ext4", EXT4),
+    ("faketime", FAKETIME),
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
     ("netns", NETNS),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
 ];
+
+/// Mounts ext4 on a loop device, freezes and thaws it, and shuts it down without a flush.
+const EXT4: &str = r#"
+    dir=$(mktemp -d)
+    trap 'umount "$dir/volume" || true; rm -r "$dir"' EXIT
+    cd "$dir"
+    truncate -s 16M image
+    mkfs.ext4 -q image
+    mkdir volume
+    mount -o loop image volume
+    fsfreeze --freeze volume
+    fsfreeze --unfreeze volume
+    perl -e 'open(F, "<", "volume") && ioctl(F, 0x8004587d, $flags = pack("L", 2)) or die $!'"#;
+
+/// The dynamic loader expands `$LIB`, and only warns if the library is missing.
+const FAKETIME: &str = "
+    LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME='2001-06-01 00:00:00' date +%Y |
+    grep -qx 2001";
 
 /// Containers often permit only some of the operations that the partition tests use, so try each kind.
 const NETNS: &str = "

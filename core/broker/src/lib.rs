@@ -15,6 +15,7 @@
 //! | `admin` | Topic and policy operations, and `explain`. |
 //! | [`maintenance`] | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and feature flags. |
+//! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
 //! | `replica` | One interface to local and remote segment replicas. |
 //! | [`metadata`](mod@crate::metadata) | Proposals, read barriers and the local view of the metadata. |
 //! | `runtime` | Peer liveness, randomness and store request tracking. |
@@ -22,6 +23,7 @@
 mod admin;
 pub mod api;
 pub mod auth;
+pub mod cluster_clock;
 pub mod control;
 pub mod groups;
 pub mod maintenance;
@@ -58,6 +60,7 @@ pub use auth::{Operation, Permissions, Role, Session};
 pub use control::FLAGS;
 pub use groups::lag::{GroupLags, LaggingGroup};
 pub use node::Node;
+pub use node::readiness::Registration;
 pub use replica::disk_health::StorageFailures;
 pub use write::idempotence::DedupStats;
 pub use write::replica_placement::DomainViolations;

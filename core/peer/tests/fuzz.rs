@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply,
-    RaftGroupMessage, ReadIndexReply,
+    Attributes, ClockSample, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -23,8 +23,8 @@ use peer::{Message, Rope};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use types::{
-    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, MemberName, NodeId, Offset,
-    Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
+    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, Instant, MemberName, NodeId,
+    Offset, Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
     SegmentSeq, Term, TopicId, VnodeId, WallTime,
 };
 
@@ -331,6 +331,12 @@ fn message() -> impl Strategy<Value = Message> {
                 };
                 1 + usize::from(variant)
             ]),
+            Kind::ClockProbe => Message::ClockProbe(Instant(a)),
+            Kind::ClockSample => Message::ClockSample(ClockSample {
+                probed_at: Instant(a),
+                wall: WallTime(b),
+                cluster_time: (variant > 0).then_some(WallTime(offset)),
+            }),
             Kind::Raft => Message::Raft(batch),
             Kind::RaftBulk => Message::RaftBulk(batch[0].clone()),
             Kind::Attributes => Message::Attributes(attributes),

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply,
-    RaftGroupMessage, ReadIndexReply,
+    Attributes, ClockSample, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
+    ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -21,8 +21,8 @@ use peer::message::{
 };
 use peer::{Message, Rope};
 use types::{
-    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, MemberName, NodeId, Offset,
-    Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
+    ControlPlaneId, Epoch, FenceToken, Generation, GroupName, Incarnation, Instant, MemberName, NodeId,
+    Offset, Position, ProducerEpoch, ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId,
     SegmentSeq, Term, TopicId, VnodeId, WallTime,
 };
 
@@ -357,6 +357,15 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (Message::MembersReply(MembersReply::NotCoordinator { hint }), format!("01{NODE}")),
         (Message::Loads(vec![load()]), format!("00000001{LOAD}")),
+        (Message::ClockProbe(Instant(1)), n(1)),
+        (
+            Message::ClockSample(ClockSample {
+                probed_at: Instant(1),
+                wall: WallTime(2),
+                cluster_time: Some(WallTime(3)),
+            }),
+            format!("{}{}01{}", n(1), n(2), n(3)),
+        ),
     ]
 }
 

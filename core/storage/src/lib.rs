@@ -8,6 +8,7 @@ pub mod format;
 pub mod mutants;
 pub mod raft_log;
 mod recovery;
+pub mod salvage;
 pub mod segment;
 pub mod store;
 

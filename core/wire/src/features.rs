@@ -40,3 +40,11 @@ pub const ORDERED_PRODUCE: u64 = 1 << 17;
 /// Reporting of records lost to corruption, in the `lost` field of `fetch_compressed` and `open_stream`
 /// responses. Both sides must advertise it.
 pub const LOSS_REPORTING: u64 = 1 << 18;
+/// The cluster id at the end of the `hello` response. Both sides must advertise it.
+pub const CLUSTER_ID: u64 = 1 << 19;
+/// Keepalive frames, which the broker sends every [`KEEPALIVE_INTERVAL`] while the client waits for it. Both
+/// sides must advertise it.
+pub const KEEPALIVE: u64 = 1 << 20;
+
+/// Time between keepalive frames. Each is an empty success response with correlation id 0.
+pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

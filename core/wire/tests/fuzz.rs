@@ -19,7 +19,7 @@ use wire::request::{
     StreamAck, Subject, Subscribe,
 };
 use wire::response::{
-    Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, Hello, NodeChanged, Page,
+    Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, NodeChanged, Page,
     RaftGroupStatus, RangeInfo, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Reply, Resharding,
     RingPage, Route, Routes, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary,
     User, UserPage, UserV2, Verdict, VnodeMove,
@@ -230,15 +230,7 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let user = (string(), string(), prop::collection::vec(string(), 0..3))
         .prop_map(|(username, role, permissions)| UserV2 { username, role, permissions });
     let users = prop::collection::vec(user, 0..4).boxed();
-    let hello =
-        (bytes(12), any::<u64>(), any::<[u32; 4]>()).prop_map(|(server, features, [a, b, c, d])| Hello {
-            server,
-            features,
-            frame_bytes_max: a,
-            fetch_records_max: b,
-            fetch_wait_ms_max: c,
-            stream_window_max: d,
-        });
+    let hello = cluster::hello();
     let topics = (prop::collection::vec(summary(), 0..3), any::<bool>())
         .prop_map(|(topics, more)| TopicSummaries { topics, more });
     let topic = (summary(), prop::collection::vec(range(), 0..3), any::<bool>())

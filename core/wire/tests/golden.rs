@@ -251,7 +251,11 @@ fn extension_record_group_and_user_responses() {
         fetch_records_max: 1000,
         fetch_wait_ms_max: 30_000,
         stream_window_max: 10_000,
+        cluster_id: None,
     };
+    let cluster_id = Some(types::ControlPlaneId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff));
+    let identified = Hello { features: wire::features::CLUSTER_ID, cluster_id, ..hello.clone() };
+    check_response("H2C", 1, ApiKey::Hello, Response::Ok(Payload::Hello(identified)));
     check_response("H2", 1, ApiKey::Hello, Response::Ok(Payload::Hello(hello)));
     let user = |name, role: Option<&str>, permissions: &[&str]| UserV2 {
         username: s(name),
@@ -515,7 +519,7 @@ fn every_vector_is_checked_above() {
     let checked = include_str!("golden.rs");
     let names: Vec<&str> =
         include_str!("golden.txt").lines().map(|line| line.split(' ').next().unwrap()).collect();
-    assert_eq!(names.len(), 106);
+    assert_eq!(names.len(), 107);
     for name in names {
         assert!(checked.contains(&format!("\"{name}\"")), "{name}");
     }

@@ -4,7 +4,7 @@ use std::io::BufRead;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use client::{Client, Compression, Options, Reason, Tls, TlsFiles};
+use client::{Client, ClusterId, Compression, Options, Reason, Tls, TlsFiles};
 
 use crate::failure;
 use crate::print;
@@ -32,6 +32,11 @@ pub(crate) fn parse_compression(name: &str) -> Result<Compression, String> {
     known.ok_or_else(|| format!("expected one of: {}", Compression::ALL.map(Compression::name).join(", ")))
 }
 
+fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32 && !text.starts_with('+'));
+    id.map(ClusterId).ok_or("expected 32 hexadecimal digits, as printed by `malachi cluster status`")
+}
+
 /// Broker address and credentials.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
@@ -50,6 +55,10 @@ pub(crate) struct ConnectArgs {
         value_delimiter = ','
     )]
     fallback_addresses: Vec<String>,
+    /// Use only brokers of this cluster; `malachi cluster status` prints the ID (default: the cluster of the
+    /// first broker reached)
+    #[arg(long, env = "MALACHI_CLUSTER_ID", value_name = "ID", value_parser = parse_cluster_id)]
+    cluster_id: Option<ClusterId>,
     /// User to authenticate as, with the password in MALACHI_PASS (default: a development broker's built-in
     /// producer, consumer, app or admin user, depending on the command)
     #[arg(long, env = "MALACHI_USER")]
@@ -138,17 +147,25 @@ impl ConnectArgs {
             Err(std::env::VarError::NotUnicode(_)) => bail!(failure::usage("MALACHI_PASS is not UTF-8")),
         };
         let fallback_addresses = self.fallback_addresses.clone();
-        Ok(Options { tls, fallback_addresses, ..Options::new(self.address(), self.user(default), password) })
+        Ok(Options {
+            tls,
+            fallback_addresses,
+            cluster_id: self.cluster_id,
+            ..Options::new(self.address(), self.user(default), password)
+        })
     }
 
     /// Connects and authenticates.
     pub(crate) async fn open(&self, default: Login) -> anyhow::Result<Client> {
-        self.open_with(self.options(default)?).await
+        self.open_with(&mut self.options(default)?).await
     }
 
-    /// Connects and authenticates with previously built options.
-    pub(crate) async fn open_with(&self, options: Options) -> anyhow::Result<Client> {
-        Client::connect_with(options).await.map_err(failure::on_connect)
+    /// Connects and authenticates with previously built options. Pins the cluster id in them, so that further
+    /// connections reach the same cluster.
+    pub(crate) async fn open_with(&self, options: &mut Options) -> anyhow::Result<Client> {
+        let client = Client::connect_with(options.clone()).await.map_err(failure::on_connect)?;
+        options.cluster_id = client.cluster_id();
+        Ok(client)
     }
 
     /// Prints a note if the topic does not exist, because a consumer would otherwise see it as empty.

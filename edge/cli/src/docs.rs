@@ -161,8 +161,7 @@ fn cli_reference_is_up_to_date() {
         let about = command.get_about().expect("every command has a help text");
         page += &wrap(&format!("- [`{0}`](#malachi-{0}): {about}.", command.get_name()), "  ");
     }
-    page +=
-        "\n## Connection options\n\nAll commands but `server`, `config` and `completions` accept these.\n\n";
+    page += "\n## Connection options\n\nAll commands but `server`, `config`, `data` and `completions` accept these.\n\n";
     page += &arguments(cli.find_subcommand("produce").expect("the command exists"), true);
     page.extend(cli.get_subcommands().map(|command| section(command, 2)));
     check("cli.md", &page);

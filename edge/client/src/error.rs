@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use wire::{Effect, Reason};
 
+use crate::ClusterId;
+
 /// A failed request. Cheap to clone, because a broken connection fails every request in flight.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
@@ -27,6 +29,9 @@ pub enum Error {
     /// Certificate verification failed, or the broker does not use TLS. The request was not sent.
     #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
+    /// The broker did not report the expected cluster id. The request was not sent.
+    #[error("{0}")]
+    WrongCluster(Arc<ClusterMismatch>),
     /// The broker closed the connection without sending an error.
     #[error("the server closed the connection")]
     Closed,
@@ -55,9 +60,11 @@ impl Error {
     pub fn effect(&self) -> Effect {
         match self {
             Self::Refused(reason) => reason.effect(),
-            Self::ConnectFailed(_) | Self::Tls(_) | Self::InvalidUsage(_) | Self::TooLarge { .. } => {
-                Effect::None
-            }
+            Self::ConnectFailed(_)
+            | Self::Tls(_)
+            | Self::WrongCluster(_)
+            | Self::InvalidUsage(_)
+            | Self::TooLarge { .. } => Effect::None,
             Self::RefusedUnknown(_)
             | Self::UnknownOutcome(_)
             | Self::Network(_)
@@ -77,6 +84,7 @@ impl Error {
             | Self::Network(_)
             | Self::ConnectFailed(_)
             | Self::Tls(_)
+            | Self::WrongCluster(_)
             | Self::Closed
             | Self::TimedOut
             | Self::Protocol(_)
@@ -94,6 +102,7 @@ impl Error {
             Self::Refused(_)
             | Self::RefusedUnknown(_)
             | Self::Tls(_)
+            | Self::WrongCluster(_)
             | Self::TimedOut
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
@@ -111,9 +120,31 @@ impl Error {
             Self::UnknownOutcome(last) => last.is_connection_lost(),
             Self::RefusedUnknown(_)
             | Self::Tls(_)
+            | Self::WrongCluster(_)
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => false,
+        }
+    }
+}
+
+/// The details of [`Error::WrongCluster`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterMismatch {
+    /// The `host:port` that the client connected to.
+    pub address: String,
+    /// The cluster id that was pinned, or learned on the first connection.
+    pub expected: ClusterId,
+    /// The broker's cluster id, or `None` if the broker is too old to report one.
+    pub found: Option<ClusterId>,
+}
+
+impl std::fmt::Display for ClusterMismatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { address, expected, found } = self;
+        match found {
+            Some(found) => write!(f, "{address} belongs to cluster {found}, expected {expected}"),
+            None => write!(f, "{address} is too old to report its cluster id, expected {expected}"),
         }
     }
 }

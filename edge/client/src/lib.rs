@@ -35,7 +35,7 @@ mod sequencer;
 mod tcp;
 
 pub use batch::Batch;
-pub use error::Error;
+pub use error::{ClusterMismatch, Error};
 #[cfg(feature = "tcp")]
 pub use tcp::{
     BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, GroupReset, Options, Producer,
@@ -45,7 +45,7 @@ pub use tcp::{
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
 pub use types::record::{Header, Record};
-pub use types::{NodeId, VnodeId};
+pub use types::{ControlPlaneId as ClusterId, NodeId, VnodeId};
 pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject};
 pub use wire::response::{
     BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo, GroupLag,

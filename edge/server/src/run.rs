@@ -5,6 +5,7 @@
 //! can serve requests.
 
 use std::io::Write;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,9 +23,12 @@ use crate::cluster::{self, Cluster, FatalReceiver, Identity, PeerRouter, Sockets
 use crate::config::{self, Config};
 use crate::driver::{self, DriverDeps, Queues, RunningCore, State};
 use crate::fd_limit;
-use crate::http::{self, Readiness};
+use crate::http;
 use crate::identity::{Auth, SeedUsers};
 use crate::metrics::Metrics;
+use crate::panics;
+use crate::readiness::{Phase, Readiness};
+use crate::stderr;
 use crate::tcp::recv_budget::RecvBudget;
 use crate::tcp::{self, Shared};
 use crate::telemetry;
@@ -47,29 +51,40 @@ pub struct Options {
 /// other error. Errors are printed to stderr, one line each.
 #[must_use]
 pub fn run(options: Options) -> ExitCode {
-    match start(&options) {
+    if let Err(error) = stderr::start() {
+        // The process is exiting, so a failed write cannot be reported.
+        drop(writeln!(std::io::stderr(), "cannot start the logging thread: {error}"));
+        return ExitCode::FAILURE;
+    }
+    panics::install_hook();
+    let status = match start(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The process is exiting, so a failed write cannot be reported.
-            drop(writeln!(std::io::stderr(), "{error}"));
+            stderr::write_important(&format!("{error}\n"));
             ExitCode::from(error.exit_code())
         }
-    }
+    };
+    stderr::flush();
+    status
 }
 
 fn start(options: &Options) -> Result<(), FatalError> {
     let config::LoadedConfig { config, warnings } =
         config::load(options.config_file.as_deref()).map_err(config_error)?;
-    telemetry::init(config.log_format);
-    for warning in warnings {
-        tracing::warn!(detail = warning, "configuration");
-    }
     let runtime = match config.connection_threads {
         0 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
     };
     let runtime =
         runtime.map_err(|error| FatalError::General(format!("cannot start the runtime: {error}")))?;
+    // By default, SIGXFSZ kills the process when its log file reaches `ulimit -f`. Now the write just fails.
+    let _file_too_large = runtime
+        .block_on(async { signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())) })
+        .map_err(|error| FatalError::General(format!("cannot install signal handler: {error}")))?;
+    telemetry::init(config.log_format);
+    for warning in warnings {
+        tracing::warn!(detail = warning, "configuration");
+    }
     let result = runtime.block_on(serve(config));
     // The grace period is over: do not wait for the remaining tasks.
     runtime.shutdown_background();
@@ -84,8 +99,8 @@ fn config_error(problems: Vec<config::ConfigError>) -> FatalError {
 
 async fn serve(config: Config) -> Result<(), FatalError> {
     let stop = ShutdownSignal::install()?;
-    let client = bind(config.ports.tcp, "MALACHI_TCP_PORT")?;
-    let dashboard = bind(config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
+    let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
+    let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
     let sockets = Sockets::bind(&config)?;
     let auth = Auth::open(&config.identity, config.connections.publish)
         .map_err(|error| FatalError::General(format!("cannot start the hashing threads: {error}")))?;
@@ -95,7 +110,7 @@ async fn serve(config: Config) -> Result<(), FatalError> {
     metrics.set_tls_enabled(tls.is_some());
     let queues = Queues::new();
     let data_dirs = boot::open(&config, &queues)?;
-    let ready = Readiness::default();
+    let ready = Readiness::new(&data_dirs.disks.health());
     let shared = http::Shared {
         ready: ready.clone(),
         auth: auth.clone(),
@@ -106,12 +121,14 @@ async fn serve(config: Config) -> Result<(), FatalError> {
     };
     let (dashboard_stop, dashboard_stopped) = watch::channel(false);
     let dashboard = listen(dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
-    let dashboard = tokio::spawn(http::serve(dashboard, shared, dashboard_stopped));
+    let dashboard = http::start(dashboard, shared, dashboard_stopped)
+        .await
+        .map_err(|error| FatalError::General(format!("cannot start the HTTP thread: {error}")))?;
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let clients = ClientPort { socket: client, auth, metrics, tls };
     let result = serve_node(&config, queues, data_dirs, sockets, clients, &ready, stop).await;
     sweeper.abort();
-    ready.set(false);
+    ready.set_phase(Phase::ShuttingDown);
     dashboard_stop.send_replace(true);
     drop(tokio::time::timeout(config.shutdown_grace, dashboard).await);
     result
@@ -149,8 +166,12 @@ async fn serve_node(
     let peer_router = cluster.as_ref().map_or_else(|| PeerRouter::standalone(fatal_tx), Cluster::router);
     let peers = queues.peers();
     let clock = Clock::new();
-    let running =
-        start_core(config, &clients, CoreParts { queues, data_dirs, cluster_identity, peer_router, clock })?;
+    let running = start_core(
+        config,
+        &clients,
+        ready,
+        CoreParts { queues, data_dirs, cluster_identity, peer_router, clock },
+    )?;
     let joined = cluster.map(|cluster| cluster.run(config, identity, clock, peers));
     let served =
         serve_clients(config, clients, running, cluster_identity, ready, &mut stop, &mut fatal_rx).await;
@@ -232,16 +253,27 @@ async fn serve_clients(
         RecvBudget::new(limits.receive_bytes_max, limits.frame_bytes_max, metrics.recv_budget.clone());
     let decompress_permits =
         tokio::sync::Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers());
-    let shared = Shared { limits, auth, core: core.clone(), metrics, recv_budget, decompress_permits, tls };
+    let cluster_id = cluster_identity.control_plane;
+    let shared = Shared {
+        cluster_id,
+        limits,
+        auth,
+        core: core.clone(),
+        metrics,
+        recv_budget,
+        decompress_permits,
+        tls,
+        readiness: ready.clone(),
+    };
     let mut clients = tokio::spawn(tcp::serve(listener, Arc::new(shared), clients_stopped));
-    ready.set(true);
+    ready.set_phase(Phase::Serving);
     tracing::info!(port = config.ports.tcp, "ready");
     let result = tokio::select! {
         () = stop.recv() => Ok(()),
         stopped = wait_for_stop(&mut state, ready) => stopped.and_then(|stop| Err(stop_error(config, &stop))),
         Some(error) = fatal_rx.recv() => Err(error),
     };
-    ready.set(false);
+    ready.set_phase(Phase::ShuttingDown);
     tracing::info!("shutting down");
     stop_clients.send_replace(true);
     let deadline = tokio::time::Instant::now() + config.shutdown_grace;
@@ -300,7 +332,7 @@ async fn wait_for_stop(
             State::Stopped(stop) => return Ok(stop),
             State::Recovering | State::Serving | State::ReadyToExit | State::Suspended => {}
         }
-        ready.set(false);
+        ready.set_phase(Phase::Suspended);
         // A suspended node never resumes; its only next state is `Stopped`.
         let changed = state.changed().await;
         changed.map_err(|_| FatalError::General("the core stopped".to_owned()))?;
@@ -312,7 +344,6 @@ async fn wait_for(
     predicate: impl Fn(&State) -> bool,
 ) -> Result<State, FatalError> {
     let result = state.wait_for(predicate).await.map(|state| state.clone());
-    // The core thread exited without a reason: it panicked and has already printed the message.
     result.map_err(|_| FatalError::General("the core stopped".to_owned()))
 }
 
@@ -324,7 +355,12 @@ struct CoreParts {
     clock: Clock,
 }
 
-fn start_core(config: &Config, clients: &ClientPort, parts: CoreParts) -> Result<RunningCore, FatalError> {
+fn start_core(
+    config: &Config,
+    clients: &ClientPort,
+    ready: &Readiness,
+    parts: CoreParts,
+) -> Result<RunningCore, FatalError> {
     let CoreParts { queues, data_dirs, cluster_identity, peer_router, clock } = parts;
     let ClientPort { auth, metrics, .. } = clients;
     let mut seed = [0; 32];
@@ -384,15 +420,17 @@ fn start_core(config: &Config, clients: &ClientPort, parts: CoreParts) -> Result
         descriptors,
         "starting"
     );
+    let clock_steps = boot::clock_steps::ClockSteps::open(&config.storage.log_dir, clock.wall())?;
     let deps = DriverDeps {
         raft_dir: Some(config.storage.raft_dir.clone()),
         clock,
         auth: auth.clone(),
         metrics: metrics.clone(),
         peer_router,
+        readiness: ready.clone(),
         generated_password,
     };
-    driver::start(Node::new(node), data_dirs.disks, queues, deps)
+    driver::start(Node::new(node), data_dirs.disks, queues, clock_steps, deps)
         .map_err(|error| FatalError::General(format!("cannot start the core: {error}")))
 }
 
@@ -425,9 +463,8 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
     }
 }
 
-fn bind(port: u16, variable: &str) -> Result<TcpSocket, FatalError> {
-    tcp::bind(port)
-        .map_err(|error| FatalError::General(format!("{variable}: cannot use port {port}: {error}")))
+fn bind(ip: Option<IpAddr>, port: u16, variable: &str) -> Result<TcpSocket, FatalError> {
+    tcp::bind(ip, port).map_err(|error| FatalError::General(tcp::bind_error(variable, ip, port, &error)))
 }
 
 fn listen(socket: TcpSocket, port: u16, variable: &str) -> Result<tokio::net::TcpListener, FatalError> {
@@ -487,13 +524,13 @@ mod tests {
     #[tokio::test]
     async fn suspended_node_is_not_ready_but_keeps_running() {
         let ready = Readiness::default();
-        ready.set(true);
+        ready.set_phase(Phase::Serving);
         let (state_tx, mut state) = watch::channel(State::Serving);
         state_tx.send(State::Suspended).unwrap();
         let stop = StopReason::Orphans { replicas: 1 };
         let stop_node = async {
             let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-            while ready.get() {
+            while ready.problem(std::time::Instant::now()).unwrap().cause != "version_mismatch" {
                 assert!(tokio::time::Instant::now() < deadline);
                 tokio::task::yield_now().await;
             }

@@ -4,23 +4,35 @@
 //! are not, so a newline in one would forge a log line.
 
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{Directive, LevelFilter};
 
 use crate::config::LogFormat;
+use crate::stderr::LogWriter;
 
 /// Maximum length of untrusted text in a log field, before escaping.
 pub(crate) const FIELD_BYTES_MAX: usize = 256;
 
 /// Installs the global subscriber. Later calls have no effect.
 pub(crate) fn init(format: LogFormat) {
-    let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into()).from_env_lossy();
+    // `tracing_subscriber` would print invalid directives and its own errors directly to stderr.
+    let directives = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    let (valid, invalid): (Vec<&str>, Vec<&str>) =
+        directives.split(',').partition(|text| text.is_empty() || text.parse::<Directive>().is_ok());
+    let filter =
+        EnvFilter::builder().with_default_directive(LevelFilter::INFO.into()).parse_lossy(valid.join(","));
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let subscriber =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal);
+    let subscriber = tracing_subscriber::fmt()
+        .log_internal_errors(false)
+        .with_env_filter(filter)
+        .with_writer(|| LogWriter)
+        .with_ansi(terminal);
     // A test that embeds the server may have installed one already.
     match format {
         LogFormat::Text => drop(subscriber.try_init()),
         LogFormat::Json => drop(subscriber.json().flatten_event(true).try_init()),
+    }
+    for directive in invalid {
+        tracing::warn!(detail = format!("RUST_LOG: ignored invalid directive {directive}"), "configuration");
     }
 }
 

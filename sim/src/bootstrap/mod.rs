@@ -6,6 +6,8 @@
 //!
 //! - With identical lists, all nodes must form exactly one cluster. Mismatched lists may yield two, but no
 //!   node may belong to both, and connections between them must be refused.
+//! - In some runs, one listed node already has a cluster and starts late. The others must join it. In some of
+//!   the remaining runs, the operator allows a bootstrap with a majority.
 //! - The decisions come from the broker's real bootstrap code. The file `malachi.cluster` is modelled as
 //!   atomically replaced, so a power loss leaves the old or the new version. The `cluster` world covers what
 //!   happens once Raft starts.
@@ -39,6 +41,8 @@ pub struct Summary {
     pub resumed: u64,
     /// Runs in which the node lists differ.
     pub mismatched_lists: u64,
+    /// Runs in which a listed node already has a cluster and starts late.
+    pub late_members: u64,
     /// Clusters with a Raft log.
     pub clusters: u64,
     /// Connections refused because the cluster ids differed.
@@ -59,6 +63,7 @@ impl Summary {
         self.early_crashes += other.early_crashes;
         self.resumed += other.resumed;
         self.mismatched_lists += other.mismatched_lists;
+        self.late_members += other.late_members;
         self.clusters += other.clusters;
         self.refused += other.refused;
         self.heal_micros = self.heal_micros.max(other.heal_micros);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::control::bootstrap::{self, Bootstrap, ClusterIdentity, Discovery, Role, StartupPlan};
+use broker::control::bootstrap::{self, Bootstrap, ClusterIdentity, Discovery, Quorum, Role, StartupPlan};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::{ControlPlaneId, NodeId};
@@ -76,6 +76,7 @@ pub(super) struct World {
     connected: BTreeMap<(usize, usize), u64>,
     cut: BTreeSet<(usize, usize)>,
     lists_differ: bool,
+    quorum: Quorum,
     healing: bool,
     /// Tracks the cluster of each node that has a Raft log, and which node generated its id.
     checker: one_cluster::ClusterTracker,
@@ -111,6 +112,7 @@ impl World {
                 has_log: false,
             });
         }
+        let quorum = if rng.random_bool(0.4) { Quorum::Majority } else { Quorum::All };
         Self {
             options,
             rng,
@@ -121,6 +123,7 @@ impl World {
             connected: BTreeMap::new(),
             cut: BTreeSet::new(),
             lists_differ,
+            quorum,
             healing: false,
             checker: one_cluster::ClusterTracker::default(),
             summary: Summary {
@@ -136,8 +139,15 @@ impl World {
     }
 
     pub(super) fn run_fault_phase(&mut self) -> Result<(), Violation> {
+        if self.quorum == Quorum::All && self.rng.random_bool(0.3) {
+            self.add_existing_cluster()?;
+        }
         for index in 0..self.nodes.len() {
-            let delay = [1, 20_000, 500_000][self.rng.random_range(0..3)];
+            let delay = if self.nodes[index].has_log {
+                15_000_000
+            } else {
+                [1, 20_000, 500_000][self.rng.random_range(0..3)]
+            };
             let delay = self.rng.random_range(0..=delay);
             self.schedule_in(delay, SimEvent::Boot(index));
         }
@@ -146,6 +156,14 @@ impl World {
         self.schedule_in(first_fault, SimEvent::ChangeFaults);
         let end = self.rng.random_range(300_000..12_000_000);
         self.run_until(end, |_| false)
+    }
+
+    /// Gives one node the data of an earlier run on its own.
+    fn add_existing_cluster(&mut self) -> Result<(), Violation> {
+        let index = self.rng.random_range(0..self.nodes.len());
+        self.nodes[index].file = Some(ClusterIdentity::founded(self.random_cluster_id()));
+        self.summary.late_members += 1;
+        self.on_log_created(index)
     }
 
     /// Removes all faults. With identical lists, all nodes must then join one cluster.
@@ -253,7 +271,7 @@ impl World {
         let stage = match bootstrap::plan_startup(stored, node.role, true) {
             StartupPlan::Resume(stored) => Stage::Member(stored),
             StartupPlan::Discover => {
-                let bootstrap = Bootstrap::new(node.role, node.peer_names.clone(), stored);
+                let bootstrap = Bootstrap::new(node.role, self.quorum, node.peer_names.clone(), stored);
                 Stage::Discovering(bootstrap.with_mutant(self.options.mutant))
             }
             StartupPlan::Create => Stage::Persisting(ClusterIdentity::founded(self.random_cluster_id())),

@@ -16,7 +16,7 @@ fn invariants_hold_for_3000_seeds() {
     }
     // Require enough activity for a pass to be meaningful.
     assert!(total.boots > 12_000 && total.early_crashes > 3000 && total.resumed > 150, "{total:?}");
-    assert!(total.heal_micros < 10_000_000, "{total:?}");
+    assert!(total.late_members > 300 && total.heal_micros < 10_000_000, "{total:?}");
     assert!(total.mismatched_lists > 300 && total.clusters > 3000 && total.refused > 100, "{total:?}");
 }
 
@@ -29,9 +29,12 @@ fn seeds_until_detected(mutant: Mutant, limit: u64) -> u64 {
 
 #[test]
 fn every_mutant_is_detected() {
-    for (mutant, limit) in
-        [(Mutant::AnyNodeFounds, 100), (Mutant::JoinOwnCluster, 200), (Mutant::RegenerateId, 200)]
-    {
+    for (mutant, limit) in [
+        (Mutant::AnyNodeFounds, 100),
+        (Mutant::JoinOwnCluster, 200),
+        (Mutant::RegenerateId, 200),
+        (Mutant::IgnoreAbsentSeeds, 100),
+    ] {
         let taken = seeds_until_detected(mutant, limit);
         assert!(taken <= limit);
     }

@@ -40,6 +40,8 @@ pub enum Event {
     Start,
     /// The current wall-clock time, used to timestamp the events that follow. May go backwards.
     WallClock(WallTime),
+    /// How much of a segment's age retention must disregard from now on. Initially nothing.
+    AgeDiscount(crate::cluster_clock::AgeDiscount),
     /// A client request. Gets exactly one [`Action::Reply`](crate::Action::Reply), unless the client is
     /// [`Disconnected`](Event::Disconnected) first.
     Request {

@@ -3,11 +3,13 @@
 //! The driver reports each authenticated peer with its cluster id and persists the result.
 //!
 //! A node joins the cluster of the first peer that has one. The founder, which is first in the seed list,
-//! creates a cluster only after a majority of the list is connected and none of them has one. This stops a
-//! founder with a replaced disk from creating a second cluster.
+//! creates a cluster only when every other seed is connected and has none. A majority is not enough, because
+//! the absent seed may be the one that has the data. The operator can accept that risk with
+//! [`Quorum::Majority`].
 //!
 //! Invariants:
 //! - If all nodes share one seed list, exactly one creates the cluster, despite partitions and power loss.
+//! - With [`Quorum::All`], no node creates a cluster while one of its seeds has one, even a stopped seed.
 //! - A founder never regenerates its cluster id, even before anything is committed, because peers may have
 //!   persisted it.
 //! - A node that has a Raft log belongs to its cluster permanently.
@@ -46,11 +48,20 @@ impl ClusterIdentity {
 pub enum Role {
     /// The list has no other nodes, so this node creates its own cluster.
     Standalone,
-    /// This node's name sorts first. It creates the cluster once a majority is connected, unless a peer
+    /// This node's name sorts first. It creates the cluster once a [`Quorum`] is connected, unless a peer
     /// already has one.
     Founder,
     /// This node joins the first cluster it finds.
     Joiner,
+}
+
+/// How much of the seed list, including the founder, must have no cluster before the founder creates one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quorum {
+    /// Every seed.
+    All,
+    /// More than half of the seeds. The operator guarantees that the others have no cluster.
+    Majority,
 }
 
 /// The first step of startup.
@@ -96,23 +107,27 @@ pub enum Discovery {
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
-    /// Any node that reaches a majority creates a cluster, not only the founder.
+    /// Any node that reaches a quorum creates a cluster, not only the founder.
     AnyNodeFounds,
     /// The founder mistakes its own unfinished cluster for another node's.
     JoinOwnCluster,
     /// The founder generates a new id after an interrupted bootstrap.
     RegenerateId,
+    /// The founder waits only for a majority of the seeds, without the operator's consent.
+    IgnoreAbsentSeeds,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    pub const ALL: [Self; 3] = [Self::AnyNodeFounds, Self::JoinOwnCluster, Self::RegenerateId];
+    pub const ALL: [Self; 4] =
+        [Self::AnyNodeFounds, Self::JoinOwnCluster, Self::RegenerateId, Self::IgnoreAbsentSeeds];
 }
 
 /// The cluster discovery state machine.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     role: Role,
+    quorum: Quorum,
     /// Names of the other nodes in the seed list.
     seeds: Vec<String>,
     /// The cluster that an earlier run started to create.
@@ -126,10 +141,11 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// `stored` is the identity persisted by earlier runs, if any.
     #[must_use]
-    pub fn new(role: Role, seeds: Vec<String>, stored: Option<ClusterIdentity>) -> Self {
+    pub fn new(role: Role, quorum: Quorum, seeds: Vec<String>, stored: Option<ClusterIdentity>) -> Self {
         let pending = stored.filter(|stored| stored.founded);
         Self {
             role,
+            quorum,
             seeds,
             pending,
             connected: BTreeMap::new(),
@@ -142,7 +158,8 @@ impl Bootstrap {
     #[must_use]
     pub fn with_mutant(self, mutant: Option<Mutant>) -> Self {
         let pending = self.pending.filter(|_| mutant != Some(Mutant::RegenerateId));
-        Self { mutant, pending, ..self }
+        let quorum = if mutant == Some(Mutant::IgnoreAbsentSeeds) { Quorum::Majority } else { self.quorum };
+        Self { mutant, pending, quorum, ..self }
     }
 
     /// Records a connected peer and its cluster id. Returns the outcome once discovery is complete.
@@ -167,15 +184,25 @@ impl Bootstrap {
         self.connected.remove(&node);
     }
 
+    /// Names of the seeds that are not connected, and so may have a cluster.
+    pub fn absent_seeds(&self) -> impl Iterator<Item = &str> {
+        self.seeds
+            .iter()
+            .filter(|name| !self.connected.values().any(|peer| peer == *name))
+            .map(String::as_str)
+    }
+
     fn can_create(&self) -> bool {
-        let connected =
-            self.seeds.iter().filter(|name| self.connected.values().any(|peer| peer == *name)).count();
-        let majority = self.seeds.len().div_ceil(2) + 1;
+        let absent_max = match self.quorum {
+            Quorum::All => 0,
+            Quorum::Majority => self.seeds.len() / 2,
+        };
+        let has_quorum = self.absent_seeds().count() <= absent_max;
         #[cfg(feature = "mutants")]
         if self.mutant == Some(Mutant::AnyNodeFounds) {
-            return connected + 1 >= majority;
+            return has_quorum;
         }
-        self.role == Role::Founder && connected + 1 >= majority
+        self.role == Role::Founder && has_quorum
     }
 }
 
@@ -187,7 +214,7 @@ mod tests {
     const ID: ControlPlaneId = ControlPlaneId(5);
 
     fn bootstrap(role: Role, seeds: &[&str], stored: Option<ClusterIdentity>) -> Bootstrap {
-        Bootstrap::new(role, seeds.iter().map(|name| (*name).to_owned()).collect(), stored)
+        Bootstrap::new(role, Quorum::All, seeds.iter().map(|name| (*name).to_owned()).collect(), stored)
     }
 
     fn connect(
@@ -200,19 +227,35 @@ mod tests {
     }
 
     #[test]
-    fn founder_creates_cluster_once_majority_has_none() {
+    fn founder_creates_cluster_once_every_seed_has_none() {
         let mut founder = bootstrap(Role::Founder, &["b", "c"], None);
-        // A node outside the seed list does not count toward the majority.
-        assert_eq!(connect(&mut founder, 7, "x", None), None);
-        assert_eq!(connect(&mut founder, 2, "b", None), Some(Discovery::Create));
-        let mut founder = bootstrap(Role::Founder, &["b", "c"], None);
-        let found = connect(&mut founder, 2, "b", Some(ID));
-        assert_eq!(found, Some(Discovery::Join(ID)), "a founder with a new disk joins the existing cluster");
-        let mut founder = bootstrap(Role::Founder, &["b", "c", "d", "e"], None);
         assert_eq!(connect(&mut founder, 2, "b", None), None);
+        assert_eq!(connect(&mut founder, 7, "x", None), None, "x is not a seed");
+        assert!(founder.absent_seeds().eq(["c"]));
         founder.on_disconnected(NodeId(2));
-        assert_eq!(connect(&mut founder, 3, "c", None), None);
+        assert_eq!(connect(&mut founder, 3, "c", None), None, "b may have joined a cluster since");
+        assert!(founder.absent_seeds().eq(["b"]));
         assert_eq!(connect(&mut founder, 2, "b", None), Some(Discovery::Create));
+    }
+
+    #[test]
+    fn founder_joins_the_cluster_of_a_late_seed() {
+        let mut founder = bootstrap(Role::Founder, &["b", "c"], None);
+        assert_eq!(connect(&mut founder, 2, "b", None), None);
+        assert_eq!(connect(&mut founder, 3, "c", Some(ID)), Some(Discovery::Join(ID)));
+    }
+
+    #[test]
+    fn majority_quorum_needs_more_than_half_of_the_list() {
+        for (seed_count, needed) in [(1, 1), (2, 1), (3, 2), (4, 2)] {
+            let seeds = &["b", "c", "d", "e"][..seed_count];
+            let mut founder = Bootstrap { quorum: Quorum::Majority, ..bootstrap(Role::Founder, seeds, None) };
+            assert_eq!(connect(&mut founder, 7, "x", None), None);
+            for (node, name) in (1..=needed).zip(seeds) {
+                let expected = (node == needed).then_some(Discovery::Create);
+                assert_eq!(connect(&mut founder, node, name, None), expected, "{seeds:?}");
+            }
+        }
     }
 
     #[test]
@@ -234,10 +277,11 @@ mod tests {
             "b is waiting for the founder"
         );
         let mut founder = bootstrap(Role::Founder, &["b", "c"], Some(pending));
+        assert_eq!(connect(&mut founder, 3, "c", None), None);
         assert_eq!(
             connect(&mut founder, 2, "b", None),
             Some(Discovery::ResumeCreate(pending)),
-            "c may have adopted the id"
+            "a peer may be persisting the id"
         );
         let other = ControlPlaneId(6);
         let mut founder = bootstrap(Role::Founder, &["b", "c"], Some(pending));

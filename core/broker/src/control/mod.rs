@@ -173,6 +173,11 @@ impl Node {
         view
     }
 
+    /// The other nodes that are registered in the local metadata.
+    pub fn registered_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.config.node)
+    }
+
     /// Sends the peer list to the driver if it has changed.
     fn publish_peer_list(&mut self) {
         let local = self.ctx.config.node;

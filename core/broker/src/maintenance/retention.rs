@@ -11,7 +11,7 @@
 //! - A policy may keep unconsumed segments longer, but only up to its own limit. A topic without consumer
 //!   groups counts as unconsumed.
 //! - A replica is removed only after the segment's deletion has committed.
-//! - A fast wall clock expires segments early by at most its skew. A slow one expires them late.
+//! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use metadata::vnode::{Sealed, Segment, SegmentState, Topic};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::api::maintenance_config::{self, ExpiryRefusal, LogEvent};
+use crate::cluster_clock::AgeDiscount;
 use crate::groups::lag::RetentionLimits;
 use crate::groups::progress;
 use crate::metadata::{BarrierPurpose, CLUSTER, MetadataError};
@@ -50,6 +51,7 @@ pub(crate) struct Retention {
     refused: BTreeSet<RangeId>,
     /// Topics whose policy was undefined at the last check.
     unresolved: BTreeSet<TopicId>,
+    pub(crate) age_discount: AgeDiscount,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,6 +133,7 @@ fn count_expired<'a>(
     bounds: Bounds,
     read: Offset,
     now: WallTime,
+    discount: AgeDiscount,
 ) -> usize {
     let sealed_prefix = segments.map_while(|segment| match segment.state {
         SegmentState::Active => None,
@@ -139,8 +142,7 @@ fn count_expired<'a>(
     let is_old = |(start, sealed): &(Offset, Sealed)| {
         let is_read = start.0.checked_add(sealed.length).is_some_and(|end| end <= read.0);
         let age_max = if is_read { bounds.read_age_max } else { bounds.age_max };
-        // If the local clock is behind the seal time, the age counts as zero.
-        age_max.is_some_and(|age_max| now.0.saturating_sub(sealed.at.0) > age_max)
+        age_max.is_some_and(|age_max| discount.age_ms(sealed.at, now) > age_max)
     };
     let by_age = sealed_prefix.clone().take_while(is_old).count();
     let sealed = sealed_prefix.map(|(_, sealed)| sealed);
@@ -286,7 +288,8 @@ impl Node {
         let segments: Vec<(SegmentId, &Segment)> = vnode.segments_of(range).collect();
         let row = vnode.range(range).filter(|_| bounds.depends_on_groups());
         let read = row.and_then(|row| progress::consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
-        let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, self.ctx.wall);
+        let (now, discount) = (self.ctx.wall, self.retention.age_discount);
+        let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, now, discount);
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.retention.expiring.contains_key(id)));
         row.map_or(0, |_| vnode.groups_of(range.topic).count())
@@ -380,7 +383,7 @@ mod tests {
     fn count(rows: &[(u64, u64)], age_max: Option<u64>, bytes_max: Option<u64>, now: u64) -> usize {
         let segments = segments(rows, true);
         let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, resolved: true };
-        count_expired(segments.iter(), bounds, Offset::ZERO, WallTime(now))
+        count_expired(segments.iter(), bounds, Offset::ZERO, WallTime(now), AgeDiscount::default())
     }
 
     #[test]
@@ -423,7 +426,7 @@ mod tests {
             .collect();
         let expired = |read: u64, bytes_max, now| {
             let bounds = Bounds { age_max: Some(600), read_age_max: Some(50), bytes_max, resolved: true };
-            count_expired(segments.iter(), bounds, Offset(read), WallTime(now))
+            count_expired(segments.iter(), bounds, Offset(read), WallTime(now), AgeDiscount::default())
         };
         assert_eq!([0, 1, 2, 3, u64::MAX].map(|read| expired(read, None, 400)), [0, 1, 2, 3, 3]);
         assert_eq!(expired(3, None, 220), 1, "consumed segments expire once they are old enough");
@@ -473,7 +476,7 @@ mod tests {
             let count_with = |age_max, bytes_max, now| {
                 let read_age_max = [read.1, age_max].into_iter().flatten().min();
                 let bounds = Bounds { age_max, read_age_max, bytes_max, resolved: true };
-                count_expired(segments.iter(), bounds, Offset(read.0), WallTime(now))
+                count_expired(segments.iter(), bounds, Offset(read.0), WallTime(now), AgeDiscount::default())
             };
             let expired = count_with(age, bytes, now);
             prop_assert!(expired <= rows.len());

@@ -31,6 +31,7 @@ mod replies;
 mod routing;
 mod rpc;
 mod rpc_handlers;
+pub mod salvage;
 mod skipped_proposals;
 pub(crate) mod stale_wait;
 mod startup_barrier;

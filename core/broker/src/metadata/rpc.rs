@@ -92,6 +92,8 @@ impl Metadata {
             | Message::CommitReply(_)
             | Message::MembersReply(_)
             | Message::Loads(_) => None,
+            // Handled by the driver.
+            Message::ClockProbe(_) | Message::ClockSample(_) => None,
             // Handled by the node before they get here.
             Message::Replica(_)
             | Message::Append(_)

@@ -13,6 +13,7 @@ pub(crate) mod client_requests;
 pub(crate) mod cluster_events;
 pub(crate) mod metadata_changes;
 pub(crate) mod peer_events;
+pub(crate) mod readiness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -266,6 +267,7 @@ impl Node {
         match event {
             Event::Start => self.ctx.start(),
             Event::WallClock(wall) => self.ctx.wall = wall,
+            Event::AgeDiscount(discount) => self.retention.age_discount = discount,
             Event::Request { id, session, request } => self.on_client_request(id, &session, request),
             Event::Login { id, login } => self.login(id, login),
             Event::Pushed { stream } => self.on_push_written(stream),

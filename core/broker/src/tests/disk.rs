@@ -60,6 +60,11 @@ impl Disk {
         self.jobs.clear();
     }
 
+    /// Every file's content, by path.
+    pub(super) fn read_all(&self) -> BTreeMap<String, Bytes> {
+        self.files.iter().map(|(path, at)| (path.to_string(), self.contents[*at].clone().into())).collect()
+    }
+
     /// Flips a bit of byte `at` in the file whose path ends with `suffix`.
     pub(super) fn flip(&mut self, suffix: &str, at: usize) {
         let found = self.files.iter().find(|(path, _)| path.to_string().ends_with(suffix));

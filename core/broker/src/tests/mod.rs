@@ -20,6 +20,7 @@ mod readahead;
 mod regressions;
 mod retention;
 mod round_trip;
+mod salvage;
 mod scrub;
 mod segment_lifecycle;
 mod split_merge_model;

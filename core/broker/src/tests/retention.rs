@@ -5,6 +5,7 @@ use types::GroupName;
 
 use super::*;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SkipOrigin};
+use crate::cluster_clock::AgeDiscount;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -108,6 +109,35 @@ fn old_segments_and_their_replicas_are_deleted() {
     assert_eq!((broker.expired(), broker.segment_count(), broker.stored_replicas()), (5, 0, 0));
     assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
     assert!(broker.swept() >= 60, "sweeps continue with nothing to expire");
+}
+
+#[test]
+fn clock_jump_does_not_age_segments() {
+    let mut broker = new_broker(|config| config.retention.age_ms_max = Some(300_000));
+    broker.produce_records(3);
+    let step_ms = 30 * 86_400_000;
+    broker.step(Event::AgeDiscount(AgeDiscount::HOLD));
+    broker.wall.0 += step_ms;
+    broker.age(2 * MINUTE);
+    broker.step(Event::AgeDiscount(AgeDiscount { stepped_to: broker.wall, step_ms }));
+    broker.age(2 * MINUTE);
+    assert_eq!(broker.expired(), 0);
+    broker.age(2 * MINUTE);
+    assert_eq!(broker.expired(), 3, "the segments expire at their true age");
+}
+
+#[test]
+fn clock_hold_stops_age_limits_but_not_size_limits() {
+    for (bytes_max, expired) in [(None, 0), (Some(0), 3)] {
+        let mut broker = new_broker(|config| {
+            config.retention.age_ms_max = Some(0);
+            config.retention.bytes_max = bytes_max;
+        });
+        broker.step(Event::AgeDiscount(AgeDiscount::HOLD));
+        broker.produce_records(3);
+        broker.age(3 * MINUTE);
+        assert_eq!(broker.expired(), expired);
+    }
 }
 
 #[test]

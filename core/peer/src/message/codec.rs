@@ -5,6 +5,8 @@
 //! raft_bulk        = vnode:u64 message:blob
 //! attributes       = control_plane:opt<u128> incarnation:u64 name:blob address:blob
 //!                    list<key:blob value:blob> list<capability:blob> ring_version:u64 list<vnode:u64 term:u64>
+//! clock_probe      = sent_at:u64
+//! clock_sample     = probed_at:u64 wall_ms:u64 cluster_time_ms:opt<u64>
 //! forward          = session:u64 user:blob revision:u64 body:blob
 //! observe          = vnode:u64 from:u64 snapshot_progress:opt<index:u64 received:u64> wait_ms:u32
 //! propose          = vnode:u64 fence:opt<u64> command:blob
@@ -22,11 +24,13 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{Error, Reader, Writer};
-use types::{ControlPlaneId, FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId, limits};
+use types::{
+    ControlPlaneId, FenceToken, Incarnation, Instant, NodeId, RaftIndex, Term, VnodeId, WallTime, limits,
+};
 
 use super::{
-    Attributes, Forward, ForwardReply, Kind, Message, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply, group, load, primary, replica,
+    Attributes, ClockSample, Forward, ForwardReply, Kind, Message, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, group, load, primary, replica,
 };
 use crate::hello::{opt_u128, put_opt_u128, text};
 use crate::rope::Rope;
@@ -88,6 +92,8 @@ impl Message {
             Self::Members(key) => key.encode(out.fields()),
             Self::MembersReply(reply) => reply.encode(out.fields()),
             Self::Loads(loads) => load::encode_loads(loads, out.fields()),
+            Self::ClockProbe(sent_at) => out.fields().put_u64(sent_at.0),
+            Self::ClockSample(sample) => sample.encode(out.fields()),
         }
     }
 
@@ -154,7 +160,26 @@ impl Message {
             Kind::Members => Self::Members(group::GroupKey::read(reader)?),
             Kind::MembersReply => Self::MembersReply(group::MembersReply::read(reader)?),
             Kind::Loads => Self::Loads(load::loads(reader)?),
+            Kind::ClockProbe => Self::ClockProbe(Instant(reader.u64()?)),
+            Kind::ClockSample => Self::ClockSample(ClockSample::read(reader)?),
         })
+    }
+}
+
+impl ClockSample {
+    fn encode(&self, bytes: &mut BytesMut) {
+        bytes.put_u64(self.probed_at.0);
+        bytes.put_u64(self.wall.0);
+        bytes.put_bool(self.cluster_time.is_some());
+        if let Some(time) = self.cluster_time {
+            bytes.put_u64(time.0);
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, Error> {
+        let (probed_at, wall) = (Instant(reader.u64()?), WallTime(reader.u64()?));
+        let cluster_time = if reader.bool()? { Some(WallTime(reader.u64()?)) } else { None };
+        Ok(Self { probed_at, wall, cluster_time })
     }
 }
 

@@ -50,10 +50,12 @@ pub enum Kind {
     Members,
     MembersReply,
     Loads,
+    ClockProbe,
+    ClockSample,
 }
 
 impl Kind {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 27] = [
         Self::Raft,
         Self::RaftBulk,
         Self::Attributes,
@@ -79,6 +81,8 @@ impl Kind {
         Self::Members,
         Self::MembersReply,
         Self::Loads,
+        Self::ClockProbe,
+        Self::ClockSample,
     ];
 
     /// The number on the wire.
@@ -110,6 +114,8 @@ impl Kind {
             Self::Members => REQUEST | 10,
             Self::MembersReply => REPLY | 10,
             Self::Loads => ONE_WAY | 5,
+            Self::ClockProbe => ONE_WAY | 6,
+            Self::ClockSample => ONE_WAY | 7,
         }
     }
 
@@ -172,6 +178,8 @@ impl Message {
             Self::Members(_) => Kind::Members,
             Self::MembersReply(_) => Kind::MembersReply,
             Self::Loads(_) => Kind::Loads,
+            Self::ClockProbe(_) => Kind::ClockProbe,
+            Self::ClockSample(_) => Kind::ClockSample,
         }
     }
 }

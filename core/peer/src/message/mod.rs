@@ -13,7 +13,7 @@ pub mod replica;
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
-use types::{ControlPlaneId, FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId};
+use types::{ControlPlaneId, FenceToken, Incarnation, Instant, NodeId, RaftIndex, Term, VnodeId, WallTime};
 
 pub use kind::{Category, Kind};
 
@@ -69,6 +69,20 @@ pub enum Message {
     MembersReply(group::MembersReply),
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(Vec<load::Load>),
+    /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
+    ClockProbe(Instant),
+    ClockSample(ClockSample),
+}
+
+/// A node's clocks, sent in answer to [`Message::ClockProbe`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockSample {
+    /// Echoed from the probe, to measure the round trip.
+    pub probed_at: Instant,
+    /// The sender's uncorrected wall clock.
+    pub wall: WallTime,
+    /// The sender's cluster time, if it has been confirmed since the sender started.
+    pub cluster_time: Option<WallTime>,
 }
 
 /// An encoded Raft message and the Raft group it belongs to.
@@ -241,7 +255,9 @@ impl Message {
                 }
                 _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::Attributes(_) => StreamId::for_key(Class::Control, 0),
+            Self::Attributes(_) | Self::ClockProbe(_) | Self::ClockSample(_) => {
+                StreamId::for_key(Class::Control, 0)
+            }
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),
             Self::Forward(forward) => StreamId::for_key(Class::Request, forward.session),
             Self::Observe(observe) => StreamId::for_key(Class::Bulk, observe.vnode.0),

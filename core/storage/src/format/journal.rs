@@ -177,6 +177,23 @@ impl Header {
     }
 }
 
+/// The segment of each record in one write to the journal, where every record header is a slice of its own.
+/// Yields nothing for the write of a file header. Checksums are not verified.
+pub fn segments_in(write: &[Bytes]) -> impl Iterator<Item = SegmentId> {
+    let mut slices = write.iter();
+    std::iter::from_fn(move || {
+        let header =
+            slices.next().filter(|slice| slice.len() == HEADER_BYTES && slice.starts_with(&MAGIC))?;
+        let word = |at: usize| header[at..].first_chunk().copied().map(u64::from_be_bytes);
+        let mut payload_len = u32::from_be_bytes(*header[4..].first_chunk()?) as usize;
+        while payload_len > 0 {
+            payload_len = payload_len.checked_sub(slices.next()?.len())?;
+        }
+        let topic = TopicId(u128::from_be_bytes(*header[8..].first_chunk()?));
+        Some(SegmentId { range: RangeId { topic, seq: RangeSeq(word(24)?) }, seq: SegmentSeq(word(32)?) })
+    })
+}
+
 fn read_u64(bytes: &[u8; FILE_HEADER_BYTES], at: usize) -> u64 {
     u64::from_be_bytes(*bytes[at..].first_chunk().expect("every field is inside the header"))
 }

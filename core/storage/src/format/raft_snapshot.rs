@@ -62,6 +62,12 @@ pub fn encode_header(id: Id, payload: &[u8]) -> Bytes {
 
 /// Verifies that the file `bytes` holds exactly the snapshot `id`, and returns its payload.
 pub fn decode(id: Id, bytes: &Bytes) -> Result<Bytes, Error> {
+    let (found, payload) = decode_any(bytes)?;
+    if found == id { Ok(payload) } else { Err(Error::IdMismatch) }
+}
+
+/// Verifies the file `bytes`, and returns the id and payload of the snapshot that it holds.
+pub fn decode_any(bytes: &Bytes) -> Result<(Id, Bytes), Error> {
     let Some(header) = bytes.get(..HEADER_BYTES) else { return Err(Error::Damaged) };
     if header[..3] != MAGIC || header[CRC_AT..] != crc32fast::hash(&header[..CRC_AT]).to_be_bytes() {
         return Err(Error::Damaged);
@@ -74,7 +80,7 @@ pub fn decode(id: Id, bytes: &Bytes) -> Result<Bytes, Error> {
     if len != payload.len() as u64 || crc != crc32fast::hash(&payload) {
         return Err(Error::Damaged);
     }
-    if found == id { Ok(payload) } else { Err(Error::IdMismatch) }
+    Ok((found, payload))
 }
 
 fn parse_fields(bytes: &[u8]) -> Result<(Id, u64, u32), codec::Error> {

@@ -52,6 +52,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use types::{RaftIndex, Term, VnodeId};
 
+pub use recovery::salvage::{SalvagedGroup, SalvagedLog};
 #[cfg(feature = "mutants")]
 pub use request::Mutants;
 pub use request::{

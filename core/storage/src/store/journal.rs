@@ -54,7 +54,7 @@ struct JournalFile {
 
 /// The journal of one store.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     pub(super) state: State,
     bytes_max: u64,
     block_bytes: u64,
@@ -88,7 +88,7 @@ impl Journal {
         Name::new("journal").expect("lower-case letters are a valid name")
     }
 
-    pub(super) fn path(file_index: usize) -> Path {
+    pub(crate) fn path(file_index: usize) -> Path {
         let name =
             Name::new(["a.log", "b.log"][file_index]).expect("lower-case letters and a dot are a valid name");
         Path { dir: Some(Self::dir()), name }
@@ -171,6 +171,7 @@ impl Journal {
                 position: record.position,
                 durable_before: self.durable,
             };
+            // `segments_in` relies on the header being a slice of its own.
             data.push(header.encode(file_header, at, &record.data));
             data.extend(record.data.iter().cloned());
             at += HEADER_BYTES as u64 + len;

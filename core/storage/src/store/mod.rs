@@ -15,7 +15,7 @@ mod flush_interval;
 mod gauges;
 mod idle_checkpoint;
 mod inflight_flushes;
-mod journal;
+pub(crate) mod journal;
 mod prealloc_pool;
 mod removals;
 pub(crate) mod replay;

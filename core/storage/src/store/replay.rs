@@ -37,14 +37,14 @@ pub(crate) struct Patch {
 }
 
 /// The journal's contents for one segment, by replica incarnation.
-pub(super) type ReplaysByNonce = BTreeMap<Nonce, JournalReplay>;
+pub(crate) type ReplaysByNonce = BTreeMap<Nonce, JournalReplay>;
 
 /// The parsed contents of both journal files.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct JournalContents {
-    pub(super) segments: BTreeMap<SegmentId, ReplaysByNonce>,
+pub(crate) struct JournalContents {
+    pub(crate) segments: BTreeMap<SegmentId, ReplaysByNonce>,
     /// Generations up to this one have lost frames of unknown replicas.
-    pub(super) unknown_loss: Option<u64>,
+    pub(crate) unknown_loss: Option<u64>,
     /// The highest sequence seen.
     pub(super) sequence: u64,
 }
@@ -60,7 +60,7 @@ struct ScannedFile {
 
 impl JournalContents {
     /// Parses both files. `ignore_corruption` is a mutant that treats all corruption as a torn write.
-    pub(super) fn read(files: [Bytes; 2], ignore_corruption: bool) -> Self {
+    pub(crate) fn read(files: [Bytes; 2], ignore_corruption: bool) -> Self {
         let mut contents = Self::default();
         let mut scanned: Vec<ScannedFile> = Vec::new();
         let mut headers_lost = false;

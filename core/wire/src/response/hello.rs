@@ -1,6 +1,7 @@
 //! The `hello` response.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use types::ControlPlaneId;
 use types::codec::{Error, Reader, Writer};
 
 /// The broker's version, features and limits. All limits are inclusive.
@@ -18,6 +19,9 @@ pub struct Hello {
     pub fetch_wait_ms_max: u32,
     /// Maximum push stream window, in records.
     pub stream_window_max: u32,
+    /// The broker's cluster. Present only if both sides advertise [`crate::features::CLUSTER_ID`], because
+    /// older clients reject trailing bytes.
+    pub cluster_id: Option<ControlPlaneId>,
 }
 
 impl Hello {
@@ -29,6 +33,7 @@ impl Hello {
             fetch_records_max: reader.u32()?,
             fetch_wait_ms_max: reader.u32()?,
             stream_window_max: reader.u32()?,
+            cluster_id: if reader.remaining() > 0 { Some(ControlPlaneId(reader.u128()?)) } else { None },
         })
     }
 
@@ -39,5 +44,8 @@ impl Hello {
         out.put_u32(self.fetch_records_max);
         out.put_u32(self.fetch_wait_ms_max);
         out.put_u32(self.stream_window_max);
+        if let Some(cluster_id) = self.cluster_id {
+            out.put_u128(cluster_id.0);
+        }
     }
 }

@@ -1,10 +1,11 @@
-//! Proptest strategies for nodes, vnodes, ring changes and Raft group status.
+//! Proptest strategies for `hello`, nodes, vnodes, ring changes and Raft group status.
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use types::{NodeId, VnodeId};
+use types::{ControlPlaneId, NodeId, VnodeId};
 use wire::response::{
-    ClusterNode, NodeHealth, NodeState, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RingStep, VnodeInfo,
+    ClusterNode, Hello, NodeHealth, NodeState, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RingStep,
+    VnodeInfo,
 };
 
 use super::{bytes, string};
@@ -54,4 +55,18 @@ prop_compose! {
         let members = members.into_iter().map(NodeId).collect();
         VnodeInfo { vnode: VnodeId(vnode), token, hash_slots, members, leader: leader.map(NodeId), topics, group }
     }
+}
+
+pub(crate) fn hello() -> impl Strategy<Value = Hello> {
+    (bytes(12), any::<(u64, [u32; 4], Option<u128>)>()).prop_map(|(server, (features, [a, b, c, d], id))| {
+        Hello {
+            server,
+            features,
+            frame_bytes_max: a,
+            fetch_records_max: b,
+            fetch_wait_ms_max: c,
+            stream_window_max: d,
+            cluster_id: id.map(ControlPlaneId),
+        }
+    })
 }

@@ -76,8 +76,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         anyhow::bail!(failure::usage("--member requires --group (a member belongs to a consumer group)"));
     }
     let format = args.output.format();
-    let options = args.connect.options(connect::CONSUMER)?;
-    let client = args.connect.open_with(options.clone()).await?;
+    let mut options = args.connect.options(connect::CONSUMER)?;
+    let client = args.connect.open_with(&mut options).await?;
     let mut reader = Reader::new(&args, client, Interrupt::listen(), &options);
     let mut output = Output::new(format, io::stdout().lock());
     let group = args.group.as_ref().map_or_else(String::new, |group| format!("  group={group}"));

@@ -6,6 +6,8 @@ mod completions;
 #[cfg(feature = "server")]
 mod config;
 mod consume;
+#[cfg(feature = "server")]
+mod data;
 mod explain;
 mod flag;
 mod group;
@@ -122,6 +124,12 @@ pub(crate) enum Command {
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Config(config::Command),
+    /// Inspect, verify and export the data directories of a stopped node
+    ///
+    /// These commands need no broker or quorum, and never modify the directories.
+    #[cfg(feature = "server")]
+    #[command(subcommand)]
+    Data(data::Command),
     /// Generate a shell completion script
     ///
     /// For example: `malachi completions bash > ~/.local/share/bash-completion/completions/malachi`.
@@ -152,6 +160,8 @@ impl Command {
             Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
             #[cfg(feature = "server")]
             Self::Config(command) => finish(config::run(command)),
+            #[cfg(feature = "server")]
+            Self::Data(command) => finish(data::run(&command)),
             Self::Completions(args) => finish(completions::run(&args)),
         }
     }

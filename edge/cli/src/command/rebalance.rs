@@ -33,8 +33,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let options = args.connect.options(connect::ADMIN)?;
-    let client = args.connect.open_with(options.clone()).await?;
+    let mut options = args.connect.options(connect::ADMIN)?;
+    let client = args.connect.open_with(&mut options).await?;
     let (_, plan) =
         lease_holder::call(&client, &options, async |node| node.rebalance(args.dry_run).await).await?;
     let status = client.cluster().await?;

@@ -33,8 +33,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let options = args.connect.options(connect::ADMIN)?;
-    let client = args.connect.open_with(options.clone()).await?;
+    let mut options = args.connect.options(connect::ADMIN)?;
+    let client = args.connect.open_with(&mut options).await?;
     if args.dry_run {
         let (_, plan) = request_reshard(&client, &options, &args).await?;
         print_plan(&args, &plan)?;

@@ -22,6 +22,7 @@ macro_rules! codes {
         impl Code {
             $(
                 #[doc = $doc]
+                #[cfg_attr(not(feature = "server"), allow(dead_code))]
                 pub(crate) const $constant: Self =
                     Self { name: $name, description: $doc.trim_ascii_start(), next_step: $next_step };
             )*
@@ -46,9 +47,15 @@ codes! {
     /// The connection to the broker was lost.
     CONNECTION_LOST = "connection_lost" =>
         "Check the broker's log, then retry. If the broker requires TLS, use `--tls`.",
+    /// A stopped node's data directories are damaged.
+    DATA_DAMAGED = "data_damaged" =>
+        "Replace the node if its cluster still works. Otherwise save its records with `malachi data export`.",
     /// The broker's host name did not resolve.
     DNS_FAILED = "dns_failed" =>
         "Check `--host` (or `MALACHI_HOST`) and DNS. Give the port separately, with `--port`.",
+    /// The export lacks records that are damaged or not on this node.
+    EXPORT_INCOMPLETE = "export_incomplete" =>
+        "Keep the file, which is valid. Look for the reported gaps on other nodes or in a backup.",
     /// An input line is not a valid record.
     INVALID_INPUT = "invalid_input" =>
         "Fix that line, or check `--format`. Skip the acknowledged records when you retry.",
@@ -75,4 +82,8 @@ codes! {
         "Run `malachi explain node NODE` for the affected nodes, and verify again after the repair.",
     /// The broker returned an error code that this client does not know.
     UNKNOWN_ERROR = "unknown_error" => "Upgrade this client to the broker's version.",
+    /// The broker is not in the expected cluster.
+    WRONG_CLUSTER = "wrong_cluster" =>
+        "Check `--host`, `--port`, `--cluster-id`, any port forwarding, and `MALACHI_ADVERTISED_ADDRESS` on \
+         the brokers. A cluster that was recreated from empty directories has a new ID.",
 }

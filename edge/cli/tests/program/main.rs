@@ -3,9 +3,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "server")]
+mod addresses;
 mod admin;
 #[cfg(feature = "server")]
 mod broker;
+#[cfg(feature = "server")]
+mod clocks;
 #[cfg(feature = "server")]
 mod cluster;
 mod commands;
@@ -14,6 +18,8 @@ mod compression;
 mod connections;
 #[cfg(feature = "server")]
 mod corruption;
+#[cfg(feature = "server")]
+mod disk_faults;
 #[cfg(feature = "server")]
 mod drill;
 #[cfg(feature = "server")]
@@ -28,6 +34,8 @@ mod idempotence;
 mod loadtest;
 mod nodes;
 #[cfg(feature = "server")]
+mod offline;
+#[cfg(feature = "server")]
 mod operator;
 #[cfg(feature = "server")]
 mod partitions;
@@ -40,10 +48,14 @@ mod process;
 #[cfg(feature = "server")]
 mod processes;
 #[cfg(feature = "server")]
+mod readiness;
+#[cfg(feature = "server")]
 mod restart;
 #[cfg(feature = "server")]
 mod routes;
 mod shell;
+#[cfg(feature = "server")]
+mod stderr;
 #[cfg(feature = "server")]
 mod streaming;
 mod subscribe;

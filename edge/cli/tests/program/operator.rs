@@ -64,7 +64,7 @@ fn production_rejects_default_passwords_and_prints_a_generated_one_once() {
     let fixture = production();
     let mut broker = fixture.start();
     broker.allow_log("administrator created");
-    let log = broker.output();
+    let log = broker.wait_for_output("administrator created");
     let passwords: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("password: ")).collect();
     assert_eq!(passwords.len(), 1, "{log}");
     let password = passwords[0].to_owned();
@@ -207,7 +207,7 @@ fn an_http_connection_is_for_one_request_of_bounded_size() {
 fn log_lines_can_be_json() {
     let fixture = Fixture::new().with("MALACHI_LOG_FORMAT", "json");
     let broker = fixture.start();
-    let log = broker.output();
+    let log = broker.wait_for_output("\"ready\"");
     let ready = log.lines().find(|line| line.contains("\"ready\"")).unwrap();
     let line: serde_json::Value = serde_json::from_str(ready).unwrap();
     assert_eq!((line["message"].as_str(), line["level"].as_str()), (Some("ready"), Some("INFO")));

@@ -64,8 +64,7 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     let denied = Err("Error: permission_denied".to_owned());
     assert_eq!(malachi(&fixture, "producer", &["policy", "list"]), denied);
     assert_eq!(malachi(&fixture, "producer", &["policy", "define", "x", "--max-bytes", "0"]), denied);
-    let log = broker.output();
     for kind in ["policy_defined", "policy_deleted", "policy_bound"] {
-        assert!(log.contains(kind), "the audit log contains {kind}");
+        broker.wait_for_output(kind);
     }
 }

@@ -118,11 +118,55 @@ fn any_node_serves_reads_and_writes_while_one_is_down() {
     }
 }
 
+/// Gives every node the same seed list, which names them all.
+fn with_shared_seeds(nodes: [Node; 3]) -> [Node; 3] {
+    let seeds = nodes.each_ref().map(Node::seed_entry).join(",");
+    nodes.map(|node| node.with_seeds(&seeds))
+}
+
 #[test]
-fn first_seed_bootstraps_with_a_majority_and_rejoins_after_disk_loss() {
-    let nodes = ["a", "b", "c"].map(Node::new);
-    let seeds = [&nodes[0], &nodes[1], &nodes[2]].map(Node::seed_entry).join(",");
-    let [a, b, c] = nodes.map(|node| node.with_seeds(&seeds));
+fn empty_seeds_wait_for_an_absent_seed_and_join_its_cluster() {
+    let (runtime, [a, b, c]) = (runtime(), ["a", "b", "c"].map(Node::new));
+    let alone = c.start();
+    create_topic(&c, "orders", &runtime);
+    write(&c, "orders", "before", &runtime);
+    assert!(alone.stop().success());
+    let cluster_id = c.cluster_id().unwrap();
+
+    let [a, b, c] = with_shared_seeds([a, b, c]);
+    let empty = [a.spawn(), b.spawn()];
+    for (node, broker) in [&a, &b].into_iter().zip(&empty) {
+        wait_for("c to be logged as the only absent seed", || {
+            assert_eq!(node.cluster_id(), None, "{} did not wait for c", node.name);
+            broker.output().contains(r#"absent="c@127.0.0.1""#)
+        });
+        assert!(!node.is_ready());
+    }
+    let mut late = c.spawn();
+    // It registered as `c`, without the host of its seed entry.
+    late.allow_log("MALACHI_NODE_NAME is ignored");
+    wait_ready(&[&a, &b, &c]);
+    wait_converged(&[&a, &b, &c]);
+    write(&a, "orders", "after", &runtime);
+    for node in [&a, &b, &c] {
+        assert_eq!(node.cluster_id().unwrap(), cluster_id);
+        assert_eq!(read_until(node, "orders", "after", &runtime)[..2], ["before", "after"]);
+    }
+}
+
+#[test]
+fn operator_can_bootstrap_without_an_absent_seed() {
+    let [a, b, c] = with_shared_seeds(["a", "b", "c"].map(Node::new));
+    let a = Node { fixture: a.fixture.with("MALACHI_BOOTSTRAP_WITH_MAJORITY", "true"), ..a };
+    let _majority = [a.spawn(), b.spawn()];
+    wait_ready(&[&a, &b]);
+    let _late = c.start();
+    wait_converged(&[&a, &b, &c]);
+}
+
+#[test]
+fn first_seed_bootstraps_and_rejoins_after_disk_loss() {
+    let [a, b, c] = with_shared_seeds(["a", "b", "c"].map(Node::new));
     let first = a.spawn();
     wait_for("the first seed to start discovery", || first.output().contains("discovering the cluster"));
     assert!(!a.is_ready() && a.cluster_id().is_none());
@@ -162,7 +206,13 @@ fn node_of_another_cluster_is_rejected_and_both_keep_serving() {
     first.allow_log("peer connection refused");
     assert!(second.stop().success());
     let b = b.with_seeds(&a.seed_entry());
-    let second = b.start();
+    let mut second = b.start();
+    let message = "a listed address belongs to another cluster";
+    second.allow_log(message);
+    wait_for("an error that names the address", || {
+        let parts = [" ERROR ", message, &format!("127.0.0.1:{}", a.peer_port)];
+        second.output().lines().any(|line| parts.iter().all(|part| line.contains(part)))
+    });
     wait_for("both sides to log the rejection", || {
         [&first, &second].iter().all(|broker| broker.output().contains("another_control_plane"))
     });

@@ -31,6 +31,7 @@ pub struct Link<T> {
     incoming: BytesMut,
     sent: u64,
     broken: Option<Error>,
+    accepts_keepalives: bool,
 }
 
 #[derive(Debug)]
@@ -81,6 +82,7 @@ impl<T> Link<T> {
             incoming: BytesMut::new(),
             sent: 0,
             broken: None,
+            accepts_keepalives: false,
         }
     }
 
@@ -165,6 +167,17 @@ impl<T> Link<T> {
         self.in_flight.len()
     }
 
+    /// Returns whether a request is in flight or a stream is open.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        !self.in_flight.is_empty() || self.stream.is_some() || !self.multiplexed_streams.is_empty()
+    }
+
+    /// Skips keepalive frames from now on. Call this after negotiating [`wire::features::KEEPALIVE`].
+    pub fn accept_keepalives(&mut self) {
+        self.accepts_keepalives = true;
+    }
+
     /// Decodes the next message from the receive buffer. Returns `None` if more bytes are needed.
     ///
     /// After an error the connection is unusable; call [`abandon`](Self::abandon).
@@ -176,9 +189,15 @@ impl<T> Link<T> {
     }
 
     fn decode_next(&mut self) -> Result<Option<Received<T>>, Error> {
-        let body = frame::take(&mut self.incoming, self.frame_bytes_max).map_err(|e| protocol_error(&e))?;
-        let Some(body) = body else { return Ok(None) };
-        let reply = Reply::split(body).map_err(|e| protocol_error(&e))?;
+        let reply = loop {
+            let body =
+                frame::take(&mut self.incoming, self.frame_bytes_max).map_err(|e| protocol_error(&e))?;
+            let Some(body) = body else { return Ok(None) };
+            let reply = Reply::split(body).map_err(|e| protocol_error(&e))?;
+            if !(self.accepts_keepalives && reply.ok && reply.correlation_id == 0) {
+                break reply;
+            }
+        };
         if let Some(pending) = self.in_flight.remove(&reply.correlation_id) {
             return self.on_response(pending, reply).map(Some);
         }

@@ -15,7 +15,7 @@ use super::connection::{Connection, PendingResponse, Session};
 use super::routes::RouteCache;
 use super::{BufferOptions, BufferedProducer, ConsumerBuilder, Options, Producer, SubscriptionBuilder};
 use crate::sequencer::Sequencer;
-use crate::{Batch, Error, Record, batch_codec, link};
+use crate::{Batch, ClusterId, Error, Record, batch_codec, link};
 
 /// An authenticated connection to a broker.
 ///
@@ -41,8 +41,12 @@ impl Client {
         Self::open(Arc::new(options)).await
     }
 
-    pub(super) async fn open(options: Arc<Options>) -> Result<Self, Error> {
+    pub(super) async fn open(mut options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
+        // Direct routes, consumers and subscriptions connect with these options, and so check the same id.
+        if options.cluster_id.is_none() {
+            Arc::make_mut(&mut options).cluster_id = connection.hello().and_then(|hello| hello.cluster_id);
+        }
         Ok(Self { connection, options, routes: Arc::default(), stream_connection: Arc::default() })
     }
 
@@ -68,6 +72,13 @@ impl Client {
     #[must_use]
     pub fn server_info(&self) -> Option<Hello> {
         self.connection.hello()
+    }
+
+    /// Returns the cluster id that this client requires on all its connections, or `None` if the first broker
+    /// was too old to report one.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.options.cluster_id
     }
 
     /// Appends records in one request, without retries. Returns the number of records stored durably.

@@ -80,13 +80,25 @@ pub(super) type PendingResponse = oneshot::Receiver<Result<Response, Error>>;
 impl Connection {
     /// Opens a connection and starts its task, which ends after the last clone is dropped.
     pub(super) async fn open(options: Options) -> Result<Self, Error> {
-        let (address_index, socket) = connect_any(&options, 0).await?;
+        Self::start(options, |error| error).await
+    }
+
+    /// Opens a direct route. Any later failure to reconnect is an [`Error::ConnectFailed`], so that producers
+    /// fall back to the bootstrap broker whatever has taken over the address.
+    pub(super) async fn open_direct(options: Options) -> Result<Self, Error> {
+        Self::start(options, |error| Error::ConnectFailed(Arc::new(std::io::Error::other(error)))).await
+    }
+
+    async fn start(mut options: Options, reconnect_error: fn(Error) -> Error) -> Result<Self, Error> {
+        let (address_index, socket) = Socket::open_any(&options, 0).await?;
+        options.cluster_id = socket.cluster_id();
         let (commands, receiver) = mpsc::channel(options.in_flight_max.max(1));
         let session = Arc::new(AtomicU64::new(0));
         let hello = Arc::new(Mutex::new(socket.hello.clone()));
         let reset = Arc::new(Notify::new());
         let task = Task {
             options,
+            reconnect_error,
             address_index,
             reset: Arc::clone(&reset),
             commands: receiver,
@@ -158,6 +170,8 @@ impl Connection {
 
 struct Task {
     options: Options,
+    /// Converts a failure to reconnect into the error that requests get.
+    reconnect_error: fn(Error) -> Error,
     /// The address in use: 0 for the bootstrap address, then the fallback addresses.
     address_index: usize,
     reset: Arc<Notify>,
@@ -303,7 +317,7 @@ impl Task {
             command.ticket.complete(Err(self.last_error.clone()));
             return None;
         }
-        match connect_any(&self.options, self.address_index).await {
+        match Socket::open_any(&self.options, self.address_index).await.map_err(self.reconnect_error) {
             Ok((address_index, mut socket)) => {
                 self.address_index = address_index;
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = socket.hello.clone();
@@ -335,22 +349,4 @@ impl Task {
         self.last_error = error;
         self.session.fetch_add(1, Ordering::AcqRel);
     }
-}
-
-/// Connects to the first reachable address, starting at index `from` and wrapping around.
-async fn connect_any(options: &Options, from: usize) -> Result<(usize, Socket), Error> {
-    let count = 1 + options.fallback_addresses.len();
-    let mut last_error = Error::Closed;
-    for address_index in (0..count).map(|step| (from + step) % count) {
-        let address = address_index
-            .checked_sub(1)
-            .map_or(&options.address, |address_index| &options.fallback_addresses[address_index]);
-        match Socket::open(&Options { address: address.clone(), ..options.clone() }).await {
-            Ok(socket) => return Ok((address_index, socket)),
-            // The broker rejected the client, and the other brokers would too.
-            Err(error) if !error.is_connection_lost() => return Err(error),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
 }

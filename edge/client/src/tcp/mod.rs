@@ -32,17 +32,24 @@ pub use transport::Transport;
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
+use std::sync::Arc;
 use std::time::Duration;
 
 use types::{Compression, limits};
+
+use crate::{ClusterId, ClusterMismatch, Error};
 
 /// Connection settings and credentials. Start from [`Options::new`].
 #[derive(Clone)]
 pub struct Options {
     /// The bootstrap broker, as `host:port`.
     pub address: String,
-    /// Other brokers of the same cluster, tried in order when `address` is unreachable.
+    /// Other brokers of the same cluster, tried in order when `address` is unreachable. If there are any, the
+    /// client also leaves a broker that has been silent for 5 s.
     pub fallback_addresses: Vec<String>,
+    /// The cluster that every broker must belong to; see [`Error::WrongCluster`]. The default, `None`,
+    /// adopts the id that the first broker reports.
+    pub cluster_id: Option<ClusterId>,
     /// The user name to authenticate as.
     pub user: String,
     /// The user's password. It is sent in plaintext unless TLS is enabled.
@@ -89,6 +96,7 @@ impl Options {
         Self {
             address: address.into(),
             fallback_addresses: Vec::new(),
+            cluster_id: None,
             user: user.into(),
             password: password.into(),
             #[cfg(feature = "tls")]
@@ -107,6 +115,15 @@ impl Options {
             in_flight_max: 256,
             frame_bytes_max: limits::FRAME_BYTES_MAX,
         }
+    }
+
+    /// Checks the cluster id that the broker at `address` reported in `hello`. [`Client`] does this on every
+    /// connection; call it yourself only when you use a [`Transport`] directly.
+    pub fn check_cluster_id(&self, found: Option<ClusterId>) -> Result<(), Error> {
+        let Some(expected) = self.cluster_id.filter(|expected| found != Some(*expected)) else {
+            return Ok(());
+        };
+        Err(Error::WrongCluster(Arc::new(ClusterMismatch { address: self.address.clone(), expected, found })))
     }
 }
 

@@ -4,7 +4,7 @@
 //! routes are known, or when a primary is unreachable, records go to the bootstrap broker, which forwards
 //! them.
 //!
-//! - A route is published only after its broker is connected.
+//! - A route is published only after its broker is connected and has passed the cluster id check.
 //! - A stale route adds latency but loses no records, because any broker forwards to the current primary.
 
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ const REFRESH_DELAY_AFTER_ERROR: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to avoid a broker after a failed or lost connection.
 const BROKER_COOLDOWN: Duration = Duration::from_secs(5);
+/// How long to avoid an address that leads to another cluster. Each attempt is a login there.
+const FOREIGN_COOLDOWN: Duration = Duration::from_secs(60);
 /// The broker cache and the topic cache are each cleared when they reach this size.
 const CACHE_ENTRIES_MAX: usize = 1024;
 
@@ -106,14 +108,16 @@ impl RouteCache {
             connect_timeout: options.connect_timeout.min(CONNECT_TIMEOUT),
             ..Options::clone(options)
         };
-        let connection = Connection::open(options).await.ok();
+        let connection = Connection::open_direct(options).await;
+        let is_foreign = matches!(connection, Err(Error::WrongCluster(_)));
+        let cooldown = if is_foreign { FOREIGN_COOLDOWN } else { BROKER_COOLDOWN };
         // Requests are built for the bootstrap broker's features and frame limit.
-        let connection = connection.filter(|connection| client.connection().is_subset_of(connection));
+        let connection = connection.ok().filter(|connection| client.connection().is_subset_of(connection));
         let mut brokers = lock(&self.brokers);
         if brokers.len() >= CACHE_ENTRIES_MAX {
             brokers.clear();
         }
-        let avoided = Broker::AvoidedUntil(Instant::now() + BROKER_COOLDOWN);
+        let avoided = Broker::AvoidedUntil(Instant::now() + cooldown);
         let broker = connection.clone().map_or(avoided, Broker::Connected);
         brokers.insert(address.clone(), broker);
         connection

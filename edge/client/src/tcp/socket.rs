@@ -1,4 +1,6 @@
 //! Moves bytes between an authenticated transport and its [`Link`].
+//!
+//! Every socket passes the cluster id check before it carries any request other than `auth` and `hello`.
 
 use std::io;
 use std::sync::Arc;
@@ -6,15 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use wire::response::Hello;
 use wire::{Payload, Request, Response, features, frame};
 
 use super::Options;
 use super::connection::Ticket;
 use super::transport::Transport;
-use crate::Error;
 use crate::link::{Link, Received};
+use crate::{ClusterId, Error};
 
 /// Buffer capacity reserved for one read.
 const READ_BYTES: usize = 64 * 1024;
@@ -24,6 +27,11 @@ const READ_CAPACITY_MIN: usize = READ_BYTES / 4;
 const READ_BYTES_MAX: usize = 1024 * 1024;
 /// How long to keep reading a failed connection for a final error frame.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a connection attempt runs before the next address is tried in parallel. The kernel accepts
+/// connections for a frozen broker, so such an attempt would last the whole `connect_timeout`.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(2);
+/// Keepalive intervals without input that the client tolerates while it waits for the broker.
+const SILENT_INTERVALS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Socket {
@@ -31,11 +39,44 @@ pub(super) struct Socket {
     pub(super) link: Link<Ticket>,
     /// The broker's `hello` response, or `None` if it predates that request.
     pub(super) hello: Option<Hello>,
+    /// Present if the broker sends keepalive frames.
+    watchdog: Option<Watchdog>,
 }
 
 impl Socket {
-    /// Connects and authenticates within `connect_timeout`.
-    pub(super) async fn open(options: &Options) -> Result<Self, Error> {
+    /// Connects to the first broker of the cluster that responds, starting at address index `from` and
+    /// wrapping around. Index 0 is the bootstrap address, and the fallback addresses follow.
+    pub(super) async fn open_any(options: &Options, from: usize) -> Result<(usize, Self), Error> {
+        let addresses: Vec<_> =
+            std::iter::once(&options.address).chain(&options.fallback_addresses).collect();
+        let mut untried = from..from + addresses.len();
+        let mut attempts = JoinSet::new();
+        let (mut last_error, mut foreign_bootstrap) = (Error::Closed, None);
+        loop {
+            if let Some(step) = untried.next() {
+                let index = step % addresses.len();
+                let options = Options { address: addresses[index].clone(), ..options.clone() };
+                attempts.spawn(async move { (index, Self::open(&options).await) });
+            }
+            let finished = tokio::select! {
+                finished = attempts.join_next() => finished,
+                () = sleep(NEXT_ADDRESS_DELAY), if !untried.is_empty() => continue,
+            };
+            let Some(finished) = finished else { return Err(foreign_bootstrap.unwrap_or(last_error)) };
+            match finished.map_err(|_| Error::Closed)? {
+                (index, Ok(socket)) => return Ok((index, socket)),
+                (0, Err(error @ Error::WrongCluster(_))) => foreign_bootstrap = Some(error),
+                // A foreign fallback must not turn an outage of the right brokers into a permanent error.
+                (_, Err(Error::WrongCluster(_))) => {}
+                // The broker rejected the client, and the other brokers would too.
+                (_, Err(error)) if !error.is_connection_lost() => return Err(error),
+                (_, Err(error)) => last_error = error,
+            }
+        }
+    }
+
+    /// Connects, authenticates and checks the cluster id within `connect_timeout`.
+    async fn open(options: &Options) -> Result<Self, Error> {
         match timeout(options.connect_timeout, Self::handshake(options)).await {
             Ok(result) => result,
             Err(_) => Err(Error::ConnectFailed(Arc::new(io::ErrorKind::TimedOut.into()))),
@@ -44,10 +85,21 @@ impl Socket {
 
     async fn handshake(options: &Options) -> Result<Self, Error> {
         let transport = Transport::open(options).await?;
-        let mut socket = Self { transport, link: Link::new(options.frame_bytes_max), hello: None };
+        let mut socket =
+            Self { transport, link: Link::new(options.frame_bytes_max), hello: None, watchdog: None };
         socket.authenticate(options).await?;
         socket.hello = socket.exchange_hello(options).await?;
+        options.check_cluster_id(socket.cluster_id())?;
+        let supported = socket.hello.as_ref().map_or(0, |hello| hello.features);
+        if supported & requested_features(options) & features::KEEPALIVE != 0 {
+            socket.link.accept_keepalives();
+            socket.watchdog = Some(Watchdog::new());
+        }
         Ok(socket)
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+        self.hello.as_ref()?.cluster_id
     }
 
     async fn authenticate(&mut self, options: &Options) -> Result<(), Error> {
@@ -58,10 +110,8 @@ impl Socket {
 
     /// An older broker rejects `hello` but keeps the connection open.
     async fn exchange_hello(&mut self, options: &Options) -> Result<Option<Hello>, Error> {
-        let hello = Request::Hello {
-            client: string(&options.client_name),
-            features: features::BATCHES | features::LOSS_REPORTING,
-        };
+        let hello =
+            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
         match self.round_trip(&hello).await? {
             Response::Ok(Payload::Hello(hello)) => Ok(Some(hello)),
             Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => Ok(None),
@@ -105,12 +155,20 @@ impl Socket {
         if incoming.capacity() - incoming.len() < missing.max(READ_CAPACITY_MIN) {
             incoming.reserve(missing.clamp(READ_BYTES, READ_BYTES_MAX));
         }
+        let is_waiting = self.link.is_waiting();
         let (outgoing, incoming) = self.link.buffers();
-        match self.transport.transfer(outgoing, incoming).await {
+        let transfer = self.transport.transfer(outgoing, incoming);
+        let transferred = match &mut self.watchdog {
+            Some(watchdog) if is_waiting => watchdog.watch(transfer).await,
+            Some(_) | None => transfer.await,
+        };
+        match transferred {
             Ok(Some(0)) => Err(Error::Closed),
             Ok(_) => Ok(()),
             Err(error) => {
-                self.read_final_error().await;
+                if error.kind() != io::ErrorKind::TimedOut {
+                    self.read_final_error().await;
+                }
                 Err(Error::Network(Arc::new(error)))
             }
         }
@@ -124,6 +182,49 @@ impl Socket {
         // A timeout is harmless: the caller decodes whatever has arrived.
         let _ = timeout(FINAL_READ_TIMEOUT, read_to_end).await;
     }
+}
+
+/// Detects a frozen broker. It counts ticks instead of elapsed time, so that a pause of the client itself is
+/// not blamed on the broker.
+#[derive(Debug)]
+struct Watchdog {
+    ticks: Interval,
+    silent_intervals: u32,
+}
+
+impl Watchdog {
+    fn new() -> Self {
+        let mut ticks = interval(features::KEEPALIVE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { ticks, silent_intervals: 0 }
+    }
+
+    /// Runs a [`Transport::transfer`], and fails it if nothing has been read for too long. Cancel safe.
+    async fn watch(
+        &mut self,
+        transfer: impl Future<Output = io::Result<Option<usize>>>,
+    ) -> io::Result<Option<usize>> {
+        let mut transfer = std::pin::pin!(transfer);
+        while self.silent_intervals <= SILENT_INTERVALS_MAX {
+            tokio::select! {
+                biased;
+                transferred = &mut transfer => {
+                    if let Ok(Some(_)) = transferred {
+                        self.silent_intervals = 0;
+                    }
+                    return transferred;
+                }
+                _ = self.ticks.tick() => self.silent_intervals += 1,
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::TimedOut, "the broker stopped responding"))
+    }
+}
+
+fn requested_features(options: &Options) -> u64 {
+    // Without another broker to move to, giving up early would only fail requests that may still succeed.
+    let keepalive = if options.fallback_addresses.is_empty() { 0 } else { features::KEEPALIVE };
+    features::BATCHES | features::LOSS_REPORTING | features::CLUSTER_ID | keepalive
 }
 
 fn string(text: &str) -> wire::Str {

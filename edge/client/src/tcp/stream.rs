@@ -93,8 +93,8 @@ impl Task {
                     .run_multiplexed(&shared, &mut retry, &mut backoff)
                     .await
                     .map_or_else(StreamEnd::Failed, |()| StreamEnd::Closed),
-                None => match Socket::open(&self.options).await {
-                    Ok(socket) => self.run_dedicated(socket, &mut retry, &mut backoff).await,
+                None => match Socket::open_any(&self.options, 0).await {
+                    Ok((_, socket)) => self.run_dedicated(socket, &mut retry, &mut backoff).await,
                     Err(error) => StreamEnd::Failed(error),
                 },
             };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::fake::{FakeBroker, ScriptAction};
 use bytes::Bytes;
-use client::{Batch, Client, Options, Producer, Record, Request, features};
+use client::{Batch, Client, ClusterId, Error, Options, Producer, Record, Request, features};
 use wire::ApiKey;
 use wire::response::{Route, Routes};
 
@@ -234,5 +234,15 @@ async fn direct_routing_is_optional_and_applies_to_buffered_producers() {
     while primary.values("t").is_empty() {
         assert!(Instant::now() < deadline);
         buffered.send(record("k", 99)).await.unwrap().stored().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn broker_without_a_cluster_id_does_not_satisfy_a_pin() {
+    for fake in [FakeBroker::start(), plain_broker()] {
+        let options =
+            Options { cluster_id: Some(ClusterId(1)), ..Options::new(&fake.address, "app", "app123") };
+        let error = Client::connect_with(options).await.unwrap_err();
+        assert!(matches!(&error, Error::WrongCluster(mismatch) if mismatch.found.is_none()), "{error}");
     }
 }

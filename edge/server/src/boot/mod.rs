@@ -12,6 +12,7 @@
 
 mod adoption;
 mod atomic_file;
+pub(crate) mod clock_steps;
 mod cluster_id_file;
 pub(crate) mod incarnation;
 pub(crate) mod restart_on_free_space;
@@ -92,11 +93,11 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
         headroom_bytes: types::limits::HEADROOM_BYTES,
         ..disk::Options::default()
     };
-    let log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(to_fatal)?;
+    let mut log = queues.open_disk(broker::Volume::Log, log_dir, &options).map_err(to_fatal)?;
     // Raft appends are not block-aligned. Zeros preallocated with direct I/O would have to be read into the
     // page cache before each append.
     let options = disk::Options { direct_io: false, ..disk::Options::default() };
-    let raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
+    let mut raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
     if should_adopt()? {
         adoption::adopt(log_dir, raft_dir)?;
     }
@@ -115,6 +116,9 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     if let Some(known) = cluster_identity {
         cluster_id_file::persist(log_dir, raft_dir, known)?;
     }
+    // Records are unreachable without the metadata that describes their segments.
+    log.depend_on(&raft);
+    log.monitor().and_then(|()| raft.monitor()).map_err(to_fatal)?;
     Ok(DataDirs { disks: Disks { log, raft }, node, incarnations, cluster_identity })
 }
 
@@ -146,7 +150,7 @@ fn has_raft_log(raft_dir: &Path) -> Result<bool, FatalError> {
     inspect_dir(raft_dir, is_raft_file).map(|found| found.has_data)
 }
 
-fn is_raft_file(name: &str) -> bool {
+pub(crate) fn is_raft_file(name: &str) -> bool {
     RAFT_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
@@ -254,7 +258,7 @@ fn inspect_dir(dir: &Path, is_data: impl Fn(&str) -> bool) -> Result<DirContents
     Ok(DirContents { marker: read_marker(dir)?, has_data: has_data.map_err(to_fatal)? })
 }
 
-fn read_marker(dir: &Path) -> Result<Option<NodeId>, FatalError> {
+pub(crate) fn read_marker(dir: &Path) -> Result<Option<NodeId>, FatalError> {
     let path = dir.join(MARKER);
     let text = match std::fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

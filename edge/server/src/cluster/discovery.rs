@@ -2,20 +2,35 @@
 //!
 //! Feeds connection events to `broker::control::bootstrap`, which decides whether to join or bootstrap.
 
+use std::time::Duration;
+
 use broker::control::bootstrap::{Bootstrap, Discovery};
 use peer::{Error, Refusal as PeerRefusal};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use crate::boot::FatalError;
 use crate::peer::{CloseCause, PeerEvent};
 use crate::telemetry::truncate;
+
+/// Delay before a node first logs what it is waiting for. Running seeds usually answer sooner.
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
+/// Interval between the later log lines.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Processes peer events until the node knows which cluster it belongs to.
 pub(super) async fn run(
     mut bootstrap: Bootstrap,
     events: &mut mpsc::Receiver<PeerEvent>,
 ) -> Result<Discovery, FatalError> {
-    while let Some(event) = events.recv().await {
+    let mut log_at = Instant::now() + FIRST_LOG_DELAY;
+    loop {
+        let Ok(event) = timeout_at(log_at, events.recv()).await else {
+            log_waiting(&bootstrap);
+            log_at = Instant::now() + LOG_INTERVAL;
+            continue;
+        };
+        let event = event.ok_or_else(|| FatalError::General("the peer port closed".to_owned()))?;
         if let Some(error) = duplicate_node_error(&event) {
             return Err(error);
         }
@@ -37,7 +52,19 @@ pub(super) async fn run(
             _ => {}
         }
     }
-    Err(FatalError::General("the peer port closed".to_owned()))
+}
+
+fn log_waiting(bootstrap: &Bootstrap) {
+    let absent = bootstrap.absent_seeds().collect::<Vec<_>>().join(",");
+    if absent.is_empty() {
+        tracing::info!("waiting for the first seed to create the cluster; see its log");
+    } else {
+        tracing::info!(
+            absent,
+            "waiting for seed nodes that may already have a cluster; start them, or see \
+             MALACHI_BOOTSTRAP_WITH_MAJORITY"
+        );
+    }
 }
 
 /// Returns a fatal error if a peer rejected this process because another one has the same node id.

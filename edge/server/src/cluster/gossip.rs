@@ -4,7 +4,7 @@
 //! connected for `START_DELAY`, so a process that the cluster is about to reject never announces itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +29,14 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent DNS lookups. A packet that needs another is dropped, which the protocol tolerates.
 const DNS_LOOKUPS_MAX: usize = 64;
 
-/// Binds `port` on all interfaces, dual-stack if the host has IPv6. Must be called inside a runtime.
-pub(super) fn bind(port: u16) -> std::io::Result<UdpSocket> {
-    let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
+/// Binds `port` on `ip`, or on all interfaces, dual-stack if the host has IPv6. Requires a runtime.
+pub(super) fn bind(ip: Option<IpAddr>, port: u16) -> std::io::Result<UdpSocket> {
+    let preferred = SocketAddr::new(ip.unwrap_or(Ipv6Addr::UNSPECIFIED.into()), port);
     let any4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-    let socket = match std::net::UdpSocket::bind(any6) {
-        Err(error) if error.kind() != std::io::ErrorKind::AddrInUse => std::net::UdpSocket::bind(any4)?,
+    let socket = match std::net::UdpSocket::bind(preferred) {
+        Err(error) if ip.is_none() && error.kind() != std::io::ErrorKind::AddrInUse => {
+            std::net::UdpSocket::bind(any4)?
+        }
         socket => socket?,
     };
     socket.set_nonblocking(true)?;
@@ -174,6 +176,7 @@ impl GossipLoop {
             let wake = self.wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(60));
             tokio::select! {
                 received = socket.recv_from(&mut buffer) => match received {
+                    Ok(_) if self.peers.is_withdrawn() => {}
                     Ok((count, _)) => self.step(Event::Packet(Bytes::copy_from_slice(&buffer[..count]))).await,
                     // Typically ICMP port unreachable. Probe timeouts detect the dead peer.
                     Err(error) => tracing::debug!(%error, "failed to receive membership packet"),
@@ -227,6 +230,8 @@ impl GossipLoop {
     /// Performs an action and returns its completion event, if it has one.
     async fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
+            // Peers rebuild a node's replicas only after gossip has declared it dead.
+            Action::Send { .. } if self.peers.is_withdrawn() => {}
             Action::Send { to, bytes } => self.sender.send(&to, bytes).await,
             Action::WakeAt(at) => self.wake_at = Some(self.clock.to_tokio(at)),
             Action::Changed(view) => {
@@ -303,13 +308,20 @@ impl Sender {
         let (socket, name) = (Arc::clone(&self.socket), to.as_str().to_owned());
         tokio::spawn(async move {
             if let Ok(Ok(mut addresses)) = timeout(DNS_TIMEOUT, lookup_host(name)).await
-                && let Some(address) = addresses.next()
+                && let Some(address) = addresses.find(|to| can_reach(&socket, to))
             {
                 send(&socket, address, &bytes).await;
             }
             drop(permit);
         });
     }
+}
+
+/// Whether `socket` can send to the address family of `to`. Only the IPv6 wildcard is dual-stack.
+fn can_reach(socket: &UdpSocket, to: &SocketAddr) -> bool {
+    socket
+        .local_addr()
+        .is_ok_and(|local| local.is_ipv4() == to.is_ipv4() || local.ip() == Ipv6Addr::UNSPECIFIED)
 }
 
 async fn send(socket: &UdpSocket, to: SocketAddr, bytes: &[u8]) {

@@ -18,6 +18,7 @@ mod discovery;
 mod forward;
 mod gossip;
 mod router;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,15 +54,15 @@ pub(crate) struct Sockets {
 impl Sockets {
     /// Returns `None` if peer networking is disabled.
     pub(crate) fn bind(config: &Config) -> Result<Option<Self>, FatalError> {
-        let port = config.peer.port;
+        let (ip, port) = (config.bind.peer, config.peer.port);
         if !config.cluster.peering_enabled {
             return Ok(None);
         }
         let failed = |error: std::io::Error| {
-            FatalError::General(format!("MALACHI_PEER_PORT: cannot use port {port}: {error}"))
+            FatalError::General(tcp::bind_error("MALACHI_PEER_PORT", ip, port, &error))
         };
-        let peers = tcp::bind(port).map_err(failed)?;
-        let gossip = gossip::bind(port).map_err(failed)?;
+        let peers = tcp::bind(ip, port).map_err(failed)?;
+        let gossip = gossip::bind(ip, port).map_err(failed)?;
         Ok(Some(Self { peers, gossip }))
     }
 }
@@ -134,6 +135,7 @@ impl Cluster {
         let seeds: Vec<String> = config.cluster.seeds.iter().map(|seed| seed.address.clone()).collect();
         peers.dial(seeds.iter().map(|address| Target { address: address.clone(), node: None }).collect());
         let (stop, _) = watch::channel(false);
+        tokio::spawn(withdrawal::run(data_dirs.disks.health(), peers.clone(), stop.subscribe()));
         let (registered_nodes, _) = watch::channel(Vec::new());
         Ok(Self {
             peers,
@@ -156,7 +158,12 @@ impl Cluster {
         let list = &config.cluster.seeds;
         tracing::info!(node_name = &*config.cluster.name, nodes = list.len(), "discovering the cluster");
         let names = list.iter().map(|seed| seed.name.clone()).collect();
-        let bootstrap = Bootstrap::new(config.cluster.role, names, data_dirs.cluster_identity);
+        let bootstrap = Bootstrap::new(
+            config.cluster.role,
+            config.cluster.bootstrap_quorum,
+            names,
+            data_dirs.cluster_identity,
+        );
         let found = discovery::run(bootstrap, &mut self.events).await?;
         let cluster_identity = persist_identity(&config.storage, found).await?;
         self.peers.set_cluster_id(cluster_identity.control_plane);

@@ -11,7 +11,9 @@ use broker::OrphanPolicy;
 use storage::store::Interval;
 use types::limits;
 
-use super::{Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values};
+use super::{
+    BindAddresses, Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values,
+};
 use super::{cluster, maintenance, peer, tls};
 use crate::http::HeadLimits;
 use crate::identity::{self, Rate};
@@ -31,6 +33,7 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
         log_format: if values.text("LOG_FORMAT") == Some("json") { LogFormat::Json } else { LogFormat::Text },
         cluster: cluster::cluster(values, &peer, ports.tcp),
         ports,
+        bind: bind_addresses(values),
         connections: connections(values),
         connection_threads: connection_threads(values),
         tls: tls::tls(values, environment),
@@ -86,6 +89,23 @@ fn ports(values: &mut Values) -> Ports {
         values.refuse(name, "is used for both the client port and the HTTP port");
     }
     ports
+}
+
+fn bind_addresses(values: &mut Values) -> BindAddresses {
+    let mut parse = |name: &str| {
+        let text = values.text(name).map(str::trim).filter(|text| !text.is_empty())?;
+        let ip = text.trim_matches(['[', ']']).parse::<std::net::IpAddr>().ok();
+        if ip.is_none() {
+            values.refuse(name, "is not an IP address; give no host name or port");
+        }
+        ip
+    };
+    let client = parse("BIND_ADDRESS");
+    BindAddresses {
+        client,
+        dashboard: parse("DASHBOARD_BIND_ADDRESS").or(client),
+        peer: parse("PEER_BIND_ADDRESS").or(client),
+    }
 }
 
 fn connection_threads(values: &Values) -> usize {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::control::bootstrap::Role;
+use broker::control::bootstrap::{Quorum, Role};
 use broker::{MinDomains, Placement, PlacementPolicy as Policy, Rebalance, Timing};
 use types::limits;
 
@@ -23,6 +23,8 @@ pub(crate) struct Cluster {
     pub(crate) client: Arc<str>,
     /// Whether the node bootstraps or joins on its first startup.
     pub(crate) role: Role,
+    /// How many seeds must answer before this node creates a cluster.
+    pub(crate) bootstrap_quorum: Quorum,
     /// The entries of `MALACHI_LOG_NODES`, excluding this node.
     pub(crate) seeds: Vec<Seed>,
     /// Whether to open the peer port.
@@ -115,9 +117,12 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
     Cluster {
         name: own.map_or(node_name, |own| own.name).into(),
-        client: format!("{host}:{client_port}").into(),
+        client: advertised_address(values, client_port)
+            .unwrap_or_else(|| format!("{host}:{client_port}"))
+            .into(),
         peer: address.as_str().into(),
         role,
+        bootstrap_quorum: if values.flag("BOOTSTRAP_WITH_MAJORITY") { Quorum::Majority } else { Quorum::All },
         peering_enabled: peering_enabled(values) || !seeds.is_empty(),
         seeds,
         vnodes: vnodes(values),
@@ -133,6 +138,16 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
         lease: lease(values),
         rebalance: rebalance(values),
     }
+}
+
+/// The `host:port` advertised to clients, if set explicitly.
+fn advertised_address(values: &mut Values, port: u16) -> Option<String> {
+    let address = super::peer::address(values, "ADVERTISED_ADDRESS", port)?;
+    let is_wildcard = address.parse::<std::net::SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
+    if is_wildcard || !is_address(&address) {
+        values.refuse("ADVERTISED_ADDRESS", "is not a host or host:port that clients can connect to");
+    }
+    Some(address)
 }
 
 /// Whether any setting indicates a multi-node cluster.

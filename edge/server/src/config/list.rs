@@ -15,7 +15,7 @@ pub(crate) const PREFIX: &str = "MALACHI_";
 /// Variables that the client and CLI read. The server accepts them silently, since both may run from one
 /// shell.
 pub(crate) const CLIENT_VARIABLES: &[&str] =
-    &["HOST", "PORT", "TOPIC", "USER", "PASS", "NODE", "FALLBACK_BROKERS"];
+    &["HOST", "PORT", "TOPIC", "USER", "PASS", "NODE", "FALLBACK_BROKERS", "CLUSTER_ID"];
 
 /// A section of the configuration reference.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,10 @@ const GENERAL: &[Setting] = &[
     active("CONFIG_FILE", Text, "", "Path of the configuration file. Defaults to `malachi.toml` in the working directory, if it exists. Cannot be set in the file itself."),
     active("LOG_FORMAT", Choice(&["text", "json"]), "text", "Format of the diagnostic log on stderr."),
     planned("LOCALE", ChoiceOrDefault(&["en_US", "pt_BR"]), "en_US", "Language of log messages. Only English is available."),
-    active("TCP_PORT", Port, "4040", "Port for client connections, on all interfaces."),
+    active("TCP_PORT", Port, "4040", "Port for client connections."),
+    active("BIND_ADDRESS", Text, "", "IP address that the client port listens on, and the default for the HTTP and peer ports. If unset, they listen on all interfaces."),
+    active("ADVERTISED_ADDRESS", Text, "", "Address at which clients reach this node, as `host` or `host:port`. Defaults to the host of the peer address, with `MALACHI_TCP_PORT`."),
+    active("DASHBOARD_BIND_ADDRESS", Text, "", "IP address that the HTTP port listens on. Defaults to `MALACHI_BIND_ADDRESS`."),
     active("DASHBOARD_PORT", Port, "4041", "HTTP port for health checks and metrics. Must differ from the client port."),
     active("CONNECTION_THREADS", Strict(0, 1024), "", "Worker threads for client connections. With 0, connections run on the core thread. Defaults to one per CPU, or to 0 with one or two CPUs, where cross-thread handoff costs more than it saves."),
     planned("CONSOLE_ENABLED", OptOut, "true", "Enables the web console."),
@@ -218,9 +221,11 @@ const RETENTION: &[Setting] = &[
 #[rustfmt::skip]
 const CLUSTER: &[Setting] = &[
     active("LOG_CLUSTER", Text, "", "Descriptive cluster name. Setting it opens the peer port, as does setting a cluster secret or seed nodes."),
-    active("LOG_NODES", List, "", "Seed nodes for the first startup, as `name@host` or `name@host:port`. The node whose name sorts first bootstraps the cluster; all others, listed or not, join it. After that, the cluster metadata defines membership."),
+    active("LOG_NODES", List, "", "Seed nodes for the first startup, as `name@host` or `name@host:port`. The node whose name sorts first bootstraps the cluster once every seed has answered that it belongs to none; all others, listed or not, join it. After that, the cluster metadata defines membership."),
+    active("BOOTSTRAP_WITH_MAJORITY", Bool, "false", "Lets the first seed bootstrap a cluster once a majority of the seeds have answered, instead of all. If an absent seed already has data, this creates a second cluster. Unset it after the first startup."),
     active("NODE_NAME", Text, "", "Unique name of this node. It matches an entry of `MALACHI_LOG_NODES` by the full entry, its name or its host. Defaults to the host name."),
-    active("PEER_PORT", Port, "4043", "TCP and UDP port for traffic between nodes, on all interfaces. Must differ from the other ports. A standalone node does not open it."),
+    active("PEER_PORT", Port, "4043", "TCP and UDP port for traffic between nodes. Must differ from the other ports. A standalone node does not open it."),
+    active("PEER_BIND_ADDRESS", Text, "", "IP address that the peer port listens on. Defaults to `MALACHI_BIND_ADDRESS`."),
     active("PEER_ADDRESS", Text, "", "Address advertised to other nodes, as `host` or `host:port`. Host names are resolved on every connection attempt."),
     active("CLUSTER_SECRET", Text, "", "Shared secret that nodes use to authenticate each other, at least 16 bytes. A production cluster requires this or `MALACHI_DIST_TLS`.").secret(),
     active("LOG_REPLICATION_FACTOR", STRICT_FROM_1, "3", "Replicas per segment, at most one per node. A record is acknowledged once a majority has fsynced it."),

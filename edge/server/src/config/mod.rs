@@ -20,6 +20,7 @@ mod sources;
 mod tls;
 mod values;
 
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -66,6 +67,7 @@ pub(crate) enum Environment {
 pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
     pub(crate) ports: Ports,
+    pub(crate) bind: BindAddresses,
     pub(crate) connections: Connections,
     /// Worker threads for connections. With 0, connections run on the core thread.
     pub(crate) connection_threads: usize,
@@ -87,6 +89,14 @@ pub(crate) enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// The local address of each listener. `None` means all interfaces.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BindAddresses {
+    pub(crate) client: Option<IpAddr>,
+    pub(crate) dashboard: Option<IpAddr>,
+    pub(crate) peer: Option<IpAddr>,
 }
 
 /// Listening ports.

@@ -33,7 +33,12 @@ pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
             values.refuse(culprit, &format!("conflicts with MALACHI_{other}"));
         }
     }
-    let peer = Peer { port, address: address(values, port), secret: secret(values), tls: tls(values) };
+    let peer = Peer {
+        port,
+        address: address(values, "PEER_ADDRESS", port),
+        secret: secret(values),
+        tls: tls(values),
+    };
     if cluster::peering_enabled(values) && peer.secret.is_none() && peer.tls.is_none() {
         let problem = "is not set and mutual TLS (MALACHI_DIST_TLS) is off, so the peer port would accept \
              unauthenticated connections";
@@ -46,9 +51,9 @@ pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
     peer
 }
 
-/// Returns the advertised address, appending `port` if it has none.
-fn address(values: &mut Values, port: u16) -> Option<String> {
-    let address = values.text("PEER_ADDRESS").unwrap_or_default().trim().to_owned();
+/// Returns the advertised address in the setting `name`, appending `port` if it has none.
+pub(super) fn address(values: &mut Values, name: &str, port: u16) -> Option<String> {
+    let address = values.text(name).unwrap_or_default().trim().to_owned();
     if address.is_empty() {
         return None;
     }
@@ -61,7 +66,7 @@ fn address(values: &mut Values, port: u16) -> Option<String> {
     let with_port = if has_port { address.clone() } else { format!("{address}:{port}") };
     let fits = with_port.len() <= limits::NODE_ADDRESS_BYTES_MAX;
     if !(has_port || is_host) || !fits || !with_port.bytes().all(|byte| byte.is_ascii_graphic()) {
-        values.refuse("PEER_ADDRESS", "is not a valid host or host:port; put IPv6 addresses in brackets");
+        values.refuse(name, "is not a valid host or host:port; put IPv6 addresses in brackets");
         return None;
     }
     Some(with_port)

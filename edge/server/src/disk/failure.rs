@@ -22,6 +22,11 @@ impl Failure {
         Self::new(kind(errno), format!("{subject}: {}", std::io::Error::from(errno)))
     }
 
+    /// Describes a failed standard library call on `subject`.
+    pub(super) fn from_io(subject: impl Display, error: &std::io::Error) -> Self {
+        Self::new(Errno::from_io_error(error).map_or(ErrorKind::Other, kind), format!("{subject}: {error}"))
+    }
+
     pub(super) fn in_step(self, step: usize) -> Error {
         Error { kind: self.kind, step, detail: self.detail }
     }

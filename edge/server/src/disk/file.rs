@@ -4,7 +4,7 @@ use std::io::IoSlice;
 use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::counters::Counters;
 use super::direct;
 use super::drop_behind::DropBehind;
 use super::failure::Failure;
+use super::links::Link;
 
 /// Maximum slices per `pwritev` call (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
@@ -34,6 +35,8 @@ pub(super) struct OpenFile {
     pub(super) path: Path,
     /// The volume is read-only; the file was opened so that it can still be read.
     pub(super) read_only: bool,
+    /// Set if the file holds acknowledged data, and so must stay at its path.
+    pub(super) link: Option<Arc<Link>>,
     poisoned: AtomicBool,
     /// The end of the last direct write's data, and the bytes of its final, partial block.
     head: Mutex<Option<(u64, Vec<u8>)>>,
@@ -90,6 +93,7 @@ impl OpenFile {
             fd,
             path,
             read_only,
+            link: None,
             poisoned: AtomicBool::new(false),
             head: Mutex::default(),
             drop_behind: Mutex::default(),

@@ -198,7 +198,9 @@ impl Flush {
                 (position, StepSpan { job_index, step: index, end: position.saturating_add(len) })
             };
             let result = if let Step::Write { at: position, data, .. } = step {
-                self.add(volume, file, span(*position, total_len(data)), |extent| extent.add_data(data))
+                volume.shared.check_reachable(file, data).and_then(|()| {
+                    self.add(volume, file, span(*position, total_len(data)), |extent| extent.add_data(data))
+                })
             } else if let Step::Zero { at: position, len, .. } = step {
                 self.add(volume, file, span(*position, *len), |extent| extent.add_zeros(*len))
             } else if is_write(step) {

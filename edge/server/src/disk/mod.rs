@@ -15,6 +15,7 @@
 //!   block for long, because it delays the next fsync.
 //! - A file whose write or fsync failed is poisoned and evicted from the page cache, so reopening it reads
 //!   what is on the device. (Linux marks pages clean even when writeback fails.)
+//! - A write fails if another program has removed or replaced its file (`links`) or directory ([`health`]).
 
 mod channel;
 mod counters;
@@ -25,10 +26,12 @@ mod failure;
 mod file;
 mod flush;
 mod headroom;
+pub mod health;
+mod links;
 mod metadata_io;
 mod parallel_jobs;
 mod queue;
-mod root;
+pub(crate) mod root;
 mod sync_pool;
 #[cfg(test)]
 mod tests;
@@ -37,6 +40,7 @@ mod volume;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 
 use storage::disk::{Completion, Job, Step};
@@ -82,6 +86,8 @@ pub struct RealDisk {
     reads: Arc<Queue>,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
+    /// Dropping this stops the health probe.
+    stop_probe: Option<SyncSender<()>>,
 }
 
 impl RealDisk {
@@ -98,7 +104,7 @@ impl RealDisk {
         let shared = Arc::new(Shared::new(root::open(root)?, options.direct_io));
         let on_complete: CompletionCallback = Arc::new(on_complete);
         let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
-        let mut disk = Self { jobs, reads, shared, threads: Vec::new() };
+        let mut disk = Self { jobs, reads, shared, threads: Vec::new(), stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
         for number in 0..options.readers.max(1) {
             disk.spawn_reader(number, on_complete.clone())?;
@@ -186,6 +192,7 @@ impl RealDisk {
 
 impl Drop for RealDisk {
     fn drop(&mut self) {
+        self.stop_probe = None;
         self.jobs.stop();
         self.reads.stop();
         for thread in self.threads.drain(..) {

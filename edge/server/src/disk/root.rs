@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 /// The lock file. It is never deleted, because two processes could then lock different files with the same
 /// name.
-pub(super) const LOCK_NAME: &str = "lock";
+pub(crate) const LOCK_NAME: &str = "lock";
 
 /// An open and locked data directory.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Root {
     pub(super) path: PathBuf,
     pub(super) fd: Arc<OwnedFd>,
     /// The kernel releases the lock when this descriptor closes, however the process exits.
-    _lock: OwnedFd,
+    pub(super) lock: std::fs::File,
 }
 
 /// Opens and locks the directory, creating it if needed.
@@ -30,7 +30,7 @@ pub(super) fn open(path: &Path) -> io::Result<Root> {
     let fd = rustix::fs::open(path, flags, Mode::empty())
         .map_err(|errno| with_context(path, "cannot open the data directory", errno.into()))?;
     let lock = lock(path, &fd)?;
-    Ok(Root { path: path.to_owned(), fd: Arc::new(fd), _lock: lock })
+    Ok(Root { path: path.to_owned(), fd: Arc::new(fd), lock: lock.into() })
 }
 
 fn lock(path: &Path, root: &OwnedFd) -> io::Result<OwnedFd> {

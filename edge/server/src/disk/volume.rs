@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use bytes::Bytes;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use storage::disk::{Completion, Dir, Entry, ErrorKind, FileId, Job, Name, Output, Path, Step};
@@ -18,6 +19,8 @@ use super::dirs::{self, Dirs};
 use super::failure::Failure;
 use super::file::{Extent, OpenFile, total_len};
 use super::headroom::Headroom;
+use super::health::VolumeHealth;
+use super::links::{Inode, Links};
 use super::root::{LOCK_NAME, Root};
 use super::sync_pool::{SyncPool, SyncResult, Target};
 
@@ -29,12 +32,40 @@ pub(super) struct Shared {
     /// `None` if direct I/O is off, which also disables drop-behind.
     direct: Option<DirectFdCache>,
     pub(super) counters: Counters,
+    pub(super) links: Links,
+    pub(super) health: VolumeHealth,
+    /// Another directory without which this one's data is unreachable.
+    pub(super) dependency: OnceLock<VolumeHealth>,
 }
 
 impl Shared {
     pub(super) fn new(root: Root, direct: bool) -> Self {
+        let (links, health) = (Links::new(root.path.clone()), VolumeHealth::new(root.path.clone()));
         let (dirs, direct) = (Dirs::new(root), direct.then(DirectFdCache::default));
-        Self { dirs, direct, files: RwLock::default(), counters: Counters::default() }
+        Self {
+            dirs,
+            direct,
+            files: RwLock::default(),
+            counters: Counters::default(),
+            links,
+            health,
+            dependency: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn root(&self) -> &Root {
+        &self.dirs.root
+    }
+
+    /// Fails and poisons the file if a restart would not find `data` after it is written there.
+    pub(super) fn check_reachable(&self, id: FileId, data: &[Bytes]) -> Result<(), Failure> {
+        let file = self.file(id)?;
+        let Some(link) = &file.link else { return Ok(()) };
+        file.check_writable()?;
+        let mut dirs = std::iter::once(&self.health).chain(self.dependency.get());
+        dirs.try_for_each(VolumeHealth::check_present)
+            .and_then(|()| self.links.check_write(link, data))
+            .inspect_err(|_| file.poison())
     }
 
     pub(super) fn file(&self, file: FileId) -> Result<Arc<OpenFile>, Failure> {
@@ -126,6 +157,7 @@ impl Volume {
     pub(super) fn run(&self, step: &Step) -> Result<Output, Failure> {
         match step {
             Step::Write { file, at, data } => {
+                self.shared.check_reachable(*file, data)?;
                 self.write(*file, *at, total_len(data), |extent| extent.add_data(data))
             }
             Step::Zero { file, at, len } => self.write(*file, *at, *len, |extent| extent.add_zeros(*len)),
@@ -210,7 +242,7 @@ impl Volume {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{path}: not a regular file")));
         }
-        let open = OpenFile::new(fd, path.clone(), read_only);
+        let open = self.track(fd, path, read_only)?;
         let length = open.length()?;
         self.register(file, open);
         Ok(Output::Length(length))
@@ -221,8 +253,18 @@ impl Volume {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let mode = Mode::from_raw_mode(0o600);
         let fd = self.with_parent_dir(path, |dir, name| rustix::fs::openat(dir, name, flags, mode))?;
-        self.register(file, OpenFile::new(fd, path.clone(), false));
+        self.shared.links.release(path);
+        self.register(file, self.track(fd, path, false)?);
         Ok(Output::Done)
+    }
+
+    /// Wraps a new descriptor and records which inode its path must lead to.
+    fn track(&self, fd: OwnedFd, path: &Path, read_only: bool) -> Result<OpenFile, Failure> {
+        let file = std::fs::File::from(fd);
+        let metadata = file.metadata().map_err(|error| Failure::from_io(path, &error))?;
+        let mut open = OpenFile::new(file.into(), path.clone(), read_only);
+        open.link = self.shared.links.track(path, Inode::of(&metadata));
+        Ok(open)
     }
 
     fn check_id_unused(&self, file: FileId) -> Result<(), Failure> {
@@ -289,6 +331,8 @@ impl Volume {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<Output, Failure> {
+        self.shared.links.release(from);
+        self.shared.links.release(to);
         let kind = self.with_parent_dir(from, |dir, name| kind_of(dir, name))?;
         if kind != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{from}: not a regular file")));
@@ -301,6 +345,7 @@ impl Volume {
     }
 
     fn remove(&self, path: &Path) -> Result<Output, Failure> {
+        self.shared.links.release(path);
         self.with_parent_dir(path, |dir, name| rustix::fs::unlinkat(dir, name, AtFlags::empty()))?;
         Ok(Output::Done)
     }

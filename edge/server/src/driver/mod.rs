@@ -8,7 +8,9 @@
 //! - Disk completions have their own queue and take priority, because they release the resources that
 //!   requests wait for.
 
+mod clock_sync;
 mod event_batch;
+mod reporter;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,8 +24,11 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Incarnation, NodeId};
 
+use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
+use self::reporter::Reporter;
 use crate::audit::{AuditRecord, Kind};
+use crate::boot::clock_steps::ClockSteps;
 use crate::clock::Clock;
 use crate::cluster::PeerRouter;
 use crate::core_client::ClientEvent;
@@ -33,6 +38,7 @@ use crate::inbox::Sender;
 use crate::log_events::{self, EventLogger};
 use crate::metrics::{CoreStats, Metrics};
 use crate::peer::PeerEvent;
+use crate::readiness::Readiness;
 
 /// Capacity of the client queue, in batches of events.
 const INPUTS_MAX: usize = 1024;
@@ -197,6 +203,13 @@ pub(crate) struct Disks {
     pub(crate) raft: RealDisk,
 }
 
+impl Disks {
+    /// The health of the log directory and of the Raft directory.
+    pub(crate) fn health(&self) -> [crate::disk::health::VolumeHealth; 2] {
+        [self.log.health(), self.raft.health()]
+    }
+}
+
 /// A running core. It exits when the last [`CoreHandle`] is dropped or the node stops.
 #[derive(Debug)]
 pub(crate) struct RunningCore {
@@ -213,6 +226,7 @@ pub(crate) struct DriverDeps {
     pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) peer_router: PeerRouter,
+    pub(crate) readiness: Readiness,
     /// The directory to poll for free space if the Raft log fails.
     pub(crate) raft_dir: Option<PathBuf>,
     /// The generated admin password, printed once that user is created.
@@ -224,6 +238,7 @@ pub(crate) fn start(
     node: Node,
     disks: Disks,
     queues: Queues,
+    clock_steps: ClockSteps,
     deps: DriverDeps,
 ) -> std::io::Result<RunningCore> {
     let (inputs_tx, inputs) = queues.inputs;
@@ -233,6 +248,7 @@ pub(crate) fn start(
     let (peers_tx, peers) = queues.peers;
     let (state_tx, state) = watch::channel(State::Recovering);
     let driver = Driver {
+        reporter: Reporter::new(deps.readiness.clone()),
         node,
         disks,
         deps,
@@ -243,6 +259,7 @@ pub(crate) fn start(
         queue_depths: (0, 0),
         wake_at: None,
         now: types::Instant(0),
+        clock_sync: ClockSync::new(clock_steps),
         batch: EventBatch::new(std::time::Instant::now()),
         state: state_tx,
     };
@@ -279,6 +296,7 @@ struct Driver {
     deps: DriverDeps,
     actions: Actions,
     logger: EventLogger,
+    reporter: Reporter,
     /// Log-disk jobs buffered until the end of the current batch.
     log_jobs: Vec<Job>,
     connections: HashMap<ConnectionId, Client>,
@@ -287,6 +305,7 @@ struct Driver {
     wake_at: Option<types::Instant>,
     /// The timestamp of the current batch.
     now: types::Instant,
+    clock_sync: ClockSync,
     batch: EventBatch,
     state: watch::Sender<State>,
 }
@@ -307,9 +326,9 @@ impl Driver {
         // Reuse one timer, because registering a new one takes a lock.
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         while !matches!(*self.state.borrow(), State::Stopped(_)) {
-            if let Some(wake) = self.wake_at.map(|at| self.deps.clock.to_tokio(at))
-                && wake != timer.deadline()
-            {
+            let tick = self.clock_sync.next_tick();
+            let wake = self.deps.clock.to_tokio(self.wake_at.map_or(tick, |at| at.min(tick)));
+            if wake != timer.deadline() {
                 timer.as_mut().reset(wake);
             }
             let mut timer_fired = false;
@@ -325,7 +344,7 @@ impl Driver {
                         break;
                     }
                 }
-                () = &mut timer, if self.wake_at.is_some() => timer_fired = true,
+                () = &mut timer => timer_fired = true,
             }
             self.begin_batch();
             if timer_fired || self.wake_at.is_some_and(|at| at <= self.now) {
@@ -342,7 +361,11 @@ impl Driver {
                 for input in peer_inputs.drain(..) {
                     self.deps.peer_router.translate(input, &mut events);
                 }
+                if self.clock_sync.intercept(&mut events, &mut self.deps.peer_router) {
+                    self.clock_sync.update_node(&mut self.node, &mut self.actions);
+                }
                 events.extend(unsent);
+                events.retain(|event| !self.reporter.intercept(event));
                 self.step_all(events);
             }
             self.poll_clients(&mut inputs, &mut client_inputs, completions.len()).await;
@@ -403,6 +426,7 @@ impl Driver {
             completions_waiting,
             log: self.disks.log.counters(),
             raft: self.disks.raft.counters(),
+            unusable: self.disks.health().map(|health| health.cause()),
         }
     }
 
@@ -435,13 +459,16 @@ impl Driver {
     fn begin_batch(&mut self) {
         self.batch = EventBatch::new(std::time::Instant::now());
         self.now = self.deps.clock.now();
-        self.node.step(self.now, Event::WallClock(self.deps.clock.wall()), &mut self.actions);
+        self.clock_sync.set_local_clocks(self.now, self.deps.clock.wall());
+        self.clock_sync.update_node(&mut self.node, &mut self.actions);
+        self.clock_sync.tick(&mut self.deps.peer_router, &self.deps.metrics.maintenance);
     }
 
     /// Ends the batch: flushes the node, then submits the buffered peer messages and disk jobs together.
     fn end_batch(&mut self) {
         self.node.flush(&mut self.actions);
         self.perform_all();
+        self.reporter.tick(&self.node, &mut self.deps.peer_router);
         self.deps.peer_router.flush();
         self.disks.log.submit_all(self.log_jobs.drain(..));
         self.logger.flush_if_due(&self.node);
@@ -476,7 +503,10 @@ impl Driver {
             Action::SessionsRevoked { user, revision } => self.revoke(&user, revision),
             Action::UserSeeded { user } => self.on_default_user_created(&user),
             Action::WakeAt(at) => self.wake_at = Some(at),
-            Action::Ready => self.set_state(State::Serving),
+            Action::Ready => {
+                self.clock_sync.on_serving(&self.node);
+                self.set_state(State::Serving);
+            }
             Action::Suspended => self.set_state(State::Suspended),
             Action::Send { to, message } => self.deps.peer_router.send(to, message),
             Action::SendRequest { to, rpc, message, timeout } => {
@@ -488,6 +518,7 @@ impl Driver {
                     self.deps.peer_router.remember_name(*node, self.node.lookup_node_name(*node));
                 }
                 self.deps.peer_router.set_nodes(nodes);
+                self.clock_sync.on_peers_changed(&self.node);
             }
             Action::HandoffComplete => self.set_state(State::ReadyToExit),
             Action::Stop(stop) => self.set_state(State::Stopped(stop)),
@@ -549,9 +580,7 @@ impl Driver {
         let Some(generated) = self.deps.generated_password.take_if(|generated| generated.is_for(user)) else {
             return;
         };
-        if let Err(error) = generated.print(&mut std::io::stderr()) {
-            tracing::error!(user, reason = %error, "failed to print the generated password");
-        }
+        crate::stderr::write_important(&generated.into_banner());
         tracing::warn!(user, "administrator created; its password was printed once to standard error");
     }
 }

@@ -57,10 +57,10 @@ pub(super) async fn serve(
                     let slot = limiter.acquire(peer.ip().to_canonical());
                     let Ok(slot) = slot else { continue };
                     let (router, stop) = (router.clone(), connection_stop.clone());
-                    tasks.spawn(async move {
+                    tasks.spawn(crate::panics::isolated(async move {
                         let _guards = (permit, slot);
                         connection(stream, peer, router, limits, stop).await;
-                    });
+                    }));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");

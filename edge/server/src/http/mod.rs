@@ -8,7 +8,7 @@ mod listener;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
@@ -16,26 +16,13 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::driver::WeakCoreHandle;
 use crate::identity::Auth;
 use crate::metrics::{self, Metrics};
+use crate::readiness::{Problem, Readiness};
 pub(crate) use listener::HeadLimits;
-
-/// Whether the node is serving produce and consume requests.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Readiness(Arc<AtomicBool>);
-
-impl Readiness {
-    pub(crate) fn set(&self, ready: bool) {
-        self.0.store(ready, Ordering::Release);
-    }
-
-    pub(crate) fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-}
 
 /// State shared by the route handlers.
 #[derive(Clone, Debug)]
@@ -49,11 +36,35 @@ pub(crate) struct Shared {
     pub(crate) limits: HeadLimits,
 }
 
-/// Serves HTTP until `stop` is set.
-pub(crate) async fn serve(listener: TcpListener, shared: Shared, stop: watch::Receiver<bool>) {
+/// Serves HTTP until `stop` is set, on its own thread so that probes are answered while the core is stuck.
+/// The returned channel closes when the last request has finished.
+pub(crate) async fn start(
+    listener: TcpListener,
+    shared: Shared,
+    stop: watch::Receiver<bool>,
+) -> std::io::Result<oneshot::Receiver<()>> {
+    let listener = listener.into_std()?;
+    // Not in an async context, where dropping the runtime after an error would panic.
+    let spawn = move || -> std::io::Result<_> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listener = {
+            let _context = runtime.enter();
+            TcpListener::from_std(listener)?
+        };
+        let (close, closed) = oneshot::channel();
+        std::thread::Builder::new().name("http".to_owned()).spawn(move || {
+            runtime.block_on(serve(listener, shared, stop));
+            drop(close);
+        })?;
+        Ok(closed)
+    };
+    tokio::task::spawn_blocking(spawn).await?
+}
+
+async fn serve(listener: TcpListener, shared: Shared, stop: watch::Receiver<bool>) {
     let limits = shared.limits;
     let router = Router::new()
-        .route("/health", any(|| async { json(StatusCode::OK, r#"{"status":"ok"}"#) }))
+        .route("/health", any(liveness))
         .route("/ready", any(readiness))
         .route("/metrics", get(metrics_text).fallback(not_found))
         .fallback(not_found)
@@ -66,11 +77,23 @@ async fn not_found() -> Response {
 }
 
 async fn readiness(State(shared): State<Shared>) -> Response {
-    if shared.ready.get() {
-        json(StatusCode::OK, r#"{"status":"ready"}"#)
-    } else {
-        json(StatusCode::SERVICE_UNAVAILABLE, r#"{"status":"not_ready"}"#)
+    match shared.ready.problem(Instant::now()) {
+        None => json(StatusCode::OK, r#"{"status":"ready"}"#),
+        Some(problem) => unavailable("not_ready", problem),
     }
+}
+
+async fn liveness(State(shared): State<Shared>) -> Response {
+    match shared.ready.liveness_problem(Instant::now()) {
+        None => json(StatusCode::OK, r#"{"status":"ok"}"#),
+        Some(problem) => unavailable("failed", problem),
+    }
+}
+
+fn unavailable(status: &str, Problem { cause, detail }: Problem) -> Response {
+    let detail = serde_json::Value::String(detail);
+    let body = format!(r#"{{"status":"{status}","cause":"{cause}","detail":{detail}}}"#);
+    json(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
 async fn metrics_text(

@@ -4,7 +4,6 @@
 //! Existing users are never modified, so changing a variable does not change a password.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
@@ -238,13 +237,12 @@ impl GeneratedPassword {
         user == ADMIN
     }
 
-    /// Prints the password once. This bypasses the logger, which could filter it out or ship it to a log
-    /// collector.
-    pub(crate) fn print(self, out: &mut dyn Write) -> std::io::Result<()> {
+    /// The text that shows the password once. It must bypass the logger, which could filter it out or ship it
+    /// to a log collector.
+    pub(crate) fn into_banner(self) -> String {
         let Self(password) = self;
         let rule = "=".repeat(72);
-        write!(
-            out,
+        format!(
             "{rule}
 Created an administrator with a generated password. It is shown only
 once and cannot be recovered:
@@ -304,9 +302,7 @@ mod tests {
 
     #[test]
     fn banner_prints_username_and_password_on_separate_lines() {
-        let mut out = Vec::new();
-        GeneratedPassword("generated".to_owned()).print(&mut out).unwrap();
-        let text = String::from_utf8(out).unwrap();
+        let text = GeneratedPassword("generated".to_owned()).into_banner();
         assert!(text.lines().any(|line| line == "username: admin"), "{text}");
         assert!(text.lines().any(|line| line == "password: generated"), "{text}");
         assert!(text.contains("cannot") && text.contains("MALACHI_ADMIN_PASS"));

@@ -1,12 +1,14 @@
 //! Metrics for retention, orphan collection, scrubbing and automatic split/merge.
 
 use broker::api::maintenance_config::{ExpiryRefusal, LogEvent, ScrubResult, SkipOrigin, SplitLimit};
-use prometheus::{Histogram, IntCounter, IntCounterVec};
+use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge};
 
 use super::Registrar;
 
 #[derive(Debug)]
 pub(crate) struct MaintenanceSeries {
+    pub(crate) clock_skew: Gauge,
+    pub(crate) retention_held: IntGauge,
     sweep_seconds: Histogram,
     sweeps_skipped: IntCounter,
     expired: IntCounter,
@@ -29,6 +31,15 @@ impl MaintenanceSeries {
     pub(super) fn new(registrar: &Registrar<'_>) -> Self {
         let skip_labels = ["reader", "origin", "span"];
         let series = Self {
+            clock_skew: registrar.float_gauge(
+                "malachi_clock_skew_seconds",
+                "How far this node's wall clock is ahead of the cluster time; negative if it is behind",
+            ),
+            retention_held: registrar.gauge(
+                "malachi_retention_held",
+                "1 while this node expires nothing by age, because no majority of clocks agrees or a single \
+                 node's clock has jumped",
+            ),
             sweep_seconds: registrar.latency_histogram(
                 "malachi_retention_sweep_duration_seconds",
                 "Duration of retention sweeps over the vnodes this node leads, excluding skipped sweeps",

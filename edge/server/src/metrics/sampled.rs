@@ -8,11 +8,12 @@ use std::time::Instant;
 
 use broker::{Gauges, GroupLags, Volume};
 use prometheus::proto::{Bucket, Histogram, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge};
+use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::process::ProcessStats;
 use super::series::{CoreAccessor, core_counters, core_series};
 use super::{Registrar, volume};
+use crate::disk::health::Cause;
 use crate::disk::{DURATION_BUCKETS, Durations, Snapshot};
 
 /// A snapshot of the core and its disks.
@@ -27,6 +28,8 @@ pub(crate) struct CoreStats {
     pub(crate) completions_waiting: usize,
     pub(crate) log: Snapshot,
     pub(crate) raft: Snapshot,
+    /// What is wrong with the log directory and with the Raft directory.
+    pub(crate) unusable: [Option<Cause>; 2],
 }
 
 /// Reads one value from a disk's counters.
@@ -43,11 +46,13 @@ pub(crate) struct SampledMetrics {
     descriptors: IntGauge,
     descriptors_max: IntGauge,
     sessions: IntGauge,
+    dropped_lines: IntCounter,
     core: Vec<(IntGauge, CoreAccessor)>,
     /// The gauges for segments and for vnodes.
     domain_violations: [IntGauge; 2],
     core_counters: Vec<(IntCounter, CoreAccessor)>,
     disks: Vec<(IntCounterVec, DiskAccessor)>,
+    unusable: IntGaugeVec,
 }
 
 impl SampledMetrics {
@@ -74,10 +79,20 @@ impl SampledMetrics {
             descriptors_max: registrar
                 .gauge("malachi_open_descriptors_max", "Limit on open file descriptors"),
             sessions: registrar.gauge("malachi_active_sessions", "Session tokens held by this node"),
+            dropped_lines: registrar.counter(
+                "malachi_log_lines_dropped_total",
+                "Log and audit lines dropped because standard error failed or was read too slowly",
+            ),
             core: core_series(registrar),
             domain_violations: ["segment", "vnode"].map(|kind| domain_violations.with_label_values(&[kind])),
             core_counters: core_counters(registrar),
             disks: disk_series(registrar),
+            unusable: registrar.gauges(
+                "malachi_volume_unusable",
+                "1 while a data directory returns I/O errors (`failed`), is removed or replaced (`gone`), or \
+                 completes no write for 10 s (`hung`); otherwise 0, also when it is full",
+                &["cause", "volume"],
+            ),
         }
     }
 
@@ -91,6 +106,7 @@ impl SampledMetrics {
         set(&self.descriptors_max, process.descriptors_max);
         set(&self.sessions, sessions as u64);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        self.dropped_lines.inc_by(crate::stderr::dropped_lines().saturating_sub(self.dropped_lines.get()));
         if let Some(stats) = stats {
             *last = Some((now, stats));
         }
@@ -114,6 +130,12 @@ impl SampledMetrics {
                 let counter = counters.with_label_values(&[volume(*disk)]);
                 // Both values are monotonic, and the lock excludes concurrent updates.
                 counter.inc_by(value(snapshot).saturating_sub(counter.get()));
+            }
+        }
+        for ((disk, _), current) in disks.iter().zip(stats.unusable) {
+            for cause in Cause::ALL {
+                let gauge = self.unusable.with_label_values(&[cause.label(), volume(*disk)]);
+                gauge.set(i64::from(current == Some(cause)));
             }
         }
         let mut families = super::lag::families(&stats.lags);
@@ -231,6 +253,7 @@ mod tests {
             ..Gauges::default()
         };
         let stats = CoreStats {
+            unusable: [None; 2],
             gauges,
             lags: Arc::default(),
             requests_waiting: 9,

@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use types::limits;
+use types::{Instant, limits};
 
 use super::backoff::Backoff;
 use super::connection::{self, Transport};
@@ -27,6 +27,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(limits::PEER_HANDSHAKE
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum resolved addresses tried per attempt.
 const ADDRESSES_MAX: usize = 16;
+/// Minimum interval between errors about another cluster at one address.
+const FOREIGN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs one dial task per target until `stop` is set, then waits for all of them.
 pub(super) async fn supervise(
@@ -67,7 +69,7 @@ async fn dial_loop(
 ) {
     let mut backoff = Backoff::new(seed());
     let mut known_node = target.node;
-    let mut last_logged = None;
+    let mut log = FailureLog::default();
     loop {
         let attempt = async {
             if let Some(node) = known_node {
@@ -91,11 +93,11 @@ async fn dial_loop(
             }
         };
         let delay = if was_connected {
-            last_logged = None;
+            log.last_cause = None;
             backoff.reset();
             backoff.next_delay()
         } else {
-            report_failure(&target, known_node, &cause, &mut last_logged, &shared);
+            report_failure(&target, known_node, &cause, &mut log, &shared);
             if is_permanent_refusal(&cause) { backoff.refused_delay() } else { backoff.next_delay() }
         };
         tokio::select! {
@@ -106,25 +108,63 @@ async fn dial_loop(
     }
 }
 
-/// Reports a failed attempt, and logs it only if the cause has changed.
+/// Rate-limits the log lines about one target.
+#[derive(Debug, Default)]
+struct FailureLog {
+    last_cause: Option<CloseCause>,
+    foreign_logged_at: Option<Instant>,
+}
+
+impl FailureLog {
+    /// Another cluster is logged periodically, because both clusters look healthy otherwise. Any other cause
+    /// is logged when it changes.
+    fn should_log(&mut self, cause: &CloseCause, now: Instant) -> bool {
+        let previous = self.last_cause.replace(cause.clone());
+        if !is_foreign_cluster(cause) {
+            return previous.as_ref() != Some(cause);
+        }
+        let is_due = self.foreign_logged_at.is_none_or(|at| now.since(at) >= FOREIGN_LOG_INTERVAL);
+        if is_due {
+            self.foreign_logged_at = Some(now);
+        }
+        is_due
+    }
+}
+
+/// Reports a failed attempt, and logs it unless it is a repeat.
 fn report_failure(
     target: &Target,
     node: Option<types::NodeId>,
     cause: &CloseCause,
-    last_logged: &mut Option<CloseCause>,
+    log: &mut FailureLog,
     shared: &Shared,
 ) {
-    if last_logged.as_ref() != Some(cause) {
+    if log.should_log(cause, shared.clock.now()) {
         let node_name = node.and_then(|node| shared.resolve_name(node, None));
         let (node, reason) = (node.map(tracing::field::display), cause.to_string());
-        if is_transient_refusal(cause) {
+        if is_foreign_cluster(cause) {
+            tracing::error!(
+                address = target.address,
+                reason,
+                "a listed address belongs to another cluster; check MALACHI_LOG_NODES and the data \
+                 directories of both nodes"
+            );
+        } else if is_transient_refusal(cause) {
             tracing::info!(node, node_name, address = target.address, reason, "failed to connect to peer");
         } else {
             tracing::warn!(node, node_name, address = target.address, reason, "failed to connect to peer");
         }
-        *last_logged = Some(cause.clone());
     }
     shared.report_refusal(&target.address, cause);
+}
+
+/// Whether either side refused the connection because the cluster ids differ.
+fn is_foreign_cluster(cause: &CloseCause) -> bool {
+    matches!(
+        cause,
+        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal))
+            if *refusal == Refusal::ControlPlane
+    )
 }
 
 /// Whether the peer refused the connection for any reason other than an orderly close.
@@ -205,6 +245,28 @@ fn seed() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_cluster_is_logged_once_a_minute_and_other_causes_on_change() {
+        let foreign = CloseCause::Protocol(Error::RefusedByPeer(Refusal::ControlPlane));
+        let down = CloseCause::Transport("connection refused".to_owned());
+        let (mut log, start) = (FailureLog::default(), crate::clock::Clock::new().now());
+        for (seconds, cause, expected) in [
+            (0, &foreign, true),
+            (10, &foreign, false),
+            (20, &down, true),
+            (59, &foreign, false),
+            (60, &foreign, true),
+            (70, &down, true),
+            (200, &down, false),
+        ] {
+            assert_eq!(
+                log.should_log(cause, start.plus(Duration::from_secs(seconds))),
+                expected,
+                "{seconds}"
+            );
+        }
+    }
 
     #[test]
     fn host_strips_port_and_brackets() {

@@ -43,10 +43,10 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
                         continue;
                     };
                     let (shared, stop) = (Arc::clone(&shared), stop.clone());
-                    tasks.spawn(async move {
+                    tasks.spawn(crate::panics::isolated(async move {
                         handle_connection(stream, address, handshake_slot, shared, stop).await;
                         drop(slot);
-                    });
+                    }));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");

@@ -15,7 +15,7 @@ mod listen;
 mod table;
 mod tls;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +34,9 @@ pub use tls::{Tls, TlsError, TlsFiles};
 
 /// Minimum interval between log lines about rejected inbound connections.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a withdrawn node has no connections.
+const WITHDRAWN: &str = "this node has withdrawn because a data directory is unusable";
 
 /// Settings for peer connections.
 #[derive(Clone, Debug)]
@@ -198,6 +201,8 @@ struct Shared {
     table: ConnectionTable,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
+    /// While set, no handshake starts in either direction.
+    is_withdrawn: AtomicBool,
     /// When a rejected inbound connection was last logged.
     last_refusal_log: Mutex<Option<Instant>>,
     /// Node names from handshakes, gossip and the metadata.
@@ -210,6 +215,9 @@ impl Shared {
     }
 
     fn setup(&self, channel_binding: Bytes) -> std::io::Result<Setup> {
+        if self.is_withdrawn.load(Ordering::Relaxed) {
+            return Err(std::io::Error::other(WITHDRAWN));
+        }
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(|error| std::io::Error::other(error.to_string()))?;
         Ok(Setup { identity: self.claim(), trust: self.trust.clone(), channel_binding, nonce })
@@ -288,6 +296,7 @@ impl Peers {
             table: ConnectionTable::new(),
             events,
             connections: AtomicU64::new(1),
+            is_withdrawn: AtomicBool::new(false),
             last_refusal_log: Mutex::new(None),
             names: Mutex::default(),
         });
@@ -332,6 +341,18 @@ impl Peers {
     /// Closes all connections so that they reconnect with this node's updated claim.
     pub fn reconnect_all(&self) {
         self.shared.table.close_all(Refusal::Closing, "reconnecting with a cluster id");
+    }
+
+    /// With `true`, closes all established connections and prevents new handshakes until called with `false`.
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.shared.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+        if is_withdrawn {
+            self.shared.table.close_all(Refusal::Closing, WITHDRAWN);
+        }
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.shared.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Closes all connections gracefully.

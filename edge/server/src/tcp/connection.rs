@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use types::limits;
 use wire::frame::{self, PREFIX_BYTES};
 use wire::request::Envelope;
-use wire::{ApiKey, Reason, Response, VectoredBuf};
+use wire::{ApiKey, Payload, Reason, Response, VectoredBuf, features};
 
 use super::handshake::{self, AuthenticatedConn};
 use super::in_flight::{Continuation, InFlightRequests, Slot};
@@ -169,9 +169,10 @@ impl Connection<'_> {
         let mut last_activity = Instant::now();
         let mut inbox_events = Vec::new();
         let mut stopping = false;
-        // Reuse both futures across iterations, because registering either takes a lock.
+        // Reuse these futures across iterations, because registering one takes a lock.
         let mut stopped = pin!(stopped(stop));
         let mut idle_timer = pin!(tokio::time::sleep_until(last_activity + self.shared.limits.recv_timeout));
+        let mut keepalive = pin!(tokio::time::sleep_until(last_activity + features::KEEPALIVE_INTERVAL));
         loop {
             let has_more = !stopping && !self.revoked && self.dispatch_fairly().await;
             if !(self.flush().await && self.send_to_core().await) {
@@ -240,6 +241,10 @@ impl Connection<'_> {
                 }
                 () = &mut stopped, if !stopping => stopping = true,
                 () = Reservation::sleep_until(deadline), if deadline.is_some() => self.on_receive_deadline(),
+                () = &mut keepalive, if self.needs_keepalive() => {
+                    Response::Ok(Payload::Empty).encode(0, &mut self.out);
+                    keepalive.as_mut().reset(Instant::now() + features::KEEPALIVE_INTERVAL);
+                }
                 () = &mut idle_timer, if idle && self.streams.is_empty() && self.pending_reservation.is_none() => {
                     // The timer is reset lazily, so check for activity since it was set.
                     let idle_until = last_activity + self.shared.limits.recv_timeout;
@@ -250,6 +255,12 @@ impl Connection<'_> {
                 }
             }
         }
+    }
+
+    /// Whether the client asked for keepalive frames and has a request, a stream or a partial frame pending.
+    fn needs_keepalive(&self) -> bool {
+        self.features & features::KEEPALIVE != 0
+            && !(self.in_flight.is_empty() && self.streams.is_empty() && self.buffer.is_empty())
     }
 
     /// Runs [`dispatch`](Self::dispatch), with a permit if it must decompress. A few compressed bytes can
@@ -383,15 +394,16 @@ impl Connection<'_> {
                 Decoded::AdminCheck(Slot { change, ..slot(continuation) })
             }
             Ok(Dispatch::Refuse(reason)) => Decoded::AdminCheck(slot(Continuation::Refuse(reason))),
-            Ok(Dispatch::Hello(response, features)) => {
-                self.features = features;
+            Ok(Dispatch::Hello(mut hello, requested)) => {
+                self.features = requested;
+                hello.cluster_id = (requested & features::CLUSTER_ID != 0).then_some(self.shared.cluster_id);
                 self.shared.metrics.record_request(ApiKey::Hello);
                 self.shared.metrics.record_reply(
                     ApiKey::Hello,
                     &broker::Reply::Done,
                     std::time::Duration::ZERO,
                 );
-                Decoded::Respond(correlation_id, response)
+                Decoded::Respond(correlation_id, Response::Ok(Payload::Hello(hello)))
             }
             Err(reason) => match ApiKey::from_number(api_key) {
                 Some(_) => self.refusal(slot(Continuation::Refuse(reason)), reason),

@@ -27,6 +27,7 @@ use crate::config::Connections;
 use crate::driver::CoreHandle;
 use crate::identity::Auth;
 use crate::metrics::Metrics;
+use crate::readiness::Readiness;
 use crate::tls::Tls;
 use conn_limits::ConnectionLimiter;
 use recv_budget::RecvBudget;
@@ -35,10 +36,14 @@ use socket::Socket;
 const BACKLOG: u32 = 4096;
 /// Delay after a failed accept, typically caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// How often the listener checks whether the node has withdrawn from the cluster.
+const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// State shared by all client connections.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// Sent in `hello`, so that clients can detect a broker of another cluster.
+    pub(crate) cluster_id: types::ControlPlaneId,
     pub(crate) limits: Connections,
     pub(crate) auth: Arc<Auth>,
     pub(crate) core: CoreHandle,
@@ -49,18 +54,29 @@ pub(crate) struct Shared {
     pub(crate) decompress_permits: tokio::sync::Semaphore,
     /// `None` serves plaintext.
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) readiness: Readiness,
 }
 
-/// Binds `port` on all interfaces, dual-stack if the host has IPv6, without listening yet.
+/// Binds `port` on `ip` without listening yet. `None` means all interfaces, dual-stack if the host has IPv6.
 ///
 /// Binding early detects a port conflict before anything is modified.
-pub(crate) fn bind(port: u16) -> std::io::Result<TcpSocket> {
+pub(crate) fn bind(ip: Option<IpAddr>, port: u16) -> std::io::Result<TcpSocket> {
+    if let Some(ip) = ip {
+        let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        return prepare(socket?, SocketAddr::new(ip, port));
+    }
     let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
     let any4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     match TcpSocket::new_v6().and_then(|socket| prepare(socket, any6)) {
         Err(error) if error.kind() != std::io::ErrorKind::AddrInUse => prepare(TcpSocket::new_v4()?, any4),
         result => result,
     }
+}
+
+/// Describes a failure to bind the port that `variable` configures.
+pub(crate) fn bind_error(variable: &str, ip: Option<IpAddr>, port: u16, error: &std::io::Error) -> String {
+    let on = ip.map(|ip| format!(" on bind address {ip}")).unwrap_or_default();
+    format!("{variable}: cannot use port {port}{on}: {error}")
 }
 
 fn prepare(socket: TcpSocket, address: SocketAddr) -> std::io::Result<TcpSocket> {
@@ -79,11 +95,19 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
     let limiter = ConnectionLimiter::new(shared.limits.per_address_max, shared.limits.total_max);
     let mut tasks = JoinSet::new();
     let connection_stop = stop.clone();
+    let mut withdrawal_check = tokio::time::interval(WITHDRAWAL_CHECK_INTERVAL);
     loop {
         tokio::select! {
+            // A withdrawn node cannot even forward, and clients change brokers only when a connection fails.
+            _ = withdrawal_check.tick() => if shared.readiness.is_withdrawn() {
+                tasks.abort_all();
+            },
             accepted = listener.accept() => match accepted {
+                Ok(_) if shared.readiness.is_withdrawn() => {}
                 Ok((stream, peer)) => {
-                    tasks.spawn(handle_connection(stream, peer, Arc::clone(&limiter), Arc::clone(&shared), connection_stop.clone()));
+                    let (limiter, shared, stop) = (limiter.clone(), shared.clone(), connection_stop.clone());
+                    let connection = handle_connection(stream, peer, limiter, shared, stop);
+                    tasks.spawn(crate::panics::isolated(connection));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");

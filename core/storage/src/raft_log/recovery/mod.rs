@@ -12,6 +12,7 @@
 //! - A mark confirms that all of this is durable.
 
 mod replay;
+pub(super) mod salvage;
 mod scan;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -18,10 +18,14 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     let names = NodeNames::from_status(&status);
     let (descriptions, degraded, total) =
         raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);
+    let cluster_id = client.cluster_id().map(|id| id.to_string());
     if args.json {
-        return Ok(print::line(&to_json(&status, &descriptions, degraded))?);
+        let mut report = to_json(&status, &descriptions, degraded);
+        report["cluster_id"] = cluster_id.into();
+        return Ok(print::line(&report)?);
     }
     let mut fields = summary(&status, &names);
+    fields.splice(..0, cluster_id.map(|id| ("cluster_id", id)));
     fields.push(("healthy_groups", format!("{} of {total}", total - degraded)));
     fields.extend(descriptions.into_iter().map(|description| ("degraded", description)));
     for (field, text) in fields {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::link::{Link, Received};
-use client::{Error, Options, Request, Response, Transport};
+use client::{Error, Options, Payload, Request, Response, Transport, features};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -21,21 +21,30 @@ pub(super) struct RawConnection<T> {
 }
 
 impl<T> RawConnection<T> {
-    /// Connects and authenticates.
+    /// Connects, authenticates and checks the cluster id.
     pub(super) async fn open(options: &Options) -> Result<Self, Error> {
         let stream = Transport::open(options).await?;
         let mut connection = Self { stream, link: Link::new(options.frame_bytes_max) };
         let string = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
         let auth = Request::Auth { username: string(&options.user), password: string(&options.password) };
-        connection.link.send(&auth, None);
-        let login = async {
-            connection.flush().await?;
-            connection.next_response().await
-        };
-        match timeout(LOGIN_TIMEOUT, login).await.map_err(|_| Error::TimedOut)?? {
-            (_, Response::Error(reason)) => Err(Error::Refused(reason)),
-            (_, Response::Ok(_) | Response::UnknownError(_)) => Ok(connection),
+        if let Response::Error(reason) = connection.handshake_step(&auth).await? {
+            return Err(Error::Refused(reason));
         }
+        let hello = Request::Hello { client: string(&options.client_name), features: features::CLUSTER_ID };
+        options.check_cluster_id(match connection.handshake_step(&hello).await? {
+            Response::Ok(Payload::Hello(hello)) => hello.cluster_id,
+            Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => None,
+        })?;
+        Ok(connection)
+    }
+
+    async fn handshake_step(&mut self, request: &Request) -> Result<Response, Error> {
+        self.link.send(request, None);
+        let exchange = async {
+            self.flush().await?;
+            self.next_response().await
+        };
+        Ok(timeout(LOGIN_TIMEOUT, exchange).await.map_err(|_| Error::TimedOut)??.1)
     }
 
     /// Encodes a request into the send buffer.

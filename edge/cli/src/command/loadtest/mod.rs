@@ -281,8 +281,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     // Splitting ranges requires admin permission.
     let login = if args.ranges > 1 { connect::ADMIN } else { connect::APP };
-    let options = Options { compression: args.compression, ..args.connect.options(login)? };
-    let client = args.connect.open_with(options.clone()).await?;
+    let mut options = Options { compression: args.compression, ..args.connect.options(login)? };
+    let client = args.connect.open_with(&mut options).await?;
     let run = prepare(args, options, &client).await?;
     progress.show_status(&"prepopulating");
     let prepopulated = topics::prepopulate(&run, &client).await?;

@@ -2,6 +2,7 @@
 
 #![allow(dead_code)]
 
+pub(crate) mod ext4;
 pub(crate) mod hosts;
 pub(crate) mod node;
 pub(crate) mod ports;
@@ -138,6 +139,12 @@ impl Fixture {
         Broker { child, log, allowed_logs: Vec::new() }
     }
 
+    /// Starts a broker whose output goes to `stderr` and is not checked. Does not wait for readiness.
+    pub(crate) fn spawn_with_stderr(&self, stderr: impl Into<Stdio>) -> Broker {
+        let child = self.server_command().stdout(Stdio::null()).stderr(stderr).spawn().unwrap();
+        Broker { child, log: PathBuf::new(), allowed_logs: Vec::new() }
+    }
+
     /// Runs a broker that must fail to start. Returns its exit status and last line of stderr.
     pub(crate) fn start_expecting_failure(&self) -> (Option<i32>, String) {
         let output = self.server_command().output().unwrap();
@@ -169,6 +176,13 @@ impl Broker {
 
     pub(crate) fn output(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Returns the output once it contains `text`. The broker writes its log asynchronously.
+    #[track_caller]
+    pub(crate) fn wait_for_output(&self, text: &str) -> String {
+        wait_for(&format!("{text} to be logged"), || self.output().contains(text));
+        self.output()
     }
 
     /// Kills the process with SIGKILL.

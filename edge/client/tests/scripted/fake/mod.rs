@@ -232,6 +232,7 @@ impl Connection {
             fetch_records_max: 1000,
             fetch_wait_ms_max: 30_000,
             stream_window_max: 10_000,
+            cluster_id: None,
         });
         let response =
             hello.map_or(Response::Error(Reason::UnknownApiKey), |h| Response::Ok(Payload::Hello(h)));

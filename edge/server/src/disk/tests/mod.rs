@@ -2,6 +2,7 @@
 //! memfd fails writes past its end.
 
 mod direct;
+mod links;
 mod metadata_io;
 
 use std::collections::VecDeque;

@@ -30,7 +30,7 @@ pub(super) enum Dispatch {
     /// Respond with this error if the session is an administrator, and with the core's error otherwise.
     Refuse(Reason),
     /// Respond locally. Also carries the client's feature bits.
-    Hello(Response, u64),
+    Hello(Hello, u64),
 }
 
 /// Decodes a request on a connection that has no exclusive stream.
@@ -105,7 +105,7 @@ fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Result<Dispatch,
                 client = crate::telemetry::to_bounded_string(&client.unwrap_or_default()),
                 "hello"
             );
-            Ok(Dispatch::Hello(Response::Ok(Payload::Hello(hello(frame_bytes_max))), features))
+            Ok(Dispatch::Hello(hello(frame_bytes_max), features))
         }
         R::SetRole { username, role } => Ok(users::set_role(username, role)),
         R::DefinePolicy { name, json } => Ok(policies::define(name, &json)),
@@ -179,7 +179,10 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::COMPRESSION
             | features::STREAMS
             | features::ORDERED_PRODUCE
-            | features::LOSS_REPORTING,
+            | features::LOSS_REPORTING
+            | features::CLUSTER_ID
+            | features::KEEPALIVE,
+        cluster_id: None,
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         fetch_records_max: limits::FETCH_RECORDS_MAX,
         fetch_wait_ms_max: limits::FETCH_WAIT_MS_MAX,
@@ -333,10 +336,9 @@ mod tests {
     #[test]
     fn hello_returns_broker_features_and_limits() {
         let hello = wire::Request::Hello { client: Some("test".into()), features: 0 };
-        let Ok(Dispatch::Hello(Response::Ok(Payload::Hello(hello)), _)) = translate(31, &payload(&hello))
-        else {
+        let Ok(Dispatch::Hello(hello, _)) = translate(31, &payload(&hello)) else {
             panic!("expected a local response")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b111_1111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b1_1111_1111_0111_1111_1111));
     }
 }

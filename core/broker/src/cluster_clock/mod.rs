@@ -1,0 +1,219 @@
+//! Cluster time: the wall-clock time that a majority of the nodes supports.
+//!
+//! The driver feeds [`ClusterClock`] the local clocks and samples of its peers' clocks, and passes the result
+//! to the node instead of the raw wall clock. Every clock is kept as its offset from the local monotonic
+//! clock, which is constant until somebody sets that clock.
+//!
+//! Invariants:
+//! - Once a majority has confirmed the time, a minority moves it by at most twice [`TOLERANCE_MS`].
+//! - Only raw clocks vote. Otherwise one wrong clock could gain a majority through the nodes that adopt it.
+//! - Without a majority, time continues on the monotonic clock and no segment expires by age.
+//! - A step of the cluster time does not age the segments that were sealed before it.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peer::message::ClockSample;
+use types::{Instant, NodeId, WallTime};
+
+/// Clocks that differ by at most this much agree.
+pub const TOLERANCE_MS: u64 = 5_000;
+/// How often the driver probes each connected peer.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A slower sample is discarded, because a delay or a paused process would look like skew.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+/// How long a sample votes.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
+/// A single node accepts a jump once it has lasted as long as its size, or this long.
+const JUMP_HOLD_MAX: Duration = Duration::from_secs(3600);
+/// A smaller change of the local offset waits for the next periodic vote.
+const JITTER_MS: u64 = 100;
+
+/// Derives the cluster time from the clocks of all nodes.
+#[derive(Debug, Default)]
+pub struct ClusterClock {
+    /// The other registered nodes. `None` until the node serves, since it cannot know them earlier.
+    peers: Option<BTreeSet<NodeId>>,
+    samples: BTreeMap<NodeId, PeerClock>,
+    /// The offset of the local wall clock at the last vote.
+    local: i64,
+    /// The offset of the cluster time.
+    offset: i64,
+    /// The lowest `offset` with which this process may have sealed a segment.
+    offset_min: Option<i64>,
+    confirmed: bool,
+    ever_confirmed: bool,
+    /// On a single node, since when the wall clock has disagreed with the cluster time.
+    jumped_at: Option<Instant>,
+    discount: AgeDiscount,
+    vote_due: Instant,
+}
+
+/// A peer's [`ClockSample`], as offsets.
+#[derive(Clone, Copy, Debug)]
+struct PeerClock {
+    received_at: Instant,
+    wall: i64,
+    cluster_time: Option<i64>,
+}
+
+/// The cluster time at one instant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reading {
+    /// Equals the local wall clock whenever that is within [`TOLERANCE_MS`] of the majority.
+    pub time: WallTime,
+    /// How far the local wall clock is ahead of the majority. Negative if it is behind.
+    pub skew_ms: i64,
+    /// [`AgeDiscount::HOLD`] while the time is unconfirmed.
+    pub discount: AgeDiscount,
+}
+
+/// The part of a segment's age that retention must not count, because that time may not have passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AgeDiscount {
+    /// The cluster time just after its last step. Later timestamps are accurate.
+    pub stepped_to: WallTime,
+    /// How much too old an earlier timestamp can appear.
+    pub step_ms: u64,
+}
+
+impl AgeDiscount {
+    /// Makes every age zero.
+    pub const HOLD: Self = Self { stepped_to: WallTime(u64::MAX), step_ms: u64::MAX };
+
+    /// The milliseconds that have certainly passed since `at`. Zero if `at` is in the future.
+    pub(crate) fn age_ms(self, at: WallTime, now: WallTime) -> u64 {
+        let latest = at.0.saturating_add(self.step_ms).min(self.stepped_to.0).max(at.0);
+        now.0.saturating_sub(latest)
+    }
+}
+
+impl ClusterClock {
+    /// Returns the cluster time, given both local clocks. Takes constant time between votes.
+    pub fn read(&mut self, now: Instant, wall: WallTime) -> Reading {
+        let local = offset_of(wall, now);
+        if now >= self.vote_due || local.abs_diff(self.local) > JITTER_MS {
+            (self.local, self.vote_due) = (local, now.plus(PROBE_INTERVAL));
+            self.vote(now);
+        }
+        Reading {
+            time: if agree(local, self.offset) { wall } else { time_at(self.offset, now) },
+            skew_ms: local.saturating_sub(self.offset),
+            discount: if self.confirmed { self.discount } else { AgeDiscount::HOLD },
+        }
+    }
+
+    /// Sets the other registered nodes. The time is unconfirmed until the first call.
+    pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.peers = Some(peers.into_iter().collect());
+        self.vote_due = Instant(0);
+    }
+
+    /// The reply to a peer's probe, based on the last [`Self::read`].
+    #[must_use]
+    pub fn sample(&self, now: Instant, probed_at: Instant) -> ClockSample {
+        let cluster_time = self.ever_confirmed.then(|| time_at(self.offset, now));
+        ClockSample { probed_at, wall: time_at(self.local, now), cluster_time }
+    }
+
+    /// Records a peer's reply to a probe.
+    pub fn on_sample(&mut self, now: Instant, from: NodeId, sample: ClockSample) {
+        let round_trip = now.since(sample.probed_at);
+        if sample.probed_at > now || round_trip > ROUND_TRIP_MAX {
+            return;
+        }
+        let offset = |time| offset_of(time, sample.probed_at.plus(round_trip / 2));
+        let (wall, cluster_time) = (offset(sample.wall), sample.cluster_time.map(offset));
+        self.samples.insert(from, PeerClock { received_at: now, wall, cluster_time });
+        self.vote_due = Instant(0);
+    }
+
+    fn vote(&mut self, now: Instant) {
+        self.samples.retain(|node, sample| {
+            now.since(sample.received_at) <= SAMPLE_LIFETIME
+                && self.peers.as_ref().is_none_or(|peers| peers.contains(node))
+        });
+        let jumped_at = self.jumped_at.take();
+        let supported = match self.peers.as_ref().map(|peers| peers.len() + 1) {
+            None => None,
+            Some(1) => self.single_node_offset(now, jumped_at.unwrap_or(now)),
+            Some(node_count) => self.majority_offset(node_count / 2 + 1),
+        };
+        self.confirmed = supported.is_some();
+        self.ever_confirmed |= self.confirmed;
+        let offset = match supported {
+            Some(offset) => offset,
+            None if self.ever_confirmed => self.offset,
+            None => self.provisional_offset(),
+        };
+        self.move_to(now, offset);
+    }
+
+    /// The middle of the `quorum` clocks that are closest together, if they agree.
+    fn majority_offset(&self, quorum: usize) -> Option<i64> {
+        let clocks = self.sorted_clocks();
+        let closest = clocks.windows(quorum).min_by_key(|group| group[0].abs_diff(group[quorum - 1]))?;
+        lower_median(closest).filter(|_| agree(closest[0], closest[quorum - 1]))
+    }
+
+    /// A single node can check its wall clock only against its monotonic clock. The offset stays fixed while
+    /// they agree, so that many small steps add up to a jump.
+    fn single_node_offset(&mut self, now: Instant, jumped_at: Instant) -> Option<i64> {
+        if !self.ever_confirmed {
+            return Some(self.local);
+        }
+        if agree(self.local, self.offset) {
+            return Some(self.offset);
+        }
+        let hold = Duration::from_millis(self.local.abs_diff(self.offset)).min(JUMP_HOLD_MAX);
+        if now.since(jumped_at) >= hold {
+            return Some(self.local);
+        }
+        self.jumped_at = Some(jumped_at);
+        None
+    }
+
+    /// The best guess of a node that has not seen a majority yet: the time that its peers have confirmed, or
+    /// else the median clock. A tie goes to the earlier clock, because a range's append times never decrease
+    /// and so cannot return from the future.
+    fn provisional_offset(&self) -> i64 {
+        let mut confirmed: Vec<i64> = self.samples.values().filter_map(|peer| peer.cluster_time).collect();
+        confirmed.sort_unstable();
+        lower_median(&confirmed).or_else(|| lower_median(&self.sorted_clocks())).unwrap_or(self.local)
+    }
+
+    fn sorted_clocks(&self) -> Vec<i64> {
+        let mut clocks: Vec<i64> = self.samples.values().map(|peer| peer.wall).chain([self.local]).collect();
+        clocks.sort_unstable();
+        clocks
+    }
+
+    fn move_to(&mut self, now: Instant, offset: i64) {
+        let lowest = self.offset_min.map_or(offset, |lowest| lowest.min(offset));
+        if self.offset_min.is_some() && !agree(offset, self.offset) {
+            self.discount =
+                AgeDiscount { stepped_to: time_at(offset, now), step_ms: offset.abs_diff(lowest) };
+        }
+        self.offset_min = self.peers.is_some().then_some(lowest);
+        self.offset = offset;
+    }
+}
+
+fn agree(a: i64, b: i64) -> bool {
+    a.abs_diff(b) <= TOLERANCE_MS
+}
+
+fn lower_median(sorted: &[i64]) -> Option<i64> {
+    sorted.get(sorted.len().checked_sub(1)? / 2).copied()
+}
+
+fn offset_of(time: WallTime, now: Instant) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub_unsigned(now.0 / 1000)
+}
+
+fn time_at(offset: i64, now: Instant) -> WallTime {
+    WallTime((now.0 / 1000).saturating_add_signed(offset))
+}

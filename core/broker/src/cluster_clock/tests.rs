@@ -1,0 +1,158 @@
+//! Cluster time under wrong, jumping and corrected clocks.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+
+const TRUE_OFFSET: i64 = 1_700_000_000_000;
+const MONTH: i64 = 30 * 86_400_000;
+
+/// One node's view of a cluster. Clocks are given as their error in milliseconds.
+#[derive(Default)]
+struct Rig {
+    clock: ClusterClock,
+    now: Instant,
+    reading: Reading,
+}
+
+impl Rig {
+    fn new(node_count: usize) -> Self {
+        let mut rig = Self::default();
+        rig.clock.set_peers((1..).map(NodeId).take(node_count - 1));
+        rig
+    }
+
+    fn time(&self, error: i64) -> WallTime {
+        time_at(TRUE_OFFSET + error, self.now)
+    }
+
+    /// Advances time and samples `clocks`, the local one first. Returns the error of the cluster time and
+    /// whether it is confirmed.
+    fn after(&mut self, seconds: u64, clocks: &[i64]) -> (i64, bool) {
+        self.now = self.now.plus(Duration::from_secs(seconds));
+        for (node, error) in (1..).zip(&clocks[1..]) {
+            let sample = ClockSample { probed_at: self.now, wall: self.time(*error), cluster_time: None };
+            self.clock.on_sample(self.now, NodeId(node), sample);
+        }
+        self.reading = self.clock.read(self.now, self.time(clocks[0]));
+        (offset_of(self.reading.time, self.now) - TRUE_OFFSET, self.reading.discount != AgeDiscount::HOLD)
+    }
+
+    fn age_ms(&self, at: WallTime) -> u64 {
+        self.reading.discount.age_ms(at, self.reading.time)
+    }
+}
+
+#[test]
+fn single_node_holds_until_its_clock_returns_or_the_jump_has_lasted() {
+    for (jump, hold_seconds) in [(MONTH, 3600), (-MONTH, 3600), (60_000, 60)] {
+        let mut rig = Rig::new(1);
+        assert_eq!(rig.after(1, &[0]), (0, true));
+        assert_eq!(rig.after(0, &[jump]), (0, false));
+        assert_eq!(rig.after(50, &[20]), (20, true));
+        assert_eq!(rig.after(1, &[jump]), (0, false));
+        assert_eq!(rig.after(hold_seconds - 1, &[jump]), (0, false));
+        assert_eq!(rig.after(1, &[jump]), (jump, true));
+    }
+}
+
+#[test]
+fn small_steps_add_up_to_a_jump() {
+    let mut rig = Rig::new(1);
+    assert_eq!([0, 3000, 6000].map(|error| rig.after(1, &[error])), [(0, true), (3000, true), (0, false)]);
+}
+
+#[test]
+fn two_nodes_hold_for_as_long_as_they_disagree() {
+    let mut rig = Rig::new(2);
+    assert_eq!(rig.after(1, &[MONTH, 0]), (0, false), "a tie at startup goes to the earlier clock");
+    assert_eq!(rig.after(1, &[0, 0]), (0, true));
+    for clocks in [[MONTH, 0], [MONTH, 0], [-MONTH, 0], [0, MONTH], [0, -MONTH]] {
+        assert_eq!(rig.after(86_400, &clocks), (0, false));
+    }
+    assert_eq!(rig.after(1, &[0, 0]), (0, true));
+}
+
+#[test]
+fn correction_of_a_majority_is_followed_and_keeps_ages() {
+    let mut rig = Rig::new(3);
+    assert_eq!(rig.after(1, &[-MONTH; 3]), (-MONTH, true));
+    let before = rig.reading.time;
+    assert_eq!(rig.after(7, &[-MONTH, 0, 0]), (0, true));
+    let after = rig.reading.time;
+    rig.after(2, &[0; 3]);
+    assert_eq!((rig.age_ms(before), rig.age_ms(after)), (9000, 2000));
+}
+
+#[test]
+fn starting_node_adopts_a_confirmed_time_but_does_not_count_it_as_a_vote() {
+    let mut peer = Rig::new(3);
+    peer.after(1, &[0; 3]);
+    for error in [MONTH, -MONTH] {
+        let mut rig = Rig::default();
+        assert_eq!(rig.after(1, &[error]), (error, false));
+        rig.clock.on_sample(rig.now, NodeId(1), peer.clock.sample(peer.now, rig.now));
+        assert_eq!(rig.after(0, &[error]), (0, false));
+        rig.clock.set_peers([NodeId(1), NodeId(2)]);
+        assert_eq!(rig.after(0, &[error]), (0, false));
+        let sample = rig.clock.sample(rig.now, rig.now);
+        assert_eq!((sample.wall, sample.cluster_time), (rig.time(error), None));
+        assert_eq!(rig.after(1, &[error, 0, 0]), (0, true));
+        assert_eq!((rig.reading.skew_ms, rig.reading.discount), (error, AgeDiscount::default()));
+    }
+}
+
+#[test]
+fn expired_delayed_and_unregistered_samples_do_not_vote() {
+    let mut rig = Rig::new(3);
+    assert_eq!(rig.after(1, &[0, 0]), (0, true));
+    assert_eq!(rig.after(11, &[0]), (0, false));
+    for (node, second, votes) in [(1, 9, false), (1, 13, false), (7, 12, false), (1, 11, true)] {
+        let probed_at = Instant(second * 1_000_000);
+        let sample = ClockSample { probed_at, wall: rig.time(0), cluster_time: None };
+        rig.clock.on_sample(rig.now, NodeId(node), sample);
+        assert_eq!(rig.after(0, &[0]), (0, votes));
+    }
+}
+
+fn clock_error() -> impl Strategy<Value = i64> {
+    prop_oneof![Just(MONTH), -12_000..12_000_i64, -TRUE_OFFSET..i64::MAX - 2 * TRUE_OFFSET]
+}
+
+proptest! {
+    #[test]
+    fn minority_cannot_move_the_time(
+        node_count in 3..8_usize,
+        first_wrong in 0..8_usize,
+        rounds in vec((0..20_u64, vec(clock_error(), 3), 1..12_usize), 1..30),
+    ) {
+        let mut rig = Rig::new(node_count);
+        let mut clocks = vec![0; node_count];
+        rig.after(1, &clocks);
+        for (seconds, errors, reachable) in rounds {
+            for (index, error) in errors.into_iter().take((node_count - 1) / 2).enumerate() {
+                clocks[(first_wrong + index) % node_count] = error;
+            }
+            let (error, confirmed) = rig.after(seconds, &clocks[..reachable.min(node_count)]);
+            prop_assert!(error.unsigned_abs() <= 2 * TOLERANCE_MS);
+            prop_assert!(confirmed || reachable < node_count);
+        }
+    }
+
+    #[test]
+    fn no_sequence_of_jumps_ages_a_segment(
+        node_count in 1..4_usize,
+        rounds in vec((0..5000_u64, vec(-2..3_i64, 3)), 1..30),
+    ) {
+        let (mut rig, mut seals) = (Rig::new(node_count), Vec::new());
+        for (seconds, months) in rounds {
+            let clocks: Vec<i64> = months[..node_count].iter().map(|months| months * MONTH).collect();
+            rig.after(seconds, &clocks);
+            seals.push((rig.now, rig.reading.time));
+            for (instant, time) in &seals {
+                prop_assert!(Duration::from_millis(rig.age_ms(*time)) <= rig.now.since(*instant));
+            }
+        }
+    }
+}

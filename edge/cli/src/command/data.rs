@@ -1,0 +1,258 @@
+//! `malachi data`: inspects, verifies and exports the data directories of a stopped node.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context;
+use serde_json::{Value, json};
+use server::offline::{Cause, Depth, Gap, NodeData, SegmentReport, Topic};
+use types::Offset;
+
+use crate::failure::{self, Code};
+use crate::print::{self, Table};
+
+/// Subcommands of `data`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the topics and segments on a stopped node, without reading sealed segments
+    Inspect(Source),
+    /// Check every batch and the Raft log on a stopped node, and exit with status 1 on damage
+    Verify(Source),
+    /// Write a topic's intact records to a file that `malachi produce --format json` reads
+    ///
+    /// Preserves keys, values, headers, timestamps and the order of each key's records. If records are
+    /// damaged or not on this node, it exports the rest, reports each gap and exits with status 1.
+    Export(Export),
+}
+
+/// The arguments of every `data` subcommand.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Source {
+    /// The node's directory of segment replicas
+    #[arg(long, value_name = "DIR", env = "MALACHI_LOG_DATA_DIR", default_value = "data/log")]
+    log_dir: PathBuf,
+    /// The node's Raft directory, which may be corrupt or missing
+    #[arg(long, value_name = "DIR", env = "MALACHI_RA_DATA_DIR", default_value = "data/raft")]
+    raft_dir: PathBuf,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Arguments of `data export`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Export {
+    /// Topic name or ID, as shown by `malachi data inspect`
+    topic: String,
+    /// File to create, outside the data directories
+    #[arg(long, short, value_name = "FILE")]
+    output: PathBuf,
+    #[command(flatten)]
+    source: Source,
+}
+
+pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+    let (Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. })) =
+        command;
+    let data = NodeData::open(&source.log_dir, &source.raft_dir)?;
+    let topics = match command {
+        Command::Inspect(_) => read_all(&data, Depth::Unsealed)?,
+        Command::Verify(_) => read_all(&data, Depth::All)?,
+        Command::Export(args) => vec![export(&data, args)?],
+    };
+    let report = Report { data, topics };
+    if source.json {
+        print::line(&report.to_json())?
+    } else {
+        report.print()?
+    }
+    let gaps = report.segments().flat_map(|segment| &segment.gaps);
+    match command {
+        Command::Inspect(_) => {}
+        Command::Verify(_) => {
+            let (gaps, problems) =
+                (gaps.filter(|gap| gap.cause != Cause::NotLocal).count(), report.problems().len());
+            if gaps + problems > 0 {
+                let cause = format!("found {gaps} gap(s) and {problems} other problem(s)");
+                return Err(failure::error(Code::DATA_DAMAGED, cause));
+            }
+        }
+        Command::Export(args) => {
+            if let gaps @ 1.. = gaps.count() {
+                let (records, output) = (report.records(), args.output.display());
+                let cause = format!("wrote {records} record(s) to {output}, with {gaps} gap(s)");
+                return Err(failure::error(Code::EXPORT_INCOMPLETE, cause));
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+type TopicReport = (Topic, Vec<SegmentReport>);
+
+fn read_all(data: &NodeData, depth: Depth) -> io::Result<Vec<TopicReport>> {
+    let read = |topic: Topic| data.read(&topic, depth, &mut |_| Ok(())).map(|segments| (topic, segments));
+    data.topics().into_iter().map(read).collect()
+}
+
+fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
+    let topic = find_topic(data, &args.topic)?;
+    let context = || format!("cannot write {}", args.output.display());
+    let parent = args.output.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new(".")).canonicalize().with_context(context)?;
+    let contains_output = |dir: &Path| dir.canonicalize().is_ok_and(|dir| parent.starts_with(dir));
+    if contains_output(&args.source.log_dir) || contains_output(&args.source.raft_dir) {
+        return Err(failure::usage("--output must be outside the data directories"));
+    }
+    let write = || -> io::Result<_> {
+        let mut out =
+            BufWriter::new(File::options().write(true).create_new(true).mode(0o600).open(&args.output)?);
+        let segments =
+            data.read(&topic, Depth::All, &mut |record| writeln!(out, "{}", crate::json::encode(record)))?;
+        // The operator may erase the source next.
+        out.into_inner()?.sync_all()?;
+        File::open(&parent)?.sync_all()?;
+        Ok(segments)
+    };
+    let segments = write().with_context(context)?;
+    Ok((topic, segments))
+}
+
+fn find_topic(data: &NodeData, wanted: &str) -> anyhow::Result<Topic> {
+    let mut topics = data.topics();
+    topics.retain(|topic| topic.name.as_deref() == Some(wanted) || topic.id.to_string() == wanted);
+    // A deleted topic's replicas can outlive it, so a name can match twice.
+    match topics.len() {
+        1 => Ok(topics.remove(0)),
+        count => Err(failure::usage(format!(
+            "{count} topics match {wanted:?}; use a topic ID from `malachi data inspect`"
+        ))),
+    }
+}
+
+struct Report {
+    data: NodeData,
+    topics: Vec<TopicReport>,
+}
+
+impl Report {
+    fn segments(&self) -> impl Iterator<Item = &SegmentReport> {
+        self.topics.iter().flat_map(|(_, segments)| segments)
+    }
+
+    fn records(&self) -> u64 {
+        self.segments().map(|segment| segment.records).sum()
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = self.data.problems.clone();
+        for segment in self.segments() {
+            problems.extend(segment.problems.iter().map(|problem| format!("{}: {problem}", segment.id)));
+        }
+        problems
+    }
+
+    fn to_json(&self) -> Value {
+        let topics = self.topics.iter().map(|(topic, segments)| {
+            json!({
+                "id": topic.id.to_string(),
+                "name": topic.name,
+                "in_metadata": topic.in_metadata,
+                "segments": segments.iter().map(segment_json).collect::<Value>(),
+            })
+        });
+        let gaps =
+            self.segments().flat_map(|segment| segment.gaps.iter().map(move |gap| gap_json(segment, gap)));
+        json!({
+            "node": self.data.node.map(|node| node.to_string()),
+            "records": self.records(),
+            "topics": topics.collect::<Value>(),
+            "gaps": gaps.collect::<Value>(),
+            "problems": self.problems(),
+        })
+    }
+
+    fn print(&self) -> io::Result<()> {
+        let mut table = Table::new(&["TOPIC", "SEGMENT", "REPLICA", "START", "SEALED END", "RECORDS"]);
+        let mut notes: Vec<String> =
+            self.problems().iter().map(|problem| format!("problem: {problem}")).collect();
+        for (topic, segments) in &self.topics {
+            let name = topic.name.clone().unwrap_or_else(|| topic.id.to_string());
+            if !topic.in_metadata {
+                notes.push(format!("note: {name} is not in the metadata; missing segments may go unnoticed"));
+            }
+            if segments.iter().any(|segment| segment.may_lag) {
+                notes.push(format!("note: {name} has unsealed segments; other nodes may have newer records"));
+            }
+            if segments.is_empty() {
+                table.row([name.as_str(), "-", "-", "-", "-", "0"].map(String::from).into());
+            }
+            for SegmentReport { id, state, start, sealed_end, records, torn_tail, gaps, .. } in segments {
+                let [start, end] = [start, sealed_end].map(|offset| offset_or(*offset, "-"));
+                table.row(vec![
+                    name.clone(),
+                    id.to_string(),
+                    (*state).to_owned(),
+                    start,
+                    end,
+                    records.to_string(),
+                ]);
+                notes.extend(gaps.iter().map(|gap| format!("gap: {id}: {}", describe(gap))));
+                notes
+                    .extend(torn_tail.then(|| format!("note: {id} ends in a torn write, which was skipped")));
+            }
+        }
+        table.print("No topics.")?;
+        notes.iter().try_for_each(|note| print::line(&print::printable(note)))?;
+        print::line(&format_args!("{} record(s) in {} topic(s)", self.records(), self.topics.len()))
+    }
+}
+
+fn segment_json(segment: &SegmentReport) -> Value {
+    json!({
+        "id": segment.id.to_string(),
+        "replica": segment.state,
+        "start": segment.start.map(|offset| offset.0),
+        "sealed_end": segment.sealed_end.map(|offset| offset.0),
+        "records": segment.records,
+        "torn_tail": segment.torn_tail,
+        "may_lag": segment.may_lag,
+    })
+}
+
+fn gap_json(segment: &SegmentReport, gap: &Gap) -> Value {
+    json!({
+        "segment": segment.id.to_string(),
+        "cause": cause_name(gap.cause),
+        "start": gap.start.map(|offset| offset.0),
+        "end": gap.end.map(|offset| offset.0),
+        "records": record_count(gap),
+        "bytes": gap.bytes,
+    })
+}
+
+fn describe(gap: &Gap) -> String {
+    let [start, end] = [gap.start, gap.end].map(|offset| offset_or(offset, "?"));
+    let count = record_count(gap).map(|count| format!(", {count} record(s)")).unwrap_or_default();
+    let bytes = gap.bytes.as_ref().map(|bytes| format!(", bytes {bytes:?}")).unwrap_or_default();
+    format!("{}, offsets {start}..{end}{count}{bytes}", cause_name(gap.cause))
+}
+
+fn record_count(gap: &Gap) -> Option<u64> {
+    Some(gap.end?.since(gap.start?))
+}
+
+fn cause_name(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Damaged => "damaged",
+        Cause::Missing => "missing",
+        Cause::NotLocal => "not_local",
+    }
+}
+
+fn offset_or(offset: Option<Offset>, unknown: &str) -> String {
+    offset.map_or_else(|| unknown.to_owned(), |offset| offset.to_string())
+}

@@ -1,0 +1,215 @@
+//! Tests `malachi data`, and the procedure in `docs/operators/disaster-recovery.md`, on real brokers' files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use serde_json::{Value, json};
+
+use crate::process::node::{Node, start_cluster, three_nodes};
+use crate::process::{Fixture, wait_for};
+use crate::shell::{assert_ok, text};
+
+/// Runs a client command that must succeed.
+fn online(fixture: &Fixture, command: &str) -> String {
+    let mut command = fixture.command(&command.split(' ').collect::<Vec<_>>());
+    let output =
+        command.current_dir(&fixture.dir).env("MALACHI_PORT", fixture.port.to_string()).output().unwrap();
+    assert_ok(&output);
+    text(&output.stdout)
+}
+
+/// Every file below `dir`, with its modification time.
+fn files(dir: &Path) -> BTreeMap<PathBuf, SystemTime> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        found.extend(files(&entry.path()));
+        found.extend(entry.metadata().map(|metadata| (entry.path(), metadata.modified().unwrap())));
+    }
+    found
+}
+
+fn paths(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    files(dir).into_keys().filter(|path| path.to_str().unwrap().ends_with(suffix)).collect()
+}
+
+/// Runs a `data` command, and checks its exit status and that it modified nothing.
+#[track_caller]
+fn data(fixture: &Fixture, args: &[&str], status: i32) -> Value {
+    let state = || [files(&fixture.log_dir()), files(&fixture.raft_dir())];
+    let before = state();
+    let output =
+        fixture.command(&["data"]).args(args).arg("--json").current_dir(&fixture.dir).output().unwrap();
+    assert_eq!(output.status.code(), Some(status), "{output:?}");
+    assert_eq!(state(), before);
+    serde_json::from_slice(if output.stdout.is_empty() { &output.stderr } else { &output.stdout }).unwrap()
+}
+
+/// Returns the exported lines, and the cause and offsets of each gap.
+#[track_caller]
+fn export(fixture: &Fixture, topic: &str, status: i32) -> (String, Value) {
+    let report = data(fixture, &["export", topic, "--output", "export"], status);
+    let path = fixture.dir.path().join("export");
+    let lines = fs::read_to_string(&path).unwrap();
+    fs::remove_file(path).unwrap();
+    let gaps = report["gaps"].as_array().unwrap().iter();
+    (lines, gaps.map(|gap| json!([gap["cause"], gap["start"], gap["end"]])).collect())
+}
+
+fn records(numbers: Range<u64>) -> String {
+    let headers = r#""headers_base64":[["/w==","AP8="]]"#;
+    let line = |n| format!(r#"{{"key":"k{}","value":"record-{n:04}","timestamp":{n},{headers}}}"#, n % 50);
+    numbers.map(|n| line(n) + "\n").collect()
+}
+
+fn produce(fixture: &Fixture, lines: &str, codec: &str) {
+    fs::write(fixture.dir.path().join("input"), lines).unwrap();
+    online(fixture, &format!("produce orders --file input --format json --compression {codec}"));
+}
+
+/// Groups lines by key, and keeps each key's order.
+fn by_key(lines: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = lines.lines().collect();
+    lines.sort_by_key(|line| line.split(',').next());
+    lines
+}
+
+fn flip(path: &Path, marker: &[u8]) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = memchr::memmem::find(&bytes, marker).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+fn topic_id(fixture: &Fixture) -> String {
+    data(fixture, &["inspect"], 0)["topics"][0]["id"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn records_outlive_the_raft_log_and_load_into_a_new_broker() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    online(&fixture, "topic create sacrificed");
+    online(&fixture, "topic create orders");
+    produce(&fixture, &records(0..200), "zstd");
+    // Range numbers pass 9, where the order of directory names differs from theirs.
+    for round in 0..4 {
+        let (range, first) = (3 * round, 200 + 400 * round);
+        online(&fixture, &format!("range split orders {range}"));
+        produce(&fixture, &records(first..first + 200), "none");
+        online(&fixture, &format!("range merge orders {} {}", range + 1, range + 2));
+        produce(&fixture, &records(first + 200..first + 400), "lz4");
+    }
+    let refused = fixture.command(&["data", "verify"]).output().unwrap();
+    assert!(!refused.status.success() && text(&refused.stderr).contains("stop the broker"), "{refused:?}");
+    broker.kill();
+    assert_eq!(data(&fixture, &["verify"], 0)["records"], 1800);
+    assert_eq!(data(&fixture, &["inspect"], 0)["records"], 1800);
+    for (output, code) in [("log/export", "invalid_usage"), ("input", "local_error")] {
+        assert_eq!(data(&fixture, &["export", "orders", "-o", output], 1)["error"]["code"], code);
+    }
+
+    flip(&paths(&fixture.raft_dir(), ".wal")[0], b"sacrificed");
+    assert_eq!(fixture.start_expecting_failure().0, Some(78));
+    let report = data(&fixture, &["verify"], 1);
+    assert!(report["problems"][0].as_str().unwrap().contains("is corrupt at byte"), "{report}");
+    assert_eq!(report["topics"][0]["in_metadata"], true);
+    let (lines, _) = export(&fixture, "orders", 0);
+    assert_eq!(by_key(&lines), by_key(&records(0..1800)));
+
+    fs::remove_dir_all(fixture.raft_dir()).unwrap();
+    assert_eq!(export(&fixture, &topic_id(&fixture), 0).0, lines);
+    paths(&fixture.log_dir(), "copy.meta").iter().for_each(|path| flip(path, b"MLCM"));
+    assert_eq!(export(&fixture, &topic_id(&fixture), 0).0, lines);
+
+    let target = Fixture::new();
+    let _broker = target.start();
+    online(&target, "topic create orders");
+    produce(&target, &lines, "none");
+    assert_eq!(online(&target, "consume orders --json"), lines);
+}
+
+#[test]
+fn export_continues_after_damage_and_reports_each_gap() {
+    let fixture = Fixture::new();
+    // Each restart begins a segment.
+    for segment in 0..3 {
+        let broker = fixture.start();
+        if segment == 0 {
+            online(&fixture, "topic create orders");
+        }
+        for batch in 3 * segment..3 * segment + 3 {
+            produce(&fixture, &records(10 * batch..10 * batch + 10), "none");
+        }
+        broker.kill();
+    }
+    let logs = paths(&fixture.log_dir(), "0.log");
+    let log = |base: &str| logs.iter().find(|path| path.to_str().unwrap().ends_with(base)).unwrap();
+    fs::remove_dir_all(log("30.log").parent().unwrap()).unwrap();
+    flip(log("60.log"), b"record-0075");
+    let intact = records(0..30) + &records(60..70) + &records(80..90);
+    let gaps = json!([["missing", 30, 60], ["damaged", 70, 80]]);
+    assert_eq!(export(&fixture, "orders", 1), (intact.clone(), gaps));
+    assert_eq!(data(&fixture, &["verify"], 1)["records"], 50);
+
+    fs::remove_dir_all(fixture.raft_dir()).unwrap();
+    let (lines, gaps) = export(&fixture, &topic_id(&fixture), 1);
+    assert_eq!((lines, &gaps[0]), (intact, &json!(["not_local", 30, 60])));
+}
+
+#[test]
+fn records_that_only_the_journal_has_are_exported() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    online(&fixture, "topic create orders");
+    for range in 0..7 {
+        online(&fixture, &format!("range split orders {range}"));
+    }
+    let (journal, mut count) = (fixture.log_dir().join("journal"), 0);
+    let mut journaled = None;
+    wait_for("a journaled batch", || {
+        produce(&fixture, &records(count..count + 50), "none");
+        count += 50;
+        let bytes = fs::read(journal.join("a.log")).unwrap_or_default();
+        journaled = memchr::memmem::find(&bytes, b"record-").map(|at| bytes[at..at + 11].to_vec());
+        journaled.is_some()
+    });
+    broker.kill();
+    // Undo the write-back, if there was one, as a power loss would.
+    for log in paths(&fixture.log_dir(), "0.log") {
+        let bytes = fs::read(&log).unwrap();
+        if let Some(at) = memchr::memmem::find(&bytes, journaled.as_ref().unwrap()) {
+            fs::write(log, &bytes[..at]).unwrap();
+        }
+    }
+    assert_eq!(by_key(&export(&fixture, "orders", 0).0), by_key(&records(0..count)));
+    fs::remove_dir_all(journal).unwrap();
+    assert!(data(&fixture, &["inspect"], 0)["records"].as_u64().unwrap() < count);
+}
+
+#[test]
+fn one_node_of_a_lost_cluster_exports_and_can_borrow_a_replica() {
+    let nodes = three_nodes()
+        .map(|node| Node { fixture: node.fixture.with("MALACHI_LOG_REPLICATION_FACTOR", "3"), ..node });
+    let mut brokers = start_cluster(&nodes);
+    online(&nodes[0].fixture, "topic create orders");
+    produce(&nodes[0].fixture, &records(0..10), "none");
+    for broker in brokers.iter_mut().flatten() {
+        broker.signal("-STOP");
+    }
+    drop(brokers);
+    // Only a majority is sure to have the records.
+    let fixtures = nodes.iter().map(|node| &node.fixture);
+    let holders: Vec<_> =
+        fixtures.filter(|fixture| data(fixture, &["inspect"], 0)["records"] == 10).collect();
+    let id = topic_id(holders[0]);
+    assert_eq!(export(holders[0], &id, 0).0, records(0..10));
+
+    let [own, other] = [0, 1].map(|n| holders[n].log_dir().join(format!("{id}-r0-s0")));
+    fs::remove_dir_all(&own).unwrap();
+    assert_eq!(export(holders[0], &id, 1).1[0][0], "missing");
+    fs::rename(other, own).unwrap();
+    assert_eq!(export(holders[0], &id, 0).0, records(0..10));
+}

@@ -1,0 +1,108 @@
+//! Publishes the core's state for the readiness check.
+//!
+//! A member of the cluster Raft group learns of a quorum from its leader's heartbeats. Other nodes get no
+//! heartbeats, so the reporter asks the leader for a read index, which only a quorum can confirm.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use broker::{Event, Node, PeerEvent, Registration, RpcId};
+use peer::Message;
+use peer::message::ReadIndexReply;
+use types::NodeId;
+
+use crate::cluster::PeerRouter;
+use crate::readiness::{CoreReport, Readiness};
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Peers asked per round while the leader is unknown, besides those that earlier replies named.
+const SEARCH_PEERS_MAX: usize = 16;
+/// The first RPC id of probes. The core counts its own from 1, and never gets this far.
+const PROBE_RPC_BASE: u64 = 1 << 63;
+
+pub(super) struct Reporter {
+    readiness: Readiness,
+    report_at: Instant,
+    quorum_at: Instant,
+    probed_at: Instant,
+    next_rpc: u64,
+    /// The nodes named as leader since the last round of probes.
+    leaders: BTreeSet<NodeId>,
+    /// Where the search for a leader continues in the list of peers.
+    search_from: usize,
+}
+
+impl Reporter {
+    pub(super) fn new(readiness: Readiness) -> Self {
+        let now = Instant::now();
+        Self {
+            readiness,
+            report_at: now,
+            quorum_at: now,
+            probed_at: now,
+            next_rpc: PROBE_RPC_BASE,
+            leaders: BTreeSet::new(),
+            search_from: 0,
+        }
+    }
+
+    /// Publishes a report and sends probes, if they are due. Call after every event batch.
+    pub(super) fn tick(&mut self, node: &Node, router: &mut PeerRouter) {
+        let now = Instant::now();
+        if now < self.report_at {
+            return;
+        }
+        if node.has_cluster_leader() {
+            self.quorum_at = now;
+        } else if now >= self.probed_at + PROBE_INTERVAL {
+            self.probe(node, router, now);
+        }
+        let (registration, raft_log_failed) = (node.registration(), node.has_raft_log_failed());
+        // A joining node reports after every batch, so that it becomes ready without delay.
+        if registration != Registration::Pending {
+            self.report_at = now + REPORT_INTERVAL;
+        }
+        self.readiness.publish(CoreReport {
+            at: now,
+            quorum_at: self.quorum_at,
+            registration,
+            raft_log_failed,
+            has_peers: node.registered_peers().next().is_some(),
+        });
+    }
+
+    fn probe(&mut self, node: &Node, router: &mut PeerRouter, now: Instant) {
+        let mut targets = std::mem::take(&mut self.leaders);
+        if targets.is_empty() || self.quorum_at < self.probed_at {
+            let peers = node.cluster_leader_candidates();
+            self.search_from %= peers.len().max(1);
+            targets.extend(peers.first());
+            targets.extend(peers.iter().cycle().skip(self.search_from).take(SEARCH_PEERS_MAX));
+            self.search_from += SEARCH_PEERS_MAX;
+        }
+        self.probed_at = now;
+        for target in targets {
+            router.request(target, RpcId(self.next_rpc), Node::QUORUM_PROBE, PROBE_TIMEOUT);
+            self.next_rpc += 1;
+        }
+    }
+
+    /// Handles the outcome of a probe. Returns `false` if `event` is meant for the core instead.
+    pub(super) fn intercept(&mut self, event: &Event) -> bool {
+        match event {
+            Event::Peer(from, PeerEvent::Response { rpc, message }) if rpc.0 >= PROBE_RPC_BASE => {
+                if let Message::ReadIndexReply(ReadIndexReply::Ready(_)) = message {
+                    self.quorum_at = Instant::now();
+                    self.leaders.insert(*from);
+                } else if let Message::ReadIndexReply(ReadIndexReply::NotLeader { hint }) = message {
+                    self.leaders.extend(*hint);
+                }
+                true
+            }
+            Event::Peer(_, PeerEvent::RpcFailed { rpc }) => rpc.0 >= PROBE_RPC_BASE,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Reads the data directories of a stopped node, for `malachi data`. Nothing here opens a file for writing.
+//!
+//! Only the log directory is required. The Raft directory adds topic names and sealed lengths.
+
+mod files;
+mod topic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use broker::metadata::salvage::Catalog;
+use storage::raft_log::SalvagedLog;
+use storage::salvage::Journal;
+use storage::segment::layout;
+use types::{NodeId, SegmentId, TopicId};
+
+pub use topic::{Cause, Depth, Gap, SegmentReport};
+
+use crate::boot;
+
+/// A stopped node's data. No broker can start on it while this value exists.
+#[derive(Debug)]
+pub struct NodeData {
+    pub node: Option<NodeId>,
+    /// Faults that belong to no single segment.
+    pub problems: Vec<String>,
+    log_dir: PathBuf,
+    /// The names in the log directory.
+    entries: BTreeSet<String>,
+    catalog: Catalog,
+    journal: Journal,
+    journal_unreadable: bool,
+    _locks: [Option<File>; 2],
+}
+
+/// A topic that the metadata or the log directory knows.
+#[derive(Debug)]
+pub struct Topic {
+    pub id: TopicId,
+    pub name: Option<String>,
+    /// Whether the metadata lists the topic. If not, missing segments can go unnoticed.
+    pub in_metadata: bool,
+    segments: Vec<SegmentId>,
+}
+
+impl NodeData {
+    /// Fails if a broker is running, or if `log_dir` cannot be listed or is not a log directory.
+    pub fn open(log_dir: &Path, raft_dir: &Path) -> io::Result<Self> {
+        let _locks = [files::lock(log_dir)?, files::lock(raft_dir)?];
+        let entries: BTreeSet<String> = files::list(log_dir)?.into_iter().collect();
+        let mut problems = Vec::new();
+        let journal = Journal::parse(|path| files::load(log_dir.join(path.to_string()), &mut problems));
+        let journal_unreadable = !problems.is_empty();
+        if journal.has_unknown_loss() {
+            problems.push("the journal is corrupt; unsealed replicas may lack their last records".to_owned());
+        }
+        let [node, raft_node] = [log_dir, raft_dir].map(|dir| {
+            let marker = boot::read_marker(dir).ok().flatten();
+            if marker.is_none() {
+                problems.push(format!("{} has no malachi.format that this build can read", dir.display()));
+            }
+            marker
+        });
+        let has_replicas = entries.iter().any(|name| layout::parse_dir(name).is_some());
+        if !has_replicas && (node.is_none() || entries.iter().any(|name| boot::is_raft_file(name))) {
+            return Err(io::Error::other(format!("{} is not a log directory", log_dir.display())));
+        }
+        if let Some((node, other)) = node.zip(raft_node).filter(|(node, other)| node != other) {
+            problems.push(format!("the log directory is from node {node}, the Raft directory from {other}"));
+        }
+        let names =
+            files::list(raft_dir).map_err(|error| problems.push(error.to_string())).unwrap_or_default();
+        let catalog =
+            Catalog::new(SalvagedLog::parse(names, |name| files::load(raft_dir.join(name), &mut problems)));
+        problems.extend_from_slice(&catalog.problems);
+        let log_dir = log_dir.to_owned();
+        Ok(Self { node, problems, log_dir, entries, catalog, journal, journal_unreadable, _locks })
+    }
+
+    /// All topics, sorted by name and then id.
+    #[must_use]
+    pub fn topics(&self) -> Vec<Topic> {
+        let catalog = &self.catalog;
+        let listed = catalog.names.keys().filter(|id| catalog.has_topic(**id));
+        let mut segments: BTreeMap<_, _> = listed.map(|id| (*id, BTreeSet::new())).collect();
+        let local = self
+            .entries
+            .iter()
+            .filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)));
+        for id in local.filter(|id| !catalog.is_deleted(*id)).chain(catalog.segments.keys().copied()) {
+            segments.entry(id.range.topic).or_default().insert(id);
+        }
+        let mut topics: Vec<Topic> = segments
+            .into_iter()
+            .map(|(id, segments)| Topic {
+                id,
+                name: catalog.names.get(&id).map(ToString::to_string),
+                in_metadata: catalog.has_topic(id),
+                segments: segments.into_iter().collect(),
+            })
+            .collect();
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics
+    }
+}

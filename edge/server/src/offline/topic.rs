@@ -1,0 +1,285 @@
+//! Reads one topic from a stopped node, and accounts for every offset that it cannot deliver.
+//!
+//! Segments are read in id order. A range's number is higher than its parents', so this keeps each key's
+//! order across splits and merges, even without metadata.
+
+use std::io;
+use std::ops::Range;
+
+use broker::metadata::salvage::Segment;
+use storage::format::batch::Batch;
+use storage::format::meta::Meta;
+use storage::salvage::{Item, Replica, Salvage};
+use storage::segment::layout;
+use types::codec::Reader;
+use types::record::Record;
+use types::{Offset, SegmentId, limits};
+
+use super::files::{self, Source};
+use super::{NodeData, Topic};
+
+type Sink<'a> = dyn FnMut(&Record) -> io::Result<()> + 'a;
+
+/// Which logs to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Takes the length of sealed replicas from `copy.meta`.
+    Unsealed,
+    All,
+}
+
+/// Why records cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The local bytes are corrupt, truncated or unreadable.
+    Damaged,
+    /// This node should have the records, but its replica is absent or short.
+    Missing,
+    /// Nothing says that this node should have the records.
+    NotLocal,
+}
+
+/// Consecutive offsets of a range that cannot be read. A bound is `None` if nothing records it.
+#[derive(Clone, Debug)]
+pub struct Gap {
+    pub cause: Cause,
+    pub start: Option<Offset>,
+    pub end: Option<Offset>,
+    /// The damaged part of the log file.
+    pub bytes: Option<Range<u64>>,
+}
+
+/// What a node has of one segment.
+#[derive(Debug)]
+pub struct SegmentReport {
+    pub id: SegmentId,
+    /// The replica's state: `active`, `sealed`, `quarantined`, `rebuilding`, `unknown` or `absent`.
+    pub state: &'static str,
+    pub start: Option<Offset>,
+    /// The exclusive end according to the metadata, or else to a sealed replica.
+    pub sealed_end: Option<Offset>,
+    /// Readable records.
+    pub records: u64,
+    pub torn_tail: bool,
+    /// The segment is unsealed and replicated, so another node may have more acknowledged records.
+    pub may_lag: bool,
+    /// Gaps in this segment, and between it and the next.
+    pub gaps: Vec<Gap>,
+    pub problems: Vec<String>,
+}
+
+impl SegmentReport {
+    fn add_gap(&mut self, cause: Cause, start: Option<Offset>, end: Option<Offset>) {
+        self.gaps.push(Gap { cause, start, end, bytes: None });
+    }
+}
+
+/// A segment that is about to be read.
+struct Plan<'a> {
+    report: SegmentReport,
+    replica: Option<Replica>,
+    listed: Option<&'a Segment>,
+    /// Where later segments take over. A deposed primary may hold unacknowledged records beyond it.
+    successor_start: Option<Offset>,
+}
+
+impl NodeData {
+    /// Passes the topic's readable records to `sink`, each key's in order. Fails only if `sink` does.
+    pub fn read(&self, topic: &Topic, depth: Depth, sink: &mut Sink<'_>) -> io::Result<Vec<SegmentReport>> {
+        let mut reports = Vec::new();
+        for range in topic.segments.chunk_by(|a, b| a.range == b.range) {
+            let mut plans: Vec<Plan<'_>> = range.iter().filter_map(|id| self.plan(*id)).collect();
+            let mut successor_start = None;
+            for plan in plans.iter_mut().rev() {
+                plan.successor_start = successor_start;
+                // An empty replica that the metadata does not list may never have become active.
+                if plan.listed.is_some() || plan.replica.is_some_and(|replica| self.has_frames(replica)) {
+                    successor_start = successor_start.into_iter().chain(plan.report.start).min();
+                } else if plan.replica.is_some() {
+                    plan.successor_start = None;
+                }
+            }
+            for mut plan in plans {
+                let reached = match plan.replica {
+                    Some(replica) => self.read_replica(&mut plan, replica, depth, sink)?,
+                    None => plan.report.start,
+                };
+                self.account_for_rest(&mut plan, reached);
+                reports.push(plan.report);
+            }
+        }
+        Ok(reports)
+    }
+
+    /// Returns `None` for a replica whose deletion was interrupted, unless the segment still exists.
+    fn plan(&self, id: SegmentId) -> Option<Plan<'_>> {
+        let listed = self.catalog.segments.get(&id);
+        let mut problems = Vec::new();
+        let bytes = files::load(self.log_dir.join(layout::meta(id).to_string()), &mut problems);
+        let meta = Meta::decode(&bytes).ok().filter(|meta| meta.segment == id);
+        let base = match meta {
+            Some(meta) if meta.deleting && listed.is_none() => return None,
+            Some(meta) => (!meta.deleting).then_some(meta.base),
+            None => self.base_from_log_name(id),
+        };
+        let state = match meta {
+            _ if base.is_none() => "absent",
+            None => {
+                problems.push("copy.meta is missing or cannot be decoded".to_owned());
+                "unknown"
+            }
+            Some(Meta { quarantined: Some(_), .. }) => {
+                problems.push("the broker quarantined this replica; it may lack its last records".to_owned());
+                "quarantined"
+            }
+            Some(Meta { sealed_at: Some(_), .. }) => "sealed",
+            Some(Meta { rebuilding: true, .. }) => "rebuilding",
+            Some(_) => "active",
+        };
+        let sealed_end = listed.and_then(Segment::end).or(meta.and_then(local_seal));
+        let committed_end = sealed_end.unwrap_or_default();
+        let replica = base.map(|base| Replica { segment: id, base, meta, committed_end });
+        let start = listed.map(|listed| listed.start).or(base);
+        let report = SegmentReport {
+            id,
+            state,
+            start,
+            sealed_end,
+            records: 0,
+            torn_tail: false,
+            may_lag: sealed_end.is_none() && listed.is_some_and(|listed| listed.replicas.len() > 1),
+            gaps: Vec::new(),
+            problems,
+        };
+        Some(Plan { report, replica, listed, successor_start: None })
+    }
+
+    /// Ignores an empty log, which an interrupted creation leaves behind.
+    fn base_from_log_name(&self, id: SegmentId) -> Option<Offset> {
+        let names = files::list(&self.log_dir.join(layout::dir(id).as_str())).ok()?;
+        let name = names.iter().find(|name| layout::is_log(name))?;
+        let base = Offset(name.split_once('.')?.0.parse().ok()?);
+        (self.open_log(id, base).len > 0).then_some(base)
+    }
+
+    fn open_log(&self, id: SegmentId, base: Offset) -> Source {
+        Source::open(self.log_dir.join(layout::log(id, base).to_string()))
+    }
+
+    fn has_frames(&self, replica: Replica) -> bool {
+        replica.meta.is_some_and(|meta| meta.durable_end > meta.base) || {
+            let mut log = self.open_log(replica.segment, replica.base);
+            Salvage::new(replica, &self.journal, log.len, |at, buffer| log.read(at, buffer))
+                .any(|item| item != Item::TornTail)
+        }
+    }
+
+    /// Returns the offset up to which records were delivered or reported, or `None` after an open-ended gap.
+    fn read_replica(
+        &self,
+        plan: &mut Plan<'_>,
+        replica: Replica,
+        depth: Depth,
+        sink: &mut Sink<'_>,
+    ) -> io::Result<Option<Offset>> {
+        // `next_start` includes the offsets that the broker gave up after corruption. Some may be intact.
+        let limit =
+            plan.listed.and_then(Segment::next_start).or(plan.successor_start).unwrap_or(Offset(u64::MAX));
+        let report = &mut plan.report;
+        if let Some(end) = replica.meta.and_then(local_seal).filter(|_| depth == Depth::Unsealed) {
+            report.records = end.min(limit).since(replica.base);
+            return Ok(Some(end));
+        }
+        let mut log = self.open_log(replica.segment, replica.base);
+        let mut items = Salvage::new(replica, &self.journal, log.len, |at, buffer| log.read(at, buffer));
+        let mut reached = Some(replica.base);
+        while let Some(start) = reached.filter(|offset| *offset < limit)
+            && let Some(item) = items.next()
+        {
+            match item {
+                Item::Batch(batch) => {
+                    let end = batch.header.end_offset().min(limit);
+                    reached = Some(end);
+                    let Some(records) = decode(&batch) else {
+                        report.add_gap(Cause::Damaged, Some(start), reached);
+                        continue;
+                    };
+                    records.iter().take(end.since(start) as usize).try_for_each(&mut *sink)?;
+                    report.records += end.since(start);
+                }
+                Item::Gap { end, bytes, .. } => {
+                    reached = end.or(report.sealed_end.filter(|end| *end > start)).map(|end| end.min(limit));
+                    report.gaps.push(Gap {
+                        cause: Cause::Damaged,
+                        start: Some(start),
+                        end: reached,
+                        bytes: Some(bytes),
+                    });
+                }
+                Item::TornTail => report.torn_tail = true,
+            }
+        }
+        report.problems.extend(log.problem());
+        // A failed read is never reported as the end of the log.
+        let may_continue =
+            log.problem().is_some() || self.journal_unreadable || self.journal.may_have_lost(replica.meta);
+        let is_behind = replica.meta.is_some_and(|meta| meta.rebuilding);
+        if (may_continue || is_behind)
+            && report.sealed_end.is_none()
+            && reached.is_some_and(|end| end < limit)
+        {
+            report.add_gap(if may_continue { Cause::Damaged } else { Cause::Missing }, reached.take(), None);
+        }
+        Ok(reached)
+    }
+
+    /// Reports the offsets between `reached` and the next segment.
+    fn account_for_rest(&self, plan: &mut Plan<'_>, reached: Option<Offset>) {
+        let Plan { report, replica, listed, successor_start } = plan;
+        let holders = listed.map_or(&[][..], |listed| &listed.replicas);
+        let is_assigned = self.node.is_some_and(|node| holders.contains(&node));
+        let sealed_end = listed.and_then(Segment::end);
+        if replica.is_none() && sealed_end.is_none() {
+            let exists = |name: storage::disk::Name| self.entries.contains(name.as_str());
+            if !report.problems.is_empty()
+                || (exists(layout::marker(report.id)) && !exists(layout::dir(report.id)))
+            {
+                report.add_gap(Cause::Missing, reached, *successor_start);
+            } else if holders.len() > usize::from(is_assigned) {
+                report.add_gap(Cause::NotLocal, reached, *successor_start);
+            }
+            return;
+        }
+        let Some(mut reached) = reached else { return };
+        if let Some(end) = sealed_end.filter(|end| reached < *end) {
+            report.add_gap(
+                if is_assigned { Cause::Missing } else { Cause::NotLocal },
+                Some(reached),
+                Some(end),
+            );
+            reached = end;
+        }
+        // After corruption the broker skips as many offsets as the segment could have held. That distance
+        // is not a number of records, so such a gap has no end.
+        let is_damaged = report.gaps.iter().any(|gap| gap.cause == Cause::Damaged);
+        if listed.and_then(Segment::next_start).is_some_and(|next| reached < next) {
+            if !is_damaged {
+                report.add_gap(Cause::Damaged, Some(reached), None);
+            }
+        } else if successor_start.is_some_and(|next| reached < next) {
+            report.add_gap(Cause::NotLocal, Some(reached), successor_start.filter(|_| !is_damaged));
+        }
+    }
+}
+
+fn local_seal(meta: Meta) -> Option<Offset> {
+    meta.sealed_at.map(|_| meta.durable_end)
+}
+
+fn decode(Batch { header, payload }: &Batch) -> Option<Vec<Record>> {
+    let codec = header.flags.compression();
+    let mut reader =
+        Reader::new(compression::decompress(codec, payload, limits::BATCH_UNCOMPRESSED_BYTES_MAX).ok()?);
+    let records = (0..header.record_count).map(|_| Record::decode(&mut reader).ok()).collect();
+    reader.finish().ok().and(records)
+}

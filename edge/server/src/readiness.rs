@@ -1,0 +1,200 @@
+//! Decides whether the node is ready for clients, and names the cause if it is not.
+//!
+//! The check reads only published state, so it answers while the core or a disk is stuck. It keeps no
+//! verdict: the node is ready again as soon as the cause is gone. Vnodes and feature flags play no part.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use broker::Registration;
+
+use crate::disk::health::VolumeHealth;
+
+/// How long a node stays ready without reaching a quorum of the cluster Raft group.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node stays ready without a report from the core. An idle core reports several times a second.
+const CORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the core may be stuck before the liveness probe asks for a restart.
+const CORE_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The state of the client listener.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    #[default]
+    Starting,
+    Serving,
+    /// The metadata needs a newer build.
+    Suspended,
+    ShuttingDown,
+}
+
+/// What the core last published about itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CoreReport {
+    pub(crate) at: Instant,
+    /// When the node last reached a quorum, or else when the core started.
+    pub(crate) quorum_at: Instant,
+    pub(crate) registration: Registration,
+    pub(crate) raft_log_failed: bool,
+    /// Whether other nodes are registered, which clients could use instead.
+    pub(crate) has_peers: bool,
+}
+
+/// Why a probe fails.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// A stable identifier for scripts.
+    pub(crate) cause: &'static str,
+    pub(crate) detail: String,
+}
+
+fn problem(cause: &'static str, detail: impl Into<String>) -> Option<Problem> {
+    Some(Problem { cause, detail: detail.into() })
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Published {
+    phase: Phase,
+    core: Option<CoreReport>,
+}
+
+/// The state behind `/ready` and `/health`. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Readiness {
+    published: Arc<Mutex<Published>>,
+    volumes: Arc<[VolumeHealth]>,
+}
+
+impl Readiness {
+    pub(crate) fn new(volumes: &[VolumeHealth]) -> Self {
+        Self { published: Arc::default(), volumes: volumes.into() }
+    }
+
+    /// Returns why the node is not ready. Of several problems, it names the one that can cause the others.
+    pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
+        let Published { phase, core } = *self.lock();
+        let fault = || {
+            self.disk_problem()
+                .or_else(|| core?.stall(now, CORE_TIMEOUT))
+                .or_else(|| core?.cluster_problem(now))
+        };
+        let is_member = core.is_some_and(|core| core.registration == Registration::Member);
+        match phase {
+            Phase::ShuttingDown => problem("shutting_down", "the client listener is closed"),
+            Phase::Suspended => problem("version_mismatch", "the metadata needs a newer release"),
+            Phase::Starting if core.is_none() => {
+                fault().or_else(|| problem("starting", "the node has not found or formed its cluster yet"))
+            }
+            Phase::Starting => fault().or_else(|| {
+                problem("starting", "the client listener opens once the data and metadata are recovered")
+            }),
+            Phase::Serving if is_member => fault(),
+            Phase::Serving => {
+                fault().or_else(|| problem("not_member", "the node is still joining the cluster"))
+            }
+        }
+    }
+
+    /// Reports a data directory that has failed or hangs.
+    fn disk_problem(&self) -> Option<Problem> {
+        if let Some(detail) = self.volumes.iter().find_map(VolumeHealth::problem) {
+            return problem("disk_failed", detail);
+        }
+        // A single node with a full Raft volume still serves reads, and clients have no alternative.
+        self.lock().core.filter(|core| core.raft_log_failed && core.has_peers)?;
+        problem("disk_failed", "the Raft log stopped after a failed write")
+    }
+
+    /// Whether the node has withdrawn from its peers, so that its clients must move to one of them.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        let has_peers = self.lock().core.is_some_and(|core| core.has_peers);
+        has_peers && self.volumes.iter().any(|volume| volume.problem().is_some())
+    }
+
+    /// Returns a problem that only a restart can fix.
+    pub(crate) fn liveness_problem(&self, now: Instant) -> Option<Problem> {
+        self.lock().core?.stall(now, CORE_RESTART_TIMEOUT)
+    }
+
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        self.lock().phase = phase;
+    }
+
+    pub(crate) fn publish(&self, report: CoreReport) {
+        self.lock().core = Some(report);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Published> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CoreReport {
+    fn stall(self, now: Instant, timeout: Duration) -> Option<Problem> {
+        let seconds = overdue_seconds(self.at, now, timeout)?;
+        problem("core_stuck", format!("the core thread has made no progress for {seconds} s"))
+    }
+
+    fn cluster_problem(self, now: Instant) -> Option<Problem> {
+        match self.registration {
+            Registration::Removed => problem(
+                "not_member",
+                "this node was removed from the cluster; it can rejoin only with empty data directories",
+            ),
+            Registration::NameTaken { by } => problem(
+                "not_member",
+                format!(
+                    "node {by} has this node's name; if its disk is gone, run `malachi cluster remove {by} \
+                     --force`"
+                ),
+            ),
+            Registration::Member | Registration::Pending => {
+                let seconds = overdue_seconds(self.quorum_at, now, QUORUM_TIMEOUT)?;
+                problem("no_quorum", format!("no quorum of the cluster Raft group reached for {seconds} s"))
+            }
+        }
+    }
+}
+
+fn overdue_seconds(since: Instant, now: Instant, timeout: Duration) -> Option<u64> {
+    let elapsed = now.saturating_duration_since(since);
+    (elapsed >= timeout).then_some(elapsed.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_is_named_and_clears() {
+        let (ready, start) = (Readiness::default(), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let cause = |seconds| ready.problem(after(seconds)).map(|problem| problem.cause);
+        let healthy = CoreReport {
+            at: start,
+            quorum_at: start,
+            registration: Registration::Member,
+            raft_log_failed: false,
+            has_peers: true,
+        };
+        ready.publish(healthy);
+        assert_eq!(cause(0), Some("starting"));
+        ready.set_phase(Phase::Serving);
+        assert_eq!([9, 10].map(cause), [None, Some("core_stuck")]);
+        assert_eq!([59, 60].map(|seconds| ready.liveness_problem(after(seconds)).is_some()), [false, true]);
+        ready.publish(CoreReport { at: after(9), ..healthy });
+        assert_eq!([9, 10].map(cause), [None, Some("no_quorum")]);
+        for (report, expected) in [
+            (CoreReport { raft_log_failed: true, ..healthy }, Some("disk_failed")),
+            (CoreReport { raft_log_failed: true, has_peers: false, ..healthy }, None),
+            (CoreReport { registration: Registration::Pending, ..healthy }, Some("not_member")),
+            (CoreReport { registration: Registration::Removed, ..healthy }, Some("not_member")),
+            (healthy, None),
+        ] {
+            ready.publish(report);
+            assert_eq!(cause(0), expected);
+        }
+        ready.set_phase(Phase::ShuttingDown);
+        assert_eq!(cause(0), Some("shutting_down"));
+    }
+}
