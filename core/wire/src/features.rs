@@ -45,6 +45,9 @@ pub const CLUSTER_ID: u64 = 1 << 19;
 /// Keepalive frames, which the broker sends every [`KEEPALIVE_INTERVAL`] while the client waits for it. Both
 /// sides must advertise it.
 pub const KEEPALIVE: u64 = 1 << 20;
+/// The addresses of other brokers after the cluster id in the `hello` response. Both sides must advertise it,
+/// and [`CLUSTER_ID`] too.
+pub const BROKER_DISCOVERY: u64 = 1 << 21;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

@@ -192,7 +192,7 @@ reasons! {
     /// earlier one may have.
     ProducerForgotten = "producer_forgotten" =>
         "Check whether the topic has the records, then continue with a new producer.",
-    /// This IP address has attempted too many logins.
+    /// This IP address has had too many failed logins.
     RateLimitExceeded = "rate_limit_exceeded" =>
         "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
     /// The user exceeded its quota; nothing was stored.

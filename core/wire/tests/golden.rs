@@ -252,9 +252,12 @@ fn extension_record_group_and_user_responses() {
         fetch_wait_ms_max: 30_000,
         stream_window_max: 10_000,
         cluster_id: None,
+        brokers: Vec::new(),
     };
     let cluster_id = Some(types::ControlPlaneId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff));
     let identified = Hello { features: wire::features::CLUSTER_ID, cluster_id, ..hello.clone() };
+    let listing = Hello { brokers: vec!["b:1".into()], ..identified.clone() };
+    check_response("H2D", 1, ApiKey::Hello, Response::Ok(Payload::Hello(listing)));
     check_response("H2C", 1, ApiKey::Hello, Response::Ok(Payload::Hello(identified)));
     check_response("H2", 1, ApiKey::Hello, Response::Ok(Payload::Hello(hello)));
     let user = |name, role: Option<&str>, permissions: &[&str]| UserV2 {

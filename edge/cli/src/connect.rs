@@ -55,6 +55,9 @@ pub(crate) struct ConnectArgs {
         value_delimiter = ','
     )]
     fallback_addresses: Vec<String>,
+    /// Connect only to --host and --fallback-brokers, never to the addresses that brokers advertise
+    #[arg(long)]
+    no_direct_routing: bool,
     /// Use only brokers of this cluster; `malachi cluster status` prints the ID (default: the cluster of the
     /// first broker reached)
     #[arg(long, env = "MALACHI_CLUSTER_ID", value_name = "ID", value_parser = parse_cluster_id)]
@@ -150,6 +153,7 @@ impl ConnectArgs {
         Ok(Options {
             tls,
             fallback_addresses,
+            direct_routing: !self.no_direct_routing,
             cluster_id: self.cluster_id,
             ..Options::new(self.address(), self.user(default), password)
         })

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use broker::Registration;
+use bytes::Bytes;
 
 use crate::disk::health::VolumeHealth;
 
@@ -62,12 +63,13 @@ struct Published {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness {
     published: Arc<Mutex<Published>>,
+    other_brokers: Arc<Mutex<Vec<Bytes>>>,
     volumes: Arc<[VolumeHealth]>,
 }
 
 impl Readiness {
     pub(crate) fn new(volumes: &[VolumeHealth]) -> Self {
-        Self { published: Arc::default(), volumes: volumes.into() }
+        Self { published: Arc::default(), other_brokers: Arc::default(), volumes: volumes.into() }
     }
 
     /// Returns why the node is not ready. Of several problems, it names the one that can cause the others.
@@ -122,6 +124,15 @@ impl Readiness {
 
     pub(crate) fn publish(&self, report: CoreReport) {
         self.lock().core = Some(report);
+    }
+
+    /// The brokers that clients can move to if this node stops serving them.
+    pub(crate) fn other_brokers(&self) -> Vec<Bytes> {
+        self.other_brokers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn publish_other_brokers(&self, addresses: Vec<Bytes>) {
+        *self.other_brokers.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
     }
 
     fn lock(&self) -> MutexGuard<'_, Published> {

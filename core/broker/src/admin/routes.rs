@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use types::{NodeId, RangeId, limits};
 use wire::Reason;
-use wire::response::{Route, Routes};
+use wire::response::{Hello, Route, Routes};
 
 use crate::api::action::Reply;
 use crate::api::event::RequestId;
@@ -14,6 +14,17 @@ use crate::metadata::lookup::PrimaryLocation;
 use crate::node::Node;
 
 impl Node {
+    /// The client addresses of the nodes that follow this one in id order, for clients to fail over to.
+    /// Unreachable nodes are included, because this node may be the one that is cut off.
+    #[must_use]
+    pub fn other_brokers(&self) -> Vec<Bytes> {
+        let (cluster, local) = (self.ctx.meta.cluster(), self.ctx.config.node);
+        let after = cluster.nodes().filter(|(id, _)| *id > local);
+        let others = after.chain(cluster.nodes().filter(|(id, _)| *id < local));
+        let addresses = others.filter_map(|(_, node)| node.client.as_ref()).take(Hello::BROKERS_MAX);
+        addresses.map(|address| Bytes::copy_from_slice(address.as_str().as_bytes())).collect()
+    }
+
     pub(crate) fn on_routes_request(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>) {
         let name = topic.cloned().unwrap_or_default();
         let reply = if self.is_authorized(session, Operation::Produce, &name) {

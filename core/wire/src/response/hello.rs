@@ -22,9 +22,14 @@ pub struct Hello {
     /// The broker's cluster. Present only if both sides advertise [`crate::features::CLUSTER_ID`], because
     /// older clients reject trailing bytes.
     pub cluster_id: Option<ControlPlaneId>,
+    /// The advertised `host:port` of other brokers in the cluster; see [`crate::features::BROKER_DISCOVERY`].
+    pub brokers: Vec<Bytes>,
 }
 
 impl Hello {
+    /// Maximum length of [`brokers`](Self::brokers).
+    pub const BROKERS_MAX: usize = 16;
+
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         Ok(Self {
             server: reader.opt_blob()?.ok_or(Error::Invalid("a null name"))?,
@@ -34,7 +39,15 @@ impl Hello {
             fetch_wait_ms_max: reader.u32()?,
             stream_window_max: reader.u32()?,
             cluster_id: if reader.remaining() > 0 { Some(ControlPlaneId(reader.u128()?)) } else { None },
+            brokers: if reader.remaining() > 0 { Self::decode_brokers(reader)? } else { Vec::new() },
         })
+    }
+
+    fn decode_brokers(reader: &mut Reader) -> Result<Vec<Bytes>, Error> {
+        match reader.count(size_of::<u32>())? {
+            count @ 1..=Self::BROKERS_MAX => (0..count).map(|_| reader.blob()).collect(),
+            _ => Err(Error::Invalid("an empty or oversized broker list")),
+        }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -46,6 +59,10 @@ impl Hello {
         out.put_u32(self.stream_window_max);
         if let Some(cluster_id) = self.cluster_id {
             out.put_u128(cluster_id.0);
+            if !self.brokers.is_empty() {
+                out.put_count(self.brokers.len());
+                self.brokers.iter().for_each(|address| out.put_blob(address));
+            }
         }
     }
 }

@@ -60,6 +60,7 @@ prop_compose! {
 pub(crate) fn hello() -> impl Strategy<Value = Hello> {
     (bytes(12), any::<(u64, [u32; 4], Option<u128>)>()).prop_map(|(server, (features, [a, b, c, d], id))| {
         Hello {
+            brokers: vec![server.clone(); id.map_or(0, |_| a as usize % 3)],
             server,
             features,
             frame_bytes_max: a,

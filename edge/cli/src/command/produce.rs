@@ -63,9 +63,6 @@ pub(crate) struct Args {
     /// Batch compression on the wire and on disk: none, lz4 or zstd
     #[arg(long, default_value = "none", value_parser = connect::parse_compression)]
     compression: client::Compression,
-    /// Send all records through the bootstrap broker, instead of connecting to each range's primary
-    #[arg(long)]
-    no_direct_routing: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -137,11 +134,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if verbose {
         heading(&args, &source)?;
     }
-    let mut options = client::Options {
-        compression: args.compression,
-        direct_routing: !args.no_direct_routing,
-        ..args.connect.options(connect::PRODUCER)?
-    };
+    let mut options =
+        client::Options { compression: args.compression, ..args.connect.options(connect::PRODUCER)? };
     let client = args.connect.open_with(&mut options).await?;
     if verbose {
         print::line(&format_args!("Connected (authenticated as {})", args.connect.user(connect::PRODUCER)))?;

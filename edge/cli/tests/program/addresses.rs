@@ -191,8 +191,10 @@ fn clients_leave_a_frozen_broker_without_waiting_for_a_timeout() {
     let (survivor, advertised) = remote_primary(&nodes, &runtime);
     let frozen = nodes.iter().position(|node| node.fixture.address() == advertised).unwrap();
     let hour = Duration::from_secs(3600);
-    let options =
-        Options { connect_timeout: hour, request_timeout: hour, ..options(&nodes[frozen], &[survivor]) };
+    let options = Options { connect_timeout: hour, request_timeout: hour, ..options(&nodes[frozen], &[]) };
+    wait_for("the broker to list the others", || {
+        runtime.block_on(nodes[frozen].admin()).server_info().unwrap().brokers.len() == 2
+    });
     let scenario = async {
         let client = Client::connect_with(options.clone()).await.unwrap();
         let mut producer = client.producer("t", 1);
@@ -206,10 +208,12 @@ fn clients_leave_a_frozen_broker_without_waiting_for_a_timeout() {
             send_one(&mut producer),
             consumer.poll(),
             subscription.next(),
-            Client::connect_with(options)
+            Client::connect_with(Options { fallback_addresses: vec![survivor.fixture.address()], ..options })
         );
         sent.and(push).and(connected).unwrap();
         assert_eq!(page.unwrap().count, 1);
+        // A new consumer inherits the addresses that its client discovered.
+        client.consumer("t").open().await.unwrap();
     };
     runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), scenario).await }).unwrap();
 }

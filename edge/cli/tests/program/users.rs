@@ -150,6 +150,7 @@ fn failed_logins_lock_the_user_out_and_the_lock_survives_a_restart() {
 fn login_and_produce_rate_limits_apply() {
     let fixture = Fixture::new()
         .with("MALACHI_AUTH_RATE_LIMIT", "3")
+        .with("MALACHI_AUTH_RATE_WINDOW_MS", "600000")
         .with("MALACHI_PUBLISH_RATE_LIMIT", "2")
         .with("MALACHI_PUBLISH_RATE_WINDOW_MS", "600000");
     let _broker = fixture.start();
@@ -167,7 +168,10 @@ fn login_and_produce_rate_limits_apply() {
     assert!(admin.reply().ok, "the limit is per user");
     admin.request(6, &fetch("t", 0));
     assert!(admin.reply().ok);
-    assert!(try_login(&fixture, "app", "app123").is_ok());
+    for _ in 0..3 {
+        assert!(try_login(&fixture, "app", "app123").is_ok(), "successful logins do not count");
+        assert_eq!(try_login(&fixture, "app", "wrong").err(), Some(Reason::InvalidCredentials));
+    }
     assert_eq!(try_login(&fixture, "app", "app123").err(), Some(Reason::RateLimitExceeded));
     let mut mtls = RawClient::open(&fixture);
     mtls.send(&frame(3, &Request::MtlsAuth));

@@ -44,8 +44,8 @@ impl Client {
     pub(super) async fn open(mut options: Arc<Options>) -> Result<Self, Error> {
         let connection = Connection::open(Options::clone(&options)).await?;
         // Direct routes, consumers and subscriptions connect with these options, and so check the same id.
-        if options.cluster_id.is_none() {
-            Arc::make_mut(&mut options).cluster_id = connection.hello().and_then(|hello| hello.cluster_id);
+        if let Some(hello) = connection.hello() {
+            Arc::make_mut(&mut options).learn_cluster(&hello);
         }
         Ok(Self { connection, options, routes: Arc::default(), stream_connection: Arc::default() })
     }

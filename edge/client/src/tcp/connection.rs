@@ -18,6 +18,7 @@ use wire::response::Hello;
 use wire::{Request, Response};
 
 use super::Options;
+use super::failover::{Brokers, OutageDetector};
 use super::socket::Socket;
 use crate::Error;
 use crate::link::Received;
@@ -89,17 +90,19 @@ impl Connection {
         Self::start(options, |error| Error::ConnectFailed(Arc::new(std::io::Error::other(error)))).await
     }
 
-    async fn start(mut options: Options, reconnect_error: fn(Error) -> Error) -> Result<Self, Error> {
-        let (address_index, socket) = Socket::open_any(&options, 0).await?;
-        options.cluster_id = socket.cluster_id();
-        let (commands, receiver) = mpsc::channel(options.in_flight_max.max(1));
+    async fn start(options: Options, reconnect_error: fn(Error) -> Error) -> Result<Self, Error> {
+        let in_flight_max = options.in_flight_max.max(1);
+        let mut brokers = Brokers::new(options);
+        let socket = brokers.connect().await?;
+        let (commands, receiver) = mpsc::channel(in_flight_max);
         let session = Arc::new(AtomicU64::new(0));
         let hello = Arc::new(Mutex::new(socket.hello.clone()));
         let reset = Arc::new(Notify::new());
         let task = Task {
-            options,
+            brokers,
+            outage: OutageDetector::new(Instant::now()),
+            in_flight_max,
             reconnect_error,
-            address_index,
             reset: Arc::clone(&reset),
             commands: receiver,
             session: Arc::clone(&session),
@@ -169,11 +172,11 @@ impl Connection {
 }
 
 struct Task {
-    options: Options,
+    brokers: Brokers,
+    outage: OutageDetector,
+    in_flight_max: usize,
     /// Converts a failure to reconnect into the error that requests get.
     reconnect_error: fn(Error) -> Error,
-    /// The address in use: 0 for the bootstrap address, then the fallback addresses.
-    address_index: usize,
     reset: Arc<Notify>,
     commands: mpsc::Receiver<Command>,
     session: Arc<AtomicU64>,
@@ -217,6 +220,11 @@ impl Task {
             if !has_handles && in_flight == 0 {
                 return Ok(());
             }
+            // Only an idle connection moves, so no request fails or is overtaken because of it.
+            if self.is_idle(socket) && self.brokers.has_alternative() && self.outage.take_move() {
+                self.brokers.advance();
+                return Err(Error::Closed);
+            }
             let accepting = has_handles && self.has_capacity(socket);
             tokio::select! {
                 command = self.commands.recv(), if accepting => match command {
@@ -245,9 +253,12 @@ impl Task {
         }
     }
 
+    fn is_idle(&self, socket: &Socket) -> bool {
+        socket.link.in_flight() == 0 && self.streams.is_empty()
+    }
+
     fn has_capacity(&self, socket: &mut Socket) -> bool {
-        socket.link.in_flight() < self.options.in_flight_max.max(1)
-            && socket.link.outgoing().len() < OUTGOING_BYTES_MAX
+        socket.link.in_flight() < self.in_flight_max && socket.link.outgoing().len() < OUTGOING_BYTES_MAX
     }
 
     /// Drains the command queue, so that small requests share one write.
@@ -266,6 +277,9 @@ impl Task {
         if !self.is_current(&command) {
             return command.ticket.complete(Err(self.last_error.clone()));
         }
+        if self.is_idle(socket) {
+            self.outage.on_busy(Instant::now());
+        }
         match (command.request, command.ticket) {
             (Request::OpenStream(subscribe), Ticket::Stream(sender)) => {
                 self.streams.insert(socket.link.open_stream(subscribe), sender);
@@ -278,6 +292,9 @@ impl Task {
     fn dispatch_responses(&mut self, socket: &mut Socket) -> Result<bool, Error> {
         let mut received_any = false;
         while let Some(received) = socket.link.receive()? {
+            if let Received::Response(_, response) | Received::StreamResponse(_, response) = &received {
+                self.outage.on_response(response, Instant::now());
+            }
             match received {
                 Received::Response(ticket, response) => ticket.complete(Ok(response)),
                 Received::StreamResponse(stream, response) => {
@@ -317,9 +334,8 @@ impl Task {
             command.ticket.complete(Err(self.last_error.clone()));
             return None;
         }
-        match Socket::open_any(&self.options, self.address_index).await.map_err(self.reconnect_error) {
-            Ok((address_index, mut socket)) => {
-                self.address_index = address_index;
+        match self.brokers.connect().await.map_err(self.reconnect_error) {
+            Ok(mut socket) => {
                 *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = socket.hello.clone();
                 self.send(&mut socket, command);
                 Some(socket)
@@ -333,12 +349,11 @@ impl Task {
     }
 
     fn on_disconnect(&mut self, socket: &mut Socket, error: Error) {
-        if socket.link.in_flight() == 0 && self.streams.is_empty() {
+        if self.is_idle(socket) {
             return;
         }
         self.fail_session(error.clone());
-        // Try the next broker first when reconnecting.
-        self.address_index += 1;
+        self.brokers.advance();
         let streams = std::mem::take(&mut self.streams).into_values().map(Ticket::Stream);
         for ticket in socket.link.abandon().into_iter().chain(streams) {
             ticket.complete(Err(error.clone()));

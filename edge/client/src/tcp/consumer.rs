@@ -264,10 +264,7 @@ impl RetryState {
             self.failing_since = None;
             return Some(delay);
         }
-        // Brokers return these errors while a failover is in progress.
-        let is_failover =
-            matches!(error.reason(), Some(Reason::Unavailable | Reason::NoQuorum | Reason::Timeout));
-        if !error.is_connection_lost() && !is_failover {
+        if !error.is_connection_lost() && !error.reason().is_some_and(super::failover::is_outage) {
             return None;
         }
         let now = Instant::now();

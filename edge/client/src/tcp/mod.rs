@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod connection;
 mod consumer;
+mod failover;
 mod inspect;
 mod multiplexed;
 mod policies;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use types::{Compression, limits};
+use wire::response::Hello;
 
 use crate::{ClusterId, ClusterMismatch, Error};
 
@@ -44,8 +46,9 @@ use crate::{ClusterId, ClusterMismatch, Error};
 pub struct Options {
     /// The bootstrap broker, as `host:port`.
     pub address: String,
-    /// Other brokers of the same cluster, tried in order when `address` is unreachable. If there are any, the
-    /// client also leaves a broker that has been silent for 5 s.
+    /// Other brokers of the same cluster, tried in order when `address` is unreachable. Once connected, the
+    /// client discovers more. If it knows any, it leaves a broker that is silent for 5 s, or that answers
+    /// only `unavailable`, `no_quorum` or `timeout` for 3 s.
     pub fallback_addresses: Vec<String>,
     /// The cluster that every broker must belong to; see [`Error::WrongCluster`]. The default, `None`,
     /// adopts the id that the first broker reports.
@@ -79,9 +82,9 @@ pub struct Options {
     pub idempotent: bool,
     /// How long an idempotent producer retries a batch, measured from the first attempt. Default: 120 s.
     pub delivery_timeout: Duration,
-    /// Whether [`Producer`] and [`BufferedProducer`] send records directly to each range's primary, using the
-    /// same credentials. The bootstrap broker forwards records for primaries that the client cannot reach.
-    /// Default: `true`.
+    /// Whether the client connects to the addresses that brokers advertise, with the same credentials: to
+    /// produce directly to each range's primary, and to fail over. The connected broker forwards records for
+    /// primaries that the client cannot reach. Default: `true`.
     pub direct_routing: bool,
     /// Maximum requests in flight per connection, at least 1. Further requests wait. Default: 256.
     pub in_flight_max: usize,
@@ -114,6 +117,17 @@ impl Options {
             direct_routing: true,
             in_flight_max: 256,
             frame_bytes_max: limits::FRAME_BYTES_MAX,
+        }
+    }
+
+    /// Adopts the cluster id of a broker that passed the check, and adds the brokers that it listed.
+    fn learn_cluster(&mut self, hello: &Hello) {
+        self.cluster_id = hello.cluster_id;
+        for address in hello.brokers.iter().filter(|_| self.direct_routing) {
+            let address = String::from_utf8_lossy(address).into_owned();
+            if address != self.address && !self.fallback_addresses.contains(&address) {
+                self.fallback_addresses.push(address);
+            }
         }
     }
 

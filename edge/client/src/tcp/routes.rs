@@ -105,6 +105,8 @@ impl RouteCache {
         let options = Options {
             address: String::from_utf8(address.to_vec()).ok()?,
             fallback_addresses: Vec::new(),
+            // This connection is to one broker, and must not move to another.
+            direct_routing: false,
             connect_timeout: options.connect_timeout.min(CONNECT_TIMEOUT),
             ..Options::clone(options)
         };

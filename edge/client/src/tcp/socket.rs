@@ -39,7 +39,7 @@ pub(super) struct Socket {
     pub(super) link: Link<Ticket>,
     /// The broker's `hello` response, or `None` if it predates that request.
     pub(super) hello: Option<Hello>,
-    /// Present if the broker sends keepalive frames.
+    /// Present if the broker sends keepalive frames and the client knows another broker.
     watchdog: Option<Watchdog>,
 }
 
@@ -66,8 +66,9 @@ impl Socket {
             match finished.map_err(|_| Error::Closed)? {
                 (index, Ok(socket)) => return Ok((index, socket)),
                 (0, Err(error @ Error::WrongCluster(_))) => foreign_bootstrap = Some(error),
-                // A foreign fallback must not turn an outage of the right brokers into a permanent error.
-                (_, Err(Error::WrongCluster(_))) => {}
+                // A fallback that is foreign, or that rejects the login before it can be identified, must not
+                // turn an outage of the right brokers into a permanent error.
+                (1.., Err(error)) if options.cluster_id.is_some() && !error.is_connection_lost() => {}
                 // The broker rejected the client, and the other brokers would too.
                 (_, Err(error)) if !error.is_connection_lost() => return Err(error),
                 (_, Err(error)) => last_error = error,
@@ -91,9 +92,12 @@ impl Socket {
         socket.hello = socket.exchange_hello(options).await?;
         options.check_cluster_id(socket.cluster_id())?;
         let supported = socket.hello.as_ref().map_or(0, |hello| hello.features);
-        if supported & requested_features(options) & features::KEEPALIVE != 0 {
+        if supported & features::KEEPALIVE != 0 {
             socket.link.accept_keepalives();
-            socket.watchdog = Some(Watchdog::new());
+            // Without another broker to move to, giving up early would only fail requests that may succeed.
+            let has_alternative = !options.fallback_addresses.is_empty()
+                || socket.hello.as_ref().is_some_and(|hello| !hello.brokers.is_empty());
+            socket.watchdog = has_alternative.then(Watchdog::new);
         }
         Ok(socket)
     }
@@ -222,9 +226,8 @@ impl Watchdog {
 }
 
 fn requested_features(options: &Options) -> u64 {
-    // Without another broker to move to, giving up early would only fail requests that may still succeed.
-    let keepalive = if options.fallback_addresses.is_empty() { 0 } else { features::KEEPALIVE };
-    features::BATCHES | features::LOSS_REPORTING | features::CLUSTER_ID | keepalive
+    let discovery = if options.direct_routing { features::BROKER_DISCOVERY } else { 0 };
+    features::BATCHES | features::LOSS_REPORTING | features::CLUSTER_ID | features::KEEPALIVE | discovery
 }
 
 fn string(text: &str) -> wire::Str {

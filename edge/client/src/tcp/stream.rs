@@ -21,6 +21,7 @@ use super::Options;
 use super::client::into_payload;
 use super::connection::{Connection, Ticket};
 use super::consumer::RetryState;
+use super::failover::Brokers;
 use super::socket::Socket;
 use crate::Error;
 use crate::backoff::Backoff;
@@ -87,14 +88,19 @@ impl Task {
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(self.options.seed);
         let mut retry = RetryState::default();
+        let mut brokers = Brokers::new(Options::clone(&self.options));
         loop {
             let end = match self.shared.clone() {
                 Some(shared) => self
                     .run_multiplexed(&shared, &mut retry, &mut backoff)
                     .await
                     .map_or_else(StreamEnd::Failed, |()| StreamEnd::Closed),
-                None => match Socket::open_any(&self.options, 0).await {
-                    Ok((_, socket)) => self.run_dedicated(socket, &mut retry, &mut backoff).await,
+                None => match brokers.connect().await {
+                    Ok(socket) => {
+                        // Every retry needs a new connection anyway, so it tries the next broker.
+                        brokers.advance();
+                        self.run_dedicated(socket, &mut retry, &mut backoff).await
+                    }
                     Err(error) => StreamEnd::Failed(error),
                 },
             };

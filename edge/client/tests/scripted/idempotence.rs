@@ -98,6 +98,26 @@ async fn producer_fails_over_to_a_fallback_address() {
 }
 
 #[tokio::test]
+async fn producer_and_consumer_leave_a_broker_that_is_cut_off() {
+    let cut_off = FakeBroker::scripted(|request| match request {
+        Request::NewProducer { .. } => ScriptAction::Serve,
+        _ => ScriptAction::Refuse(Reason::Unavailable),
+    });
+    let [cut_off, other] = [cut_off, FakeBroker::start()].map(|fake| fake.topic("t").features(FEATURES));
+    let options = Options {
+        fallback_addresses: vec![other.address.clone()],
+        ..Options::new(&cut_off.address, "app", "app123")
+    };
+    let client = Client::connect_with(options).await.unwrap();
+    let mut consumer = client.consumer("t").open().await.unwrap();
+    let mut producer = client.producer("t", 1);
+    producer.send(batch(&["a"])).await.unwrap();
+    let (flushed, page) = tokio::join!(producer.flush(), consumer.poll());
+    flushed.and(page).unwrap();
+    assert_eq!(other.values("t"), ["a"]);
+}
+
+#[tokio::test]
 async fn forgotten_producer_resends_unstored_batch_with_a_new_id() {
     let fake = on_nth(1, || ScriptAction::Refuse(Reason::ProducerForgotten));
     let mut producer = connect(&fake).await.producer("t", 1);

@@ -162,7 +162,7 @@ fn attempts(number: u64) -> NonZeroU32 {
     u32::try_from(number).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MAX)
 }
 
-/// The development default is higher because a local load generator logs in once per connection.
+/// The development default is higher because all local clients share one address.
 fn login_rate(values: &Values, environment: Environment) -> Option<Rate> {
     let rate = rate(values, "AUTH");
     if environment == Environment::Development && !values.is_set("AUTH_RATE_LIMIT") {

@@ -133,7 +133,7 @@ const USERS: &[Setting] = &[
 #[rustfmt::skip]
 const RATES: &[Setting] = &[
     active("RATE_LIMIT_ENABLED", Bool, "true", "Enforces the login and produce rate limits."),
-    active("AUTH_RATE_LIMIT", COUNT, "10", "Maximum logins per IP address per window. In development the default is 1000."),
+    active("AUTH_RATE_LIMIT", COUNT, "10", "Maximum failed logins per IP address per window. In development the default is 1000."),
     active("AUTH_RATE_WINDOW_MS", MILLIS_FROM_1, "60000", "Window for `MALACHI_AUTH_RATE_LIMIT`, in ms."),
     active("DASHBOARD_AUTH_RATE_LIMIT", COUNT, "10", "Maximum failed HTTP logins per IP address per window."),
     active("DASHBOARD_AUTH_RATE_WINDOW_MS", MILLIS_FROM_1, "60000", "Window for `MALACHI_DASHBOARD_AUTH_RATE_LIMIT`, in ms."),

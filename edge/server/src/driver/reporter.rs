@@ -64,6 +64,7 @@ impl Reporter {
         if registration != Registration::Pending {
             self.report_at = now + REPORT_INTERVAL;
         }
+        self.readiness.publish_other_brokers(node.other_brokers());
         self.readiness.publish(CoreReport {
             at: now,
             quorum_at: self.quorum_at,

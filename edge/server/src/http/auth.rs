@@ -19,7 +19,7 @@ use wire::Reason;
 use super::{Shared, json};
 use crate::audit::{AuditRecord, Kind};
 use crate::core_client::CoreClient;
-use crate::identity::{LimitScope, LoginAttempt, LoginLimit, TokenError, log_in};
+use crate::identity::{LoginAttempt, LoginLimit, TokenError, log_in};
 
 /// Name of the cookie that carries a token.
 const COOKIE: &str = "malachi_token";
@@ -140,7 +140,7 @@ async fn verify_password(
     core_client: &mut CoreClient,
     attempt: LoginAttempt,
 ) -> Result<Session, Refusal> {
-    let limit = LoginLimit { limiter: shared.auth.http_login_limiter.as_ref(), scope: LimitScope::Failures };
+    let limit = LoginLimit { limiter: shared.auth.http_login_limiter.as_ref() };
     let session = log_in(&shared.auth, core_client, client, limit, attempt).await;
     shared.metrics.record_http_login(session.as_ref().map(drop).map_err(|reason| *reason));
     session.map_err(|reason| {

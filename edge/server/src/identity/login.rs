@@ -22,33 +22,21 @@ pub(crate) struct LoginAttempt {
     pub(crate) password: Option<Bytes>,
 }
 
-/// Which attempts count against the rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LimitScope {
-    AllAttempts,
-    Failures,
-}
-
-/// The optional per-address rate limit for a login.
+/// The optional per-address limit on failed logins. Successful ones are free, because all the clients behind
+/// one address reconnect together when a broker fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoginLimit<'a> {
     pub(crate) limiter: Option<&'a RateLimiter<IpAddr>>,
-    pub(crate) scope: LimitScope,
 }
 
 impl LoginLimit<'_> {
     fn check(self, client: IpAddr) -> Result<(), Reason> {
-        let now = Instant::now();
-        let allowed = match (self.limiter, self.scope) {
-            (None, _) => Ok(()),
-            (Some(limiter), LimitScope::AllAttempts) => limiter.acquire(&client, now),
-            (Some(limiter), LimitScope::Failures) => limiter.check(&client, now),
-        };
+        let allowed = self.limiter.map_or(Ok(()), |limiter| limiter.check(&client, Instant::now()));
         allowed.map_err(|_| Reason::RateLimitExceeded)
     }
 
     fn record_failure(self, client: IpAddr) {
-        if let (Some(limiter), LimitScope::Failures) = (self.limiter, self.scope) {
+        if let Some(limiter) = self.limiter {
             // The login fails either way, so an empty bucket needs no handling.
             let _ = limiter.acquire(&client, Instant::now());
         }

@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(crate) use defaults::{DefaultUsers, GeneratedPassword, SeedUsers, defaults};
-pub(crate) use login::{LimitScope, LoginAttempt, LoginLimit, log_in};
+pub(crate) use login::{LoginAttempt, LoginLimit, log_in};
 pub(crate) use password::{PasswordPolicy, password_policy};
 pub(crate) use pool::{HashPool, Overloaded};
 pub(crate) use rate::{Rate, RateLimiter};
@@ -35,7 +35,7 @@ pub(crate) struct Auth {
     pub(crate) passwords: PasswordPolicy,
     pub(crate) pool: HashPool,
     pub(crate) sessions: Sessions,
-    /// Limits logins on the client port, per address.
+    /// Limits failed logins on the client port, per address.
     pub(crate) login_limiter: Option<RateLimiter<IpAddr>>,
     /// Limits failed HTTP logins, per address.
     pub(crate) http_login_limiter: Option<RateLimiter<IpAddr>>,

@@ -397,6 +397,9 @@ impl Connection<'_> {
             Ok(Dispatch::Hello(mut hello, requested)) => {
                 self.features = requested;
                 hello.cluster_id = (requested & features::CLUSTER_ID != 0).then_some(self.shared.cluster_id);
+                if requested & features::BROKER_DISCOVERY != 0 {
+                    hello.brokers = self.shared.readiness.other_brokers();
+                }
                 self.shared.metrics.record_request(ApiKey::Hello);
                 self.shared.metrics.record_reply(
                     ApiKey::Hello,

@@ -18,7 +18,7 @@ use super::socket::{self, READ_BYTES_MIN, Socket};
 use super::{Shared, stopped};
 use crate::audit::{AuditRecord, Kind};
 use crate::core_client::CoreClient;
-use crate::identity::{LimitScope, LoginAttempt, LoginLimit, log_in};
+use crate::identity::{LoginAttempt, LoginLimit, log_in};
 
 /// A connection that has logged in.
 pub(super) struct AuthenticatedConn {
@@ -118,7 +118,7 @@ async fn open_session(
     let auth = &shared.auth;
     let mut core_client =
         CoreClient::open(&shared.core, IN_FLIGHT_MAX).await.ok_or(Reason::ServerShutdown)?;
-    let limit = LoginLimit { limiter: auth.login_limiter.as_ref(), scope: LimitScope::AllAttempts };
+    let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
     let username = attempt.username.clone().unwrap_or_default();
     let session = log_in(auth, &mut core_client, client, limit, attempt).await;
     let outcome = session.as_ref().map(drop).map_err(|reason| *reason);

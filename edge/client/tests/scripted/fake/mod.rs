@@ -233,6 +233,7 @@ impl Connection {
             fetch_wait_ms_max: 30_000,
             stream_window_max: 10_000,
             cluster_id: None,
+            brokers: Vec::new(),
         });
         let response =
             hello.map_or(Response::Error(Reason::UnknownApiKey), |h| Response::Ok(Payload::Hello(h)));

@@ -181,8 +181,10 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::ORDERED_PRODUCE
             | features::LOSS_REPORTING
             | features::CLUSTER_ID
-            | features::KEEPALIVE,
+            | features::KEEPALIVE
+            | features::BROKER_DISCOVERY,
         cluster_id: None,
+        brokers: Vec::new(),
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         fetch_records_max: limits::FETCH_RECORDS_MAX,
         fetch_wait_ms_max: limits::FETCH_WAIT_MS_MAX,
@@ -339,6 +341,6 @@ mod tests {
         let Ok(Dispatch::Hello(hello, _)) = translate(31, &payload(&hello)) else {
             panic!("expected a local response")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b1_1111_1111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b11_1111_1111_0111_1111_1111));
     }
 }
