@@ -125,13 +125,12 @@ impl Cluster {
         slowest
     }
 
-    /// Partitions `pair` using `cut`. Checks that nodes connected to the leader stay available, that the term
+    /// Partitions `pair` using `cut`. Checks that the node outside the pair stays available, that the term
     /// barely increases, and that all nodes converge after the partition heals.
     fn assert_available_during(&self, pair: [usize; 2], name: &str, cut: impl FnOnce(&Hosts)) {
         let (before, leader) = (self.term(), self.vnode_leader());
-        let serving: Vec<usize> = (0..3)
-            .filter(|index| !pair.contains(&leader) || !pair.contains(index) || *index == leader)
-            .collect();
+        // Leadership can move before the cut. Only the third node reaches the leader wherever it is.
+        let serving: Vec<usize> = (0..3).filter(|index| !pair.contains(index)).collect();
         let threshold = STALL_THRESHOLD.max(3 * self.baseline_latency(&serving, name));
         cut(&self.hosts);
         let (availability, stalls, created) = self.measure_availability(&serving, name, threshold);
