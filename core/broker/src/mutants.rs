@@ -168,10 +168,22 @@ pub enum Mutant {
     ExpireUnresolved,
     /// Deletes an orphan as soon as it is found.
     SweepWithoutGrace,
+    /// Repairs a corrupt replica only from a replica that is intact as a whole.
+    NeverPatch,
+    /// Treats every connected node as healthy.
+    TrustConnected,
+    /// Reports the end of a topic from local state alone.
+    TrustLocalEnd,
+    /// Serves nothing after a start until every vnode has a quorum.
+    AwaitAllVnodes,
+    /// Expires segments by the local wall clock.
+    TrustWallClock,
+    /// Keeps a range's time in the future after the clock was corrected.
+    StayInFuture,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 80] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -246,6 +258,12 @@ impl Mutant {
         Self::RemoveFirst,
         Self::ExpireUnresolved,
         Self::SweepWithoutGrace,
+        Self::NeverPatch,
+        Self::TrustConnected,
+        Self::TrustLocalEnd,
+        Self::AwaitAllVnodes,
+        Self::TrustWallClock,
+        Self::StayInFuture,
     ];
 }
 

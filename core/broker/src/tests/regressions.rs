@@ -116,7 +116,7 @@ fn unsealable_parent_blocks_only_its_own_keys() {
     broker.log.fail_creates_matching = Some("r1-s0/copy.meta");
     assert_eq!(broker.call(split(1)), Reply::Split { left: 3, right: 4 });
     for _ in 0..3 {
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, "1")])), failed(Reason::Storage));
+        assert_eq!(broker.call(produce_keyed("t", &[(&low, "1")])), failed(Reason::StorageFull));
         assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), Reply::Stored(1));
         let page = broker.fetch_page(fetch("t"));
         assert!(page.values.contains(&"0".to_owned()), "{page:?}");

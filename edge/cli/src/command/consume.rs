@@ -163,6 +163,10 @@ impl<'a> Reader<'a> {
             let advanced = self.args.member.is_none() && self.cursor.as_ref() != Some(&page.next_cursor);
             self.cursor = Some(page.next_cursor.clone());
             if page.count == 0 {
+                if page.lost > 0 {
+                    // Otherwise the group would lag behind a gap at the end of the topic.
+                    self.uncommitted = self.args.group.is_some().then_some(page.next_cursor);
+                }
                 output.flush()?;
                 self.commit().await?;
                 if !advanced && !std::mem::replace(&mut checked_topic, true) && output.written() == 0 {

@@ -73,6 +73,7 @@ impl Node {
     pub(crate) async fn try_admin(&self, timeout: Duration) -> Option<Client> {
         let mut options = Options::new(self.fixture.address(), "admin", "admin123");
         (options.connect_timeout, options.request_timeout) = (timeout, timeout);
+        options.direct_routing = false;
         Client::connect_with(options).await.ok()
     }
 
