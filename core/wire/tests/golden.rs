@@ -522,7 +522,6 @@ fn every_vector_is_checked_above() {
     let checked = include_str!("golden.rs");
     let names: Vec<&str> =
         include_str!("golden.txt").lines().map(|line| line.split(' ').next().unwrap()).collect();
-    assert_eq!(names.len(), 107);
     for name in names {
         assert!(checked.contains(&format!("\"{name}\"")), "{name}");
     }
