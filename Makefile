@@ -12,6 +12,7 @@ make sim            Simulate every world, for about ten minutes: FROM=n
 make mutants        Report how many seeds the simulator needs to detect each injected bug
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
+make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n RECORD=1
 make fuzz           Run the decoders' property tests with many more cases: CASES=n
 make bench          Run a benchmark:
                       NAME=storage        the storage engine (default): ARGS=...
@@ -32,12 +33,12 @@ NAME = storage
 SEEDS ?= 12000
 export SEEDS
 
-.PHONY: help run check test verify fix dist sim mutants drill-chaos drill-storage fuzz bench
+.PHONY: help run check test verify fix dist sim mutants drill-chaos drill-storage drill-disks fuzz bench
 
 help:
 	@:$(info $(HELP))
 
-run check test verify fix dist drill-chaos drill-storage fuzz:
+run check test verify fix dist drill-chaos drill-storage drill-disks fuzz:
 	@$(CARGO) xtask $@
 
 # The benchmarks open thousands of connections.

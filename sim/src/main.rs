@@ -554,13 +554,15 @@ fn run_cluster(arguments: &Arguments) -> Result<RunTotals, String> {
         result.map_err(|failure| shrink_failure(arguments, options, "cluster", failure, cluster::run))
     });
     let details = format!(
-        "{} nodes, {} boots, {} power losses, {} partitions, {} elections, {} changes acknowledged, {} \
+        "{} nodes, {} boots, {} power losses, {} partitions, {} dead vnodes, \
+         {} elections, {} changes acknowledged, {} \
          unknown, {} refused, {} reads, {} nodes removed, {} wiped, {} ring changes, {} rolling \
          upgrades, {} metadata states compared, {} messages, healed within {:.1} s",
         total.nodes,
         total.boots,
         total.power_losses,
         total.partitions,
+        total.dead_vnodes,
         total.elections,
         total.acknowledged,
         total.unknown,
@@ -602,15 +604,19 @@ fn run_records(
         result.map_err(|failure| shrink_failure(arguments, options, world, failure, run))
     });
     let details = format!(
-        "{} nodes, {} boots, {} power losses, {} partitions, {} records acknowledged, {} unknown, {} \
+        "{} nodes, {} boots, {} power losses, {} partitions, {} dead vnodes, \
+         {} records acknowledged, {} unknown, {} \
          refused, {} produce retries, {} refused for expired producer state, {} records required, {} \
          read, {} reads failed, {} delivered to groups ({} redelivered), {} pushes, {} records expired \
          or destroyed, {} commits, {} members left, {} consumer errors, {} disk audits, {} replicas \
-         damaged, {} automatic splits and merges, {} nodes removed, {} wiped, healed within {:.1} s",
+         damaged, {} dead volumes, {} hangs, {:?} lasting one-way, partial and full partitions, \
+         {} segments with scattered damage, {} large clock jumps, \
+         {} automatic splits and merges, {} nodes removed, {} wiped, healed within {:.1} s",
         total.nodes,
         total.boots,
         total.power_losses,
         total.partitions,
+        total.dead_vnodes,
         total.records_acknowledged,
         total.records_unknown,
         total.records_refused,
@@ -628,6 +634,11 @@ fn run_records(
         total.consumer_errors,
         total.audits,
         total.damaged,
+        total.dead_volumes,
+        total.hangs,
+        total.lasting_partitions,
+        total.scattered_damage,
+        total.clock_jumps,
         total.auto_range_changes,
         total.removed,
         total.wiped,

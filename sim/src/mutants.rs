@@ -23,17 +23,19 @@ fn broker_world(mutant: broker::mutants::Mutant) -> Option<WorldKind> {
         | KeepStreams | KeepOrphans => Some(WorldKind::Broker),
         ObservePastGap | FollowerReadIndex | SkipStartupBarrier | ResendUnknown | CountLearner
         | MatchForeignProposal | AnyFence | TakeLease | KeepAttributes | ReadyUncovered | DeleteMigrating
-        | RemoveUncopied | AnyTerm | ActAfterStepDown | ShrinkFirst => Some(WorldKind::Cluster),
-        ReadPastCommitted | AckUnreplicated | CountPrimaryTwice | SealShortest | TrimBelowSeal
-        | DeleteBeforeCommit | NeverSpread | AckSealedDuplicate | AppendOutOfOrder | ForgetProducers
-        | ForgetParents | AcceptForgotten | AckDuplicateEarly | KeepUnstored | KeylessRoundRobin => {
-            Some(WorldKind::Records)
+        | RemoveUncopied | AnyTerm | ActAfterStepDown | ShrinkFirst | AwaitAllVnodes => {
+            Some(WorldKind::Cluster)
         }
-        SkipUncounted => Some(WorldKind::Loss),
+        ReadPastCommitted | AckUnreplicated | CountPrimaryTwice | SealShortest | TrimBelowSeal
+        | DeleteBeforeCommit | NeverSpread | NeverPatch | AckSealedDuplicate | AppendOutOfOrder
+        | ForgetProducers | ForgetParents | AcceptForgotten | AckDuplicateEarly | KeepUnstored
+        | KeylessRoundRobin | TrustConnected | TrustLocalEnd => Some(WorldKind::Records),
+        SkipUncounted | TrustWallClock | StayInFuture => Some(WorldKind::Loss),
         JoinSubBatches => Some(WorldKind::Groups),
         RemoveFirst | ExpireUnresolved | SweepWithoutGrace => Some(WorldKind::Maintenance),
-        CountRebuilding | KeepFailing | CountQuarantined | RecreateSealed | OpenDeleted | SweepCached
-        | UnfenceEarly => None,
+        CountRebuilding | KeepFailing | CountQuarantined | RecreateSealed | SweepCached | UnfenceEarly => {
+            None
+        }
     }
 }
 
@@ -43,9 +45,7 @@ fn all() -> Vec<Entry> {
     }
     use storage::mutants::Mutant as Storage;
     [
-        entries(&Storage::ALL, |mutant| {
-            (mutant != Storage::LowerSyncedWatermark).then_some(WorldKind::Store)
-        }),
+        entries(&Storage::ALL, |_| Some(WorldKind::Store)),
         entries(&raft::mutants::Mutant::ALL, |_| Some(WorldKind::Raft)),
         entries(&consensus::mutants::Mutant::ALL, |_| Some(WorldKind::Consensus)),
         entries(&membership::mutants::Mutant::ALL, |_| Some(WorldKind::Membership)),

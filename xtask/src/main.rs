@@ -33,6 +33,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["dist"] => dist(),
         ["drill-chaos"] => test::drill("process_and_network_faults"),
         ["drill-storage"] => test::drill("storage_faults"),
+        ["drill-disks"] => test::drill("power_cuts_and_disk_failures"),
         ["fuzz"] => fuzz(),
         ["bench", name, arguments @ ..] => bench(name, arguments),
         _ => Err("unknown task; see `make help`".into()),

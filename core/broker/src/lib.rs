@@ -60,6 +60,8 @@ pub use auth::{Operation, Permissions, Role, Session};
 pub use control::FLAGS;
 pub use groups::lag::{GroupLags, LaggingGroup};
 pub use node::Node;
+pub use node::health::HealthLogEvent;
+pub use node::join_check::JoinCheck;
 pub use node::readiness::Registration;
 pub use replica::disk_health::StorageFailures;
 pub use write::idempotence::DedupStats;

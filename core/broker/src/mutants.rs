@@ -125,8 +125,6 @@ pub enum Mutant {
     CountQuarantined,
     /// Recreates a sealed segment's replica for a stale primary. Only its dedicated scenario detects this.
     RecreateSealed,
-    /// Opens a deleted segment as if it had one replica. Only its dedicated scenario detects this.
-    OpenDeleted,
     /// Moves a reader past a merge parent's expired records without counting them.
     SkipUncounted,
     /// Acknowledges a duplicate of a sealed batch that may be on only half of an even replica set.
@@ -168,10 +166,22 @@ pub enum Mutant {
     ExpireUnresolved,
     /// Deletes an orphan as soon as it is found.
     SweepWithoutGrace,
+    /// Repairs a corrupt replica only from a replica that is intact as a whole.
+    NeverPatch,
+    /// Treats every connected node as healthy.
+    TrustConnected,
+    /// Reports the end of a topic from local state alone.
+    TrustLocalEnd,
+    /// Serves nothing after a start until every vnode has a quorum.
+    AwaitAllVnodes,
+    /// Expires segments by the local wall clock.
+    TrustWallClock,
+    /// Keeps a range's time in the future after the clock was corrected.
+    StayInFuture,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 79] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -225,7 +235,6 @@ impl Mutant {
         Self::NeverSpread,
         Self::CountQuarantined,
         Self::RecreateSealed,
-        Self::OpenDeleted,
         Self::AckSealedDuplicate,
         Self::AppendOutOfOrder,
         Self::SkipUncounted,
@@ -246,6 +255,12 @@ impl Mutant {
         Self::RemoveFirst,
         Self::ExpireUnresolved,
         Self::SweepWithoutGrace,
+        Self::NeverPatch,
+        Self::TrustConnected,
+        Self::TrustLocalEnd,
+        Self::AwaitAllVnodes,
+        Self::TrustWallClock,
+        Self::StayInFuture,
     ];
 }
 

@@ -31,6 +31,12 @@ impl Node {
         self.ctx.meta.vnode(vnode)
     }
 
+    /// Whether this node acts on its state of a vnode.
+    #[must_use]
+    pub fn has_loaded(&self, vnode: VnodeId) -> bool {
+        self.ctx.meta.is_loaded(vnode)
+    }
+
     /// This node's replica of a Raft group.
     #[must_use]
     pub fn raft_replica(&self, group: VnodeId) -> Option<&Group> {

@@ -42,6 +42,13 @@ pub struct PeerIdentity {
 }
 
 impl PeerIdentity {
+    /// Feature bit: the node relays connections between its peers.
+    pub const RELAYS: u64 = 1 << 1;
+    /// Feature bit of a dialer: after the handshake, this connection is a tunnel to another node.
+    pub const WANTS_TUNNEL: u64 = 1 << 2;
+    /// Feature bit of a dialer: this connection runs through a relay.
+    pub const RELAYED: u64 = 1 << 3;
+
     /// Whether the name is non-empty and all strings are printable and within their limits.
     #[must_use]
     pub fn is_valid(&self) -> bool {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, ClockSample, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    Attributes, ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -331,6 +331,13 @@ fn message() -> impl Strategy<Value = Message> {
                 };
                 1 + usize::from(variant)
             ]),
+            Kind::Heartbeat => Message::Heartbeat(Heartbeat {
+                withdrawn: a & 1 == 1,
+                raft_log_failed: a & 2 == 2,
+                full: a & 8 == 8,
+                leaderless: a & 16 == 16,
+                fault: (b & 1 == 1).then(|| b.to_string()),
+            }),
             Kind::ClockProbe => Message::ClockProbe(Instant(a)),
             Kind::ClockSample => Message::ClockSample(ClockSample {
                 probed_at: Instant(a),

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 use peer::message::{
-    Attributes, ClockSample, Forward, ForwardReply, Kind, Observe, ObserveReply, Propose, ProposeRefusal,
-    ProposeReply, RaftGroupMessage, ReadIndexReply,
+    Attributes, ClockSample, Forward, ForwardReply, Heartbeat, Kind, Observe, ObserveReply, Propose,
+    ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply,
     group::{
         self, AssignmentChanged, CommitReply, MemberCommit, MemberHeartbeat, MemberStatus, MembersReply,
     },
@@ -357,6 +357,16 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (Message::MembersReply(MembersReply::NotCoordinator { hint }), format!("01{NODE}")),
         (Message::Loads(vec![load()]), format!("00000001{LOAD}")),
+        (
+            Message::Heartbeat(Heartbeat {
+                withdrawn: true,
+                raft_log_failed: false,
+                full: true,
+                leaderless: false,
+                fault: Some("a".to_owned()),
+            }),
+            "01000100010000000161".to_owned(),
+        ),
         (Message::ClockProbe(Instant(1)), n(1)),
         (
             Message::ClockSample(ClockSample {

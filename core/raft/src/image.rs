@@ -37,6 +37,12 @@ impl Image {
         bytes.freeze()
     }
 
+    /// Encodes the image of a group whose only member is `node`, as replica 1.
+    #[must_use]
+    pub fn encode_for_sole_voter(node: types::NodeId, state: &[u8]) -> Bytes {
+        Self::encode(&Members::bootstrap(&[node]), state)
+    }
+
     /// Verifies and decodes an image.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         let covered = bytes.len().checked_sub(CRC_BYTES).ok_or(Error::Truncated)?;

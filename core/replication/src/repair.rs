@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Invariants:
-//! - A replica is removed only after another replica has been read in full and matches the metadata exactly.
+//! - A replica is removed only after another replica has been read in full and has every record intact.
 //! - A created or backfilled replica is reported complete only after it has been verified itself.
 //! - A replica with the right record count but the wrong byte size is reported and left untouched.
 
@@ -32,6 +32,13 @@ pub struct SealedExtent {
 }
 
 impl SealedExtent {
+    /// Whether an intact prefix of this size holds the whole segment. An unsealed replica may have more.
+    #[must_use]
+    pub fn is_covered_by(&self, records: u64, bytes: u64) -> bool {
+        let length = self.end.since(self.base);
+        (records, bytes) == (length, self.bytes) || (records > length && bytes > self.bytes)
+    }
+
     /// Compares a replica's status with this extent.
     #[must_use]
     pub fn diagnose(&self, status: &ReplicaStatus) -> Diagnosis {
@@ -228,7 +235,7 @@ impl Repair {
             }
             (Stage::Fencing, RepairReply::Unreadable) => self.verify_next_source(),
             (Stage::VerifyingSource(_), RepairReply::Verified { records, bytes })
-                if self.matches_expected(records, bytes) =>
+                if self.expected.is_covered_by(records, bytes) =>
             {
                 self.stage = Stage::Removing;
                 RepairAction::Remove { node: self.target }
@@ -247,7 +254,7 @@ impl Repair {
             (Stage::Backfilling(_), RepairReply::Status(status)) => self.on_backfilled(status),
             (Stage::Backfilling(_), RepairReply::SourceFailed) => self.backfill(self.expected.base),
             (Stage::Verifying, RepairReply::Verified { records, bytes })
-                if self.matches_expected(records, bytes) =>
+                if self.expected.is_covered_by(records, bytes) =>
             {
                 self.seal()
             }
@@ -271,8 +278,13 @@ impl Repair {
         }
     }
 
-    fn matches_expected(&self, records: u64, bytes: u64) -> bool {
-        records == self.expected.end.since(self.expected.base) && bytes == self.expected.bytes
+    /// The replica whose verification is in flight.
+    #[must_use]
+    pub fn verifying(&self) -> Option<NodeId> {
+        match self.stage {
+            Stage::VerifyingSource(node) => Some(node),
+            stage => (stage == Stage::Verifying).then_some(self.target),
+        }
     }
 
     fn on_fenced(&mut self, status: ReplicaStatus) -> RepairAction {
@@ -283,9 +295,7 @@ impl Repair {
                 RepairAction::Complete
             }
             Diagnosis::Seal => self.seal(),
-            Diagnosis::Verify if status.end == self.expected.end => self.verify(),
-            // Verification cannot tell excess records from expected ones until the seal truncates them.
-            Diagnosis::Verify => self.seal(),
+            Diagnosis::Verify => self.verify(),
             Diagnosis::Backfill => self.backfill(status.end),
             Diagnosis::Rebuild => self.verify_next_source(),
             Diagnosis::Replace if self.rebuild_in_place && !self.removed => self.verify_next_source(),

@@ -19,7 +19,8 @@
 //! - A replica that never existed acknowledged nothing, so it counts once created. A replica that was deleted
 //!   does not count, because it may have acknowledged records. Its node can tell the two cases apart.
 //! - The last resort applies when every replica has replied, so no more data can turn up. The end is then the
-//!   highest surviving offset. If the replicas that lost data form a quorum, the decision is marked lossy.
+//!   highest surviving offset. If the replicas that may have lost their last records form a quorum, the
+//!   decision is marked lossy. Corruption below a known end does not affect the choice of the end.
 //! - The end is committed only after `R` replicas hold everything below it or, as a last resort, all replicas
 //!   that can.
 //! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
@@ -61,8 +62,8 @@ enum ReplicaState {
     Intact { end: Offset, bytes: u64, health: Health },
     /// Fenced and writable, but may have lost acknowledged records.
     Rebuilding { end: Offset, bytes: u64 },
-    /// Readable up to `end` and not writable. May have lost acknowledged records.
-    Corrupt { end: Offset, bytes: u64 },
+    /// Partly readable and not writable. Unless it `knows_end`, it may have acknowledged more records.
+    Corrupt { end: Offset, bytes: u64, knows_end: bool },
     /// Unresponsive or out of service.
     Unavailable,
 }
@@ -139,6 +140,8 @@ pub struct NoQuorum {
 pub enum FenceReply {
     /// The fence is durable.
     Fenced(ReplicaStatus),
+    /// The fence is durable. The replica is corrupt, but it acknowledged nothing beyond its end.
+    CorruptWithin(ReplicaStatus),
     /// The replica has already accepted this higher epoch.
     Refused {
         epoch: Epoch,
@@ -239,11 +242,14 @@ impl QuorumSealer {
         let epoch = self.epoch;
         let state = match reply {
             FenceReply::Fenced(status) => replica_state(status),
+            FenceReply::CorruptWithin(ReplicaStatus { end, bytes, .. }) => {
+                ReplicaState::Corrupt { end, bytes, knows_end: true }
+            }
             FenceReply::Refused { epoch } => return self.bump_epoch(epoch),
             FenceReply::Missing => return vec![SealAction::Create { node, epoch }],
             FenceReply::Exists => return vec![SealAction::Fence { node, epoch }],
             FenceReply::Created => ReplicaState::Intact { end: self.base, bytes: 0, health: Health::Open },
-            FenceReply::Unreadable => ReplicaState::Corrupt { end: self.base, bytes: 0 },
+            FenceReply::Unreadable => ReplicaState::Corrupt { end: self.base, bytes: 0, knows_end: false },
             FenceReply::NoReply => ReplicaState::Unavailable,
         };
         self.states.insert(node, state);
@@ -308,7 +314,7 @@ impl QuorumSealer {
             Some(ReplicaState::Rebuilding { end, bytes }) => {
                 Some(Candidate { node: *node, end: *end, bytes: *bytes, writable: true })
             }
-            Some(ReplicaState::Corrupt { end, bytes }) => {
+            Some(ReplicaState::Corrupt { end, bytes, .. }) => {
                 Some(Candidate { node: *node, end: *end, bytes: *bytes, writable: false })
             }
             Some(ReplicaState::Pending | ReplicaState::Unavailable) | None => None,
@@ -343,7 +349,7 @@ impl QuorumSealer {
         let pending = lagging.iter().map(|candidate| candidate.node).collect();
         let (epoch, from) = (self.epoch, source.node);
         let lost_data = |state: &&ReplicaState| {
-            matches!(state, ReplicaState::Rebuilding { .. } | ReplicaState::Corrupt { .. })
+            matches!(state, ReplicaState::Rebuilding { .. } | ReplicaState::Corrupt { knows_end: false, .. })
         };
         let lost_data_count = self.states.values().filter(lost_data).count();
         let is_lossy = is_last_resort && lost_data_count >= quorum::ack_count(self.replicas.len());
@@ -396,6 +402,13 @@ impl QuorumSealer {
                 return self.commit_if_replicated();
             }
             BackfillResult::Refused { epoch } => return self.bump_epoch(epoch),
+            // A corrupt source would fail every attempt. Repair combines the replicas after the seal.
+            BackfillResult::SourceFailed
+                if matches!(self.states.get(source), Some(ReplicaState::Corrupt { .. })) =>
+            {
+                goal.needed = goal.needed.min(complete.len() + pending.len());
+                return self.commit_if_replicated();
+            }
             // Decide again without the source. Records that only it held were never acknowledged.
             BackfillResult::SourceFailed => drop(self.states.insert(*source, ReplicaState::Unavailable)),
             // A different byte size at the same end offset is corruption that checksums cannot detect.
@@ -441,7 +454,7 @@ fn replica_state(status: ReplicaStatus) -> ReplicaState {
     match health {
         Health::Open | Health::Stopped | Health::Sealed => ReplicaState::Intact { end, bytes, health },
         Health::Rebuilding => ReplicaState::Rebuilding { end, bytes },
-        Health::Damaged => ReplicaState::Corrupt { end, bytes },
+        Health::Damaged => ReplicaState::Corrupt { end, bytes, knows_end: false },
         Health::OutOfService => ReplicaState::Unavailable,
     }
 }

@@ -24,10 +24,8 @@ pub enum Mutant {
     /// Startup trusts directory entries that may exist only in the page cache (found by seed 0 of the first
     /// run).
     AdoptUnsyncedNames,
-    /// A fence or idle checkpoint lowers a corrupt replica's recorded durable position, hiding the corruption
-    /// (seed 477). Only its named scenario detects this: the same write now quarantines the replica, so
-    /// neither readers nor startup are misled.
-    LowerSyncedWatermark,
+    /// Recovery ends a corrupt log at its first corrupt frame.
+    StopAtDamage,
     /// A file counts as removed even though renaming it for recycling failed (seed 7060).
     ForgetFailedRename,
     /// Recycled files found at startup are reused, although a crash may have left one under two names (seed
@@ -54,7 +52,7 @@ impl Mutant {
         Self::KeepNonce,
         Self::KeepTornTail,
         Self::AdoptUnsyncedNames,
-        Self::LowerSyncedWatermark,
+        Self::StopAtDamage,
         Self::ForgetFailedRename,
         Self::ReuseFoundFiles,
         Self::TrustTimeIndex,

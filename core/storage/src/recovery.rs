@@ -18,12 +18,14 @@
 //!
 //! Rules, each checked by a simulator invariant:
 //! - Corrupt data is never truncated or overwritten (INV-22). Only a torn tail is dropped (INV-23).
+//! - The scan continues behind corruption, so a corrupt log has its true end too. If the corruption may have
+//!   erased the last frames without a trace, the end is reported as unknown.
 //! - Frames between `S` and the end may exist only in the page cache, if the process was killed before its
 //!   fsync or the fsync failed. They are rewritten and fsynced before the end is reported.
 //! - A dropped tail is zeroed and fsynced before the replica accepts appends. Otherwise a later recovery
 //!   could mistake its remains for frames that follow the new ones.
 //! - If the journal has the frames that follow the end of the log, they are replayed first.
-//! - A corrupt or quarantined replica is not modified, except that frames found only in the journal are
+//! - A corrupt or quarantined log keeps its bytes, except that frames found only in the journal are
 //!   written back so that they can be salvaged with the rest.
 //!
 //! Memory use is one scan window, regardless of file and frame sizes.
@@ -41,6 +43,9 @@ use crate::segment::scan::{Scan, Stop, TailSearch};
 use crate::store::replay::{JournalReplay, Patch};
 use crate::store::{Config, Damage, DamageClass};
 
+/// Bytes examined on each side of the checkpoint when the frame before it is corrupt.
+const PROBE_BYTES: usize = 16;
+
 /// The outcome of a completed recovery.
 #[derive(Debug)]
 pub(crate) struct RecoveryResult {
@@ -56,6 +61,8 @@ pub(crate) struct RecoveryResult {
     pub(crate) torn_bytes: u64,
     /// Corruption that must be preserved. If set, the replica must be taken out of service.
     pub(crate) damage: Option<Damage>,
+    /// Records beyond `end` may have been acknowledged.
+    pub(crate) end_unknown: bool,
 }
 
 /// The I/O that recovery needs next.
@@ -77,6 +84,7 @@ pub(crate) struct Recovery {
     file_len: u64,
     truncate_corruption: bool,
     keep_tail: bool,
+    stop_at_damage: bool,
     ignore_journal_watermark: bool,
     stage: Stage,
     scan: Scan,
@@ -93,8 +101,11 @@ enum Stage {
     /// Writing journaled frames back to the log.
     Patch(Patch),
     Tail(Box<TailSearch>),
-    /// Writing journaled frames back to the log of a replica that is out of service.
+    /// Writing journaled frames back to the log of a replica that is out of service. The scan of a corrupt
+    /// log then continues.
     Salvage,
+    /// Reading around the checkpoint, to tell whether the corruption before it extends past it.
+    Probe,
     /// Rewriting `[at, position)`.
     Rewrite {
         at: u64,
@@ -122,6 +133,7 @@ impl Recovery {
             index: SparseIndex::default(),
             torn_bytes: 0,
             damage: None,
+            end_unknown: false,
         };
         let scan = Scan::new(meta.identity(), 0, meta.base, file_len);
         let (truncate_corruption, keep_tail) =
@@ -133,6 +145,7 @@ impl Recovery {
             file_len,
             truncate_corruption,
             keep_tail,
+            stop_at_damage: config.has_mutant(Mutant::StopAtDamage),
             ignore_journal_watermark: config.has_mutant(Mutant::IgnoreJournalWatermark),
             stage: Stage::Scan,
             scan,
@@ -162,8 +175,19 @@ impl Recovery {
                 RecoveryStep::Run(vec![write])
             }
             Stage::Tail(search) => read_step(search.next_read()),
+            Stage::Probe => {
+                RecoveryStep::Read(self.result.position.saturating_sub(PROBE_BYTES as u64), 2 * PROBE_BYTES)
+            }
             Stage::Salvage => {
                 self.stage = Stage::Done;
+                let ends = self.replay.patches.iter().map(|patch| patch.position + patch.bytes.len() as u64);
+                self.file_len = ends.fold(self.file_len, u64::max);
+                if let Some(damage) = self.result.damage.filter(|_| !self.stop_at_damage) {
+                    self.scan =
+                        Scan::new(self.meta.identity(), damage.position, damage.offset, self.file_len);
+                    self.stage = Stage::Scan;
+                    self.after_scan();
+                }
                 let write = |patch: Patch| Step::Write { file, at: patch.position, data: vec![patch.bytes] };
                 let mut steps: Vec<Step> =
                     std::mem::take(&mut self.replay.patches).into_iter().map(write).collect();
@@ -225,6 +249,14 @@ impl Recovery {
                 }
                 *read = Some(data).filter(|data| !data.is_empty());
             }
+            Stage::Probe => {
+                // Data up to the checkpoint and only padding after it: no later frame was erased.
+                let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+                let sides = data.split_at_checked(PROBE_BYTES);
+                self.result.end_unknown =
+                    sides.is_none_or(|(before, after)| is_zero(before) || !is_zero(after));
+                self.stage = Stage::Done;
+            }
             Stage::Patch(_) | Stage::Salvage | Stage::Sync | Stage::Done => {}
         }
     }
@@ -248,6 +280,9 @@ impl Recovery {
         };
         self.result.position = position;
         self.result.end = end;
+        if self.result.damage.is_some() {
+            return self.after_damaged_scan();
+        }
         let covers =
             |patch: &Patch| (patch.position..patch.position + patch.bytes.len() as u64).contains(&position);
         if let Some(at) = self.replay.patches.iter().position(covers) {
@@ -257,6 +292,29 @@ impl Recovery {
         self.stage = Stage::Tail(Box::new(TailSearch::new(self.meta.identity(), position, self.file_len)));
         if position >= self.file_len {
             self.after_tail();
+        }
+    }
+
+    /// Skips further corruption, or settles the end of a corrupt log.
+    fn after_damaged_scan(&mut self) {
+        let is_corrupt = self.result.position < self.synced_watermark;
+        if is_corrupt && self.scan.skip_damage() {
+            return;
+        }
+        let is_unsupported =
+            matches!(self.scan.stop(), Some(Stop::Bad(Damage { class: DamageClass::Unsupported, .. })));
+        self.result.end_unknown = is_corrupt || is_unsupported;
+        self.stage = Stage::Done;
+        let (at, end) = (self.synced_watermark, self.result.position);
+        if at < end && !is_unsupported {
+            // The segment may be sealed with these frames, so they must be durable.
+            self.stage = Stage::Rewrite { at, read: None, erase: (end, end) };
+        }
+        if self.result.position < self.meta.durable_position && !is_unsupported {
+            (self.result.position, self.result.end) = (self.meta.durable_position, self.meta.durable_end);
+            if self.result.position == self.synced_watermark {
+                self.stage = Stage::Probe;
+            }
         }
     }
 
@@ -272,7 +330,8 @@ impl Recovery {
         let corrupt = position < synced.max(journal_watermark) && !self.truncate_corruption;
         if corrupt || class == DamageClass::Unsupported {
             self.result.damage = Some(Damage { position, offset: self.result.end, class, resume_at: None });
-            self.stage = self.salvage_stage();
+            self.synced_watermark = synced.max(journal_watermark);
+            self.stage = Stage::Salvage;
             return;
         }
         self.result.torn_bytes = search.frames_end - position;

@@ -291,6 +291,9 @@ pub const BATCH_UNCOMPRESSED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Default size at which an active segment is sealed, bytes.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
+/// A segment whose end is unknown reserves at least this many offsets, more than a default segment can hold.
+/// A gap of this size therefore says nothing about the number of records lost.
+pub const RESERVED_OFFSETS_MIN: u64 = SEGMENT_BYTES_DEFAULT / RECORD_BYTES_MIN as u64;
 /// Segments or replicas that a background scan visits in one core step.
 pub const SCAN_STEP_ITEMS_MAX: usize = 1000;
 /// Pause between the steps of a background scan.

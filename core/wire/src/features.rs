@@ -48,6 +48,8 @@ pub const KEEPALIVE: u64 = 1 << 20;
 /// The addresses of other brokers after the cluster id in the `hello` response. Both sides must advertise it,
 /// and [`CLUSTER_ID`] too.
 pub const BROKER_DISCOVERY: u64 = 1 << 21;
+/// The error `storage_full`. A client that does not advertise this gets `storage` instead.
+pub const STORAGE_FULL: u64 = 1 << 26;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

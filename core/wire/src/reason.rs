@@ -61,6 +61,10 @@ reasons! {
     /// The broker has too many connections from this IP address.
     ConnectionLimitExceeded = "connection_limit_exceeded" =>
         "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP`.",
+    /// The next records are lost, and `MALACHI_STOP_AT_DATA_LOSS` forbids skipping them.
+    DataLoss = "data_loss" =>
+        "See `malachi explain range`. Restore a replica, or move past the gap with `malachi group reset \
+         --to-time`.",
     /// A node is down or its build does not support the feature flag.
     FlagUnsupported = "flag_unsupported" =>
         "Upgrade or restart those nodes, or remove them with `malachi cluster remove NODE`, then retry.",
@@ -206,6 +210,10 @@ reasons! {
     /// A broker disk is full, failing or corrupt.
     Storage = "storage" =>
         "Check the broker's log and `malachi explain node NODE`, then free space or replace the disk.",
+    /// The cluster is full: too few brokers have disk space for the records.
+    StorageFull = "storage_full" =>
+        "Grow the volumes that `malachi cluster status` names, delete a topic or shorten retention, then \
+         retry.",
     /// The client closed the stream.
     StreamClosed = "stream_closed" => "Subscribe again to continue.",
     /// The broker could not complete the request in time.
@@ -306,6 +314,7 @@ impl Reason {
             | Self::PersistFailed
             | Self::ServerShutdown
             | Self::Storage
+            | Self::StorageFull
             | Self::Timeout
             | Self::Unavailable
             | Self::Unreachable => Retry::BackOff,
@@ -333,6 +342,7 @@ impl Reason {
             Self::AlreadyExists
             | Self::AuthRequired
             | Self::CannotSplit
+            | Self::DataLoss
             | Self::FrameTooLarge
             | Self::InvalidAcl
             | Self::InvalidCredentials
@@ -380,6 +390,7 @@ impl Reason {
             | Self::PersistFailed
             | Self::ServerShutdown
             | Self::Storage
+            | Self::StorageFull
             | Self::Timeout
             | Self::Unavailable
             | Self::Unreachable => Effect::Unknown,
@@ -395,6 +406,7 @@ impl Reason {
             | Self::AlreadyExists
             | Self::AuthRequired
             | Self::CannotSplit
+            | Self::DataLoss
             | Self::ConnectionLimitExceeded
             | Self::FlagUnsupported
             | Self::FrameTooLarge
@@ -475,6 +487,7 @@ impl Reason {
             | Self::ServerShutdown => true,
             Self::AlreadyExists
             | Self::CannotSplit
+            | Self::DataLoss
             | Self::FlagUnsupported
             | Self::InsufficientDomains
             | Self::InternalError
@@ -518,6 +531,7 @@ impl Reason {
             | Self::RateLimited
             | Self::Sealed
             | Self::Storage
+            | Self::StorageFull
             | Self::Timeout
             | Self::TooManyGroups
             | Self::TooManyRanges

@@ -17,13 +17,23 @@ pub(crate) fn note(text: &dyn Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Warns on standard error that a consumer skipped up to `lost` corrupt records. Does nothing if `lost` is 0.
+/// Warns on standard error that a consumer skipped `lost` records. Does nothing if `lost` is 0.
 pub(crate) fn data_loss_warning(topic: &str, lost: u64) {
-    if lost > 0 {
-        let topic = printable(topic);
-        note(&format_args!(
-            "warning: skipped up to {lost} record(s) of {topic} that are corrupt in every replica"
-        ));
+    if lost == 0 {
+        return;
+    }
+    let records = (lost != client::Page::LOST_UNKNOWN).then_some(lost);
+    if crate::failure::reports_json() {
+        return note(&serde_json::json!({ "data_loss": { "topic": topic, "records": records } }));
+    }
+    let topic = printable(topic);
+    match records {
+        Some(records) => {
+            note(&format_args!("warning: skipped {records} record(s) of {topic} that no replica has intact"));
+        }
+        None => note(&format_args!(
+            "warning: records of {topic} may be lost here: the end of a segment is on no surviving replica"
+        )),
     }
 }
 

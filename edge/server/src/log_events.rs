@@ -13,7 +13,7 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-use broker::{LogEvent, RegistrationConflict, Volume};
+use broker::{HealthLogEvent, LogEvent, RegistrationConflict, Volume};
 use storage::segment::layout;
 use storage::{raft_log, store};
 use types::NodeId;
@@ -137,12 +137,16 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 "range stopped accepting writes because its replica is out of service"
             );
         }
-        LogEvent::RecordsLost { segment, end, resumes_at } => {
-            tracing::error!(
-                topic = names.topic(segment.range), %segment, offset = %end, %resumes_at,
-                "records lost: the only replica is corrupt, so the range resumes after the gap"
-            );
-        }
+        LogEvent::RecordsLost { segment, end, resumes_at } => match resumes_at.since(*end) {
+            types::limits::RESERVED_OFFSETS_MIN.. => tracing::error!(
+                topic = names.topic(segment.range), %segment, offset = %end,
+                "records may be lost: too few replicas are left to tell where the segment ended"
+            ),
+            records => tracing::error!(
+                topic = names.topic(segment.range), %segment, offset = %end, %resumes_at, records,
+                "records lost: no intact replica has these offsets"
+            ),
+        },
         LogEvent::SegmentMissing { segment } => {
             tracing::warn!(
                 topic = names.topic(segment.range), %segment,
@@ -200,6 +204,22 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 vnode = group,
                 "Raft replica is corrupt or was rolled back; its Raft group will replace it"
             );
+        }
+        LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
+            tracing::error!(reason, "withdrawing from the cluster")
+        }
+        LogEvent::Health(HealthLogEvent::Returned) => tracing::info!("returning to the cluster"),
+        LogEvent::Health(HealthLogEvent::PeerExcluded { name, reason }) => {
+            tracing::warn!(node_name = name, reason, "peer is out of service")
+        }
+        LogEvent::Health(HealthLogEvent::PeerReturned { name }) => {
+            tracing::info!(node_name = name, "peer is back in service")
+        }
+        LogEvent::Health(HealthLogEvent::StartedPartially { unloaded }) => {
+            tracing::warn!(unloaded, "starting without the topics of unavailable vnodes")
+        }
+        LogEvent::Health(HealthLogEvent::VnodeLoaded { vnode }) => {
+            tracing::info!(%vnode, "vnode loaded")
         }
         LogEvent::MetadataStopped { detail } => {
             tracing::error!(reason = detail, "metadata is read-only until the node restarts");
@@ -351,6 +371,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::UnsupportedVersion { .. } => "version_mismatch",
         LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
         LogEvent::MetadataStopped { .. } => "metadata_stopped",
+        LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",
         LogEvent::Store(event) => match event {
             store::LogEvent::TornTail { .. } => "torn_tail",

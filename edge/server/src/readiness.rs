@@ -1,12 +1,13 @@
 //! Decides whether the node is ready for clients, and names the cause if it is not.
 //!
 //! The check reads only published state, so it answers while the core or a disk is stuck. It keeps no
-//! verdict: the node is ready again as soon as the cause is gone. Vnodes and feature flags play no part.
+//! verdict: the node is ready again as soon as the cause is gone. Feature flags play no part, and vnodes
+//! only while a new node catches up.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use broker::Registration;
+use broker::{Node, Registration, Volume};
 use bytes::Bytes;
 
 use crate::disk::health::VolumeHealth;
@@ -17,6 +18,10 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the core may be stuck before the liveness probe asks for a restart.
 const CORE_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `accept` may keep failing.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The listener retries many times a second, so this long without a failure means that it has recovered.
+const ACCEPT_QUIET: Duration = Duration::from_secs(2);
 
 /// The state of the client listener.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +62,16 @@ fn problem(cause: &'static str, detail: impl Into<String>) -> Option<Problem> {
 struct Published {
     phase: Phase,
     core: Option<CoreReport>,
+    /// The first and the latest of a series of failed accepts.
+    accept_failures: Option<(Instant, Instant)>,
+}
+
+/// The core's verdict on its storage.
+#[derive(Debug, Default)]
+struct StorageReport {
+    /// Set while the node is withdrawn or a disk job is stuck.
+    fault: Option<String>,
+    is_withdrawn: bool,
 }
 
 /// The state behind `/ready` and `/health`. Clones share it.
@@ -64,17 +79,20 @@ struct Published {
 pub(crate) struct Readiness {
     published: Arc<Mutex<Published>>,
     other_brokers: Arc<Mutex<Vec<Bytes>>>,
+    /// What a new node is waiting for.
+    catching_up: Arc<Mutex<Option<String>>>,
     volumes: Arc<[VolumeHealth]>,
+    storage: Arc<Mutex<StorageReport>>,
 }
 
 impl Readiness {
     pub(crate) fn new(volumes: &[VolumeHealth]) -> Self {
-        Self { published: Arc::default(), other_brokers: Arc::default(), volumes: volumes.into() }
+        Self { volumes: volumes.into(), ..Self::default() }
     }
 
     /// Returns why the node is not ready. Of several problems, it names the one that can cause the others.
     pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
-        let Published { phase, core } = *self.lock();
+        let Published { phase, core, .. } = *self.lock();
         let fault = || {
             self.disk_problem()
                 .or_else(|| core?.stall(now, CORE_TIMEOUT))
@@ -90,16 +108,41 @@ impl Readiness {
             Phase::Starting => fault().or_else(|| {
                 problem("starting", "the client listener opens once the data and metadata are recovered")
             }),
-            Phase::Serving if is_member => fault(),
+            Phase::Serving if is_member => fault().or_else(|| self.listener_problem(now)).or_else(|| {
+                problem(
+                    "catching_up",
+                    self.catching_up.lock().unwrap_or_else(PoisonError::into_inner).clone()?,
+                )
+            }),
             Phase::Serving => {
                 fault().or_else(|| problem("not_member", "the node is still joining the cluster"))
             }
         }
     }
 
+    fn listener_problem(&self, now: Instant) -> Option<Problem> {
+        let (first, last) = self.lock().accept_failures.filter(|(_, last)| now < *last + ACCEPT_QUIET)?;
+        let seconds = overdue_seconds(first, last, ACCEPT_TIMEOUT)?;
+        problem("listener_failed", format!("accept has kept failing on the client port for {seconds} s"))
+    }
+
+    /// Returns whether this failure begins a series. A success does not end one: at the limit on open files,
+    /// every closed connection lets one more in.
+    pub(crate) fn record_accept_failure(&self, now: Instant) -> bool {
+        let failures = &mut self.lock().accept_failures;
+        let series = failures.filter(|(_, last)| now < *last + ACCEPT_QUIET);
+        *failures = Some((series.map_or(now, |(first, _)| first), now));
+        series.is_none()
+    }
+
+    pub(crate) fn publish_catching_up(&self, waiting_for: Option<String>) {
+        *self.catching_up.lock().unwrap_or_else(PoisonError::into_inner) = waiting_for;
+    }
+
     /// Reports a data directory that has failed or hangs.
     fn disk_problem(&self) -> Option<Problem> {
-        if let Some(detail) = self.volumes.iter().find_map(VolumeHealth::problem) {
+        let tested = self.volumes.iter().find_map(VolumeHealth::problem);
+        if let Some(detail) = tested.or_else(|| self.storage().fault.clone()) {
             return problem("disk_failed", detail);
         }
         // A single node with a full Raft volume still serves reads, and clients have no alternative.
@@ -109,8 +152,19 @@ impl Readiness {
 
     /// Whether the node has withdrawn from its peers, so that its clients must move to one of them.
     pub(crate) fn is_withdrawn(&self) -> bool {
-        let has_peers = self.lock().core.is_some_and(|core| core.has_peers);
-        has_peers && self.volumes.iter().any(|volume| volume.problem().is_some())
+        self.storage().is_withdrawn
+    }
+
+    pub(crate) fn publish_storage(&self, node: &Node) {
+        let is_withdrawn = node.is_withdrawn();
+        let is_unusable =
+            is_withdrawn || node.is_volume_hung(Volume::Log) || node.is_volume_hung(Volume::Raft);
+        let fault = node.storage_fault().filter(|_| is_unusable).map(str::to_owned);
+        *self.storage() = StorageReport { fault, is_withdrawn };
+    }
+
+    fn storage(&self) -> MutexGuard<'_, StorageReport> {
+        self.storage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a problem that only a restart can fix.
@@ -205,6 +259,13 @@ mod tests {
             ready.publish(report);
             assert_eq!(cause(0), expected);
         }
+        for second in 0..=5 {
+            assert_eq!(cause(second), None);
+            assert_eq!(ready.record_accept_failure(after(second)), second == 0);
+        }
+        assert_eq!([5, 7].map(cause), [Some("listener_failed"), None]);
+        ready.publish_catching_up(Some("a voter".to_owned()));
+        assert_eq!(cause(7), Some("catching_up"));
         ready.set_phase(Phase::ShuttingDown);
         assert_eq!(cause(0), Some("shutting_down"));
     }

@@ -37,6 +37,8 @@ use crate::tls::Tls;
 /// Upper bound on the interval between sweeps of expired sessions.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
+const RECOVER_HINT: &str = "or run `malachi data recover --dry-run` to see what can be rebuilt from it";
+
 /// Options for [`run`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -375,6 +377,8 @@ fn start_core(
     } else {
         BootstrapMode::Join
     };
+    node.directories =
+        [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());
     node.vnode_replicas = config.cluster.vnode_replicas;
     node.segment_replicas = config.cluster.segment_replicas;
     node.placement = config.cluster.placement.clone();
@@ -443,16 +447,17 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
     let (log_dir, raft_dir) = (log_dir.display(), raft_dir.display());
     match stop {
         StopReason::Unreadable { .. } => FatalError::General(stop.to_string()),
-        StopReason::Damaged { .. } => {
-            FatalError::UnsafeData(format!("{stop} ({raft_dir}); restore the directory from a backup"))
-        }
+        StopReason::Damaged { .. } => FatalError::UnsafeData(format!(
+            "{stop} ({raft_dir}); restore the directory from a backup, {RECOVER_HINT}"
+        )),
         StopReason::Orphans { .. } => FatalError::UnsafeData(format!(
             "{stop}: {log_dir} holds records that are unknown to {raft_dir}; restore the matching Raft \
              directory{}",
             rejoin_hint()
         )),
         StopReason::StaleMetadata { .. } => FatalError::UnsafeData(format!(
-            "{stop}: {raft_dir} is outdated or truncated; restore the Raft directory that matches {log_dir}"
+            "{stop}: {raft_dir} is outdated or truncated; restore the Raft directory that matches {log_dir}, \
+             {RECOVER_HINT}"
         )),
         StopReason::UnknownFlag { .. } => {
             FatalError::UnsafeData(format!("{stop}; upgrade to a release that supports it"))

@@ -135,6 +135,7 @@ impl World {
         let [storage, overloaded] = [Reason::Storage, Reason::Overloaded].map(|known| known == reason);
         let metadata = reason == Reason::Unavailable || reason == Reason::Timeout;
         (storage && (tiny_queue || self.fault_schedule.has_faults()))
+            || (reason == Reason::StorageFull && self.fault_schedule.has_faults())
             || (overloaded && (tiny_queue || self.config.records_in_flight_max.is_some()))
             || (metadata && self.fault_schedule.faulty[1])
     }

@@ -104,8 +104,8 @@ impl World {
                 })?;
                 self.logins.seed_failed = true;
             }
-            // This world performs no upgrades.
-            LogEvent::UnsupportedVersion { .. } => {
+            // This world performs no upgrades, and a single node never withdraws.
+            LogEvent::UnsupportedVersion { .. } | LogEvent::Health(_) => {
                 return Err(Violation::new("P-37", format!("unexpected log event: {log_event:?}")));
             }
             LogEvent::ReplicaDeleteFailed { segment, detail } => {

@@ -63,6 +63,8 @@ pub(super) struct Clients {
     pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
     /// Each topic's active ranges at its last description, used to pick splits and merges.
     ranges: BTreeMap<String, Vec<u64>>,
+    /// While set, collects each completed operation with its node and error.
+    pub(super) completed: Option<Vec<(NodeId, Op, Option<Reason>)>>,
 }
 
 impl Clients {
@@ -259,6 +261,10 @@ impl World {
         };
         self.mix_trace(request.number);
         self.log(|| format!("node {id} replies to {op:?}: {reply:?}"));
+        if let Some(completed) = &mut self.clients.completed {
+            let error = if let Reply::Failed(reason) = &reply { Some(*reason) } else { None };
+            completed.push((id, op.clone(), error));
+        }
         let outcome = match &reply {
             Reply::Failed(reason) => self.classify_error(id, &op, *reason)?,
             _ => Outcome::Acked,

@@ -216,8 +216,22 @@ impl World {
         self.process(id).ready = true;
         // Observe the entries applied in this step first.
         self.check_node(id)?;
+        self.process(id).unloaded = self.groups_of(id);
+        self.check_loaded_groups(id)
+    }
+
+    /// Checks that a node is up to date in each Raft group at the moment when it starts to act on it.
+    pub(super) fn check_loaded_groups(&mut self, id: NodeId) -> Result<(), Violation> {
+        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+            return Ok(());
+        };
+        let is_loaded = |group: &mut VnodeId| *group == CLUSTER_GROUP || process.node.has_loaded(*group);
+        let loaded: Vec<VnodeId> = process.unloaded.extract_if(.., is_loaded).collect();
+        if loaded.is_empty() {
+            return Ok(());
+        }
         self.check_token_ranges_assigned(id)?;
-        for group in self.groups_of(id) {
+        for group in self.groups_of(id).into_iter().filter(|group| loaded.contains(group)) {
             let applied = self.applied(id, group).unwrap_or_default();
             let process = &self.nodes[&id].process;
             let Some(process) = process else { return Ok(()) };

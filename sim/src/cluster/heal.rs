@@ -39,6 +39,7 @@ impl World {
         self.check_nodes_accept_changes()?;
         self.enable_feature_flag()?;
         self.wait_for_healthy_status()?;
+        self.run_dead_vnode()?;
         self.heal_records()?;
         self.wait(|world| world.convergence_blocker())?;
         self.wait(|world| (!world.clients.is_idle()).then(|| world.clients.describe_pending()))?;
@@ -78,7 +79,9 @@ impl World {
             .nodes
             .iter()
             .find(|(_, node)| {
-                !node.process.as_ref().is_some_and(|process| process.ready && !process.is_leaving)
+                !node.process.as_ref().is_some_and(|process| {
+                    process.ready && process.unloaded.is_empty() && !process.is_leaving
+                })
             })
             .map(|(id, _)| *id)
         {

@@ -150,6 +150,18 @@ pub struct Summary {
     pub consumer_errors: u64,
     /// Replicas damaged by fault injection.
     pub damaged: u64,
+    /// Nodes with permanent `EIO` on a volume.
+    pub dead_volumes: u64,
+    /// Nodes with a hung volume or a stuck core.
+    pub hangs: u64,
+    /// Lasting outages of one vnode.
+    pub dead_vnodes: u64,
+    /// Lasting one-way, partial and full partitions.
+    pub lasting_partitions: [u64; 3],
+    /// Segments with damage scattered over their replicas.
+    pub scattered_damage: u64,
+    /// Large clock jumps with retention by age.
+    pub clock_jumps: u64,
     /// Load-triggered splits and merges.
     pub auto_range_changes: u64,
     /// Disk audits performed.
@@ -201,6 +213,12 @@ impl Summary {
         self.members_left += other.members_left;
         self.consumer_errors += other.consumer_errors;
         self.damaged += other.damaged;
+        self.dead_volumes += other.dead_volumes;
+        self.hangs += other.hangs;
+        self.dead_vnodes += other.dead_vnodes;
+        self.lasting_partitions.iter_mut().zip(other.lasting_partitions).for_each(|(sum, n)| *sum += n);
+        self.scattered_damage += other.scattered_damage;
+        self.clock_jumps += other.clock_jumps;
         self.auto_range_changes += other.auto_range_changes;
         self.audits += other.audits;
         self.messages += other.messages;

@@ -45,12 +45,16 @@ enum Channel {
 /// The links and connections between nodes.
 pub(super) struct Network {
     pub(super) links: Links<()>,
+    /// Two nodes whose connection bypasses their cut link through a third node.
+    pub(super) relayed: Option<[NodeId; 2]>,
+    /// A vnode whose Raft messages are all lost.
+    pub(super) muted: Option<types::VnodeId>,
     connections: BTreeMap<(NodeId, NodeId), Connection>,
 }
 
 impl Network {
     pub(super) fn new() -> Self {
-        Self { links: Links::new(3000, true), connections: BTreeMap::new() }
+        Self { links: Links::new(3000, true), relayed: None, muted: None, connections: BTreeMap::new() }
     }
 }
 
@@ -89,6 +93,7 @@ impl World {
 
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.network.links.cut.contains(&(from, to))
+            && self.network.relayed.is_none_or(|[a, b]| pair(a, b) != pair(from, to))
     }
 
     /// Whether two processes can communicate in both directions, connected or not.
@@ -129,7 +134,7 @@ impl World {
     }
 
     /// Breaks a connection. Each end notices within `delay_max` microseconds.
-    fn disconnect(&mut self, a: NodeId, b: NodeId, delay_max: u64) {
+    pub(super) fn disconnect(&mut self, a: NodeId, b: NodeId, delay_max: u64) {
         let Some(connection) = self.network.connections.remove(&pair(a, b)) else { return };
         for (id, other) in [(a, b), (b, a)] {
             let Some(boot_id) = self.nodes.get(&id).map(|node| node.boot_id) else { continue };
@@ -304,7 +309,13 @@ impl World {
         self.send(id, to, number, Packet::Request(rpc_id, message));
     }
 
-    pub(super) fn send_message(&mut self, id: NodeId, to: NodeId, message: Message) {
+    pub(super) fn send_message(&mut self, id: NodeId, to: NodeId, mut message: Message) {
+        if let Message::Raft(envelopes) = &mut message {
+            envelopes.retain(|envelope| Some(envelope.vnode) != self.network.muted);
+            if envelopes.is_empty() {
+                return;
+            }
+        }
         if let Some(number) = self.process(id).connections.get(&to).copied() {
             self.send(id, to, number, Packet::OneWay(message));
         }

@@ -19,7 +19,7 @@ use crate::disk::{Faults, SimDisk};
 use crate::invariants::{Violation, busy_loop, ensure, inv_39, inv_50};
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
-const WALL_MS: u64 = 1_700_000_000_000;
+pub(super) const WALL_MS: u64 = 1_700_000_000_000;
 /// The user that sends all requests.
 pub(super) const ADMIN: &str = "admin";
 
@@ -53,6 +53,8 @@ pub(super) struct Process {
     pub(super) led_groups: BTreeSet<VnodeId>,
     /// Each Raft group's highest acknowledged index when this process started.
     pub(super) acked_at_start: BTreeMap<VnodeId, RaftIndex>,
+    /// The vnodes without which the process became ready, and which it has not loaded since.
+    pub(super) unloaded: Vec<VnodeId>,
     /// An event batch is open, and its buffered work has not been flushed.
     batching: bool,
 }
@@ -69,6 +71,8 @@ pub(super) struct Node {
     pub(super) process: Option<Process>,
     /// Virtual time until which the process is paused.
     pub(super) paused_until: u64,
+    /// Virtual time until which each disk does nothing.
+    pub(super) hung_until: [u64; 2],
     /// Wall-clock skew in milliseconds.
     pub(super) skew_ms: i64,
     pub(super) bootstraps: bool,
@@ -100,6 +104,7 @@ impl World {
             replica_cache: ReplicaCache::default(),
             process: None,
             paused_until: 0,
+            hung_until: [0; 2],
             skew_ms: 0,
             bootstraps: ids.is_empty(),
             seeds,
@@ -184,6 +189,7 @@ impl World {
             last_applied: BTreeMap::new(),
             led_groups: BTreeSet::new(),
             acked_at_start: self.consistency.acknowledged(),
+            unloaded: Vec::new(),
             batching: false,
         };
         self.node(id).process = Some(process);
@@ -255,6 +261,7 @@ impl World {
 
     /// Feeds one event to a node and performs the resulting actions.
     pub(super) fn step(&mut self, id: NodeId, event: Event) -> Result<(), Violation> {
+        let event = self.intercept_clock_event(id, event);
         self.drive_node(id, |node, now, actions| node.step(now, event, actions))
     }
 
@@ -264,12 +271,16 @@ impl World {
         id: NodeId,
         operation: impl FnOnce(&mut broker::Node, Instant, &mut Actions),
     ) -> Result<(), Violation> {
-        let (wall, now) = (self.wall(id), self.clock(id));
+        let (wall, clock_status) = self.read_cluster_clock(id).unwrap_or_else(|| (self.wall(id), None));
+        let now = self.clock(id);
         let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
             return Ok(());
         };
         let mut actions = Actions::new();
         process.node.step(now, Event::WallClock(wall), &mut actions);
+        if let Some(status) = clock_status {
+            process.node.step(now, status, &mut actions);
+        }
         operation(&mut process.node, now, &mut actions);
         if process.batching {
             return self.perform_all(id, actions);
@@ -301,7 +312,8 @@ impl World {
             self.perform(id, action)?;
         }
         self.check_feature_flag(id)?;
-        self.check_node(id)
+        self.check_node(id)?;
+        self.check_loaded_groups(id)
     }
 
     fn perform(&mut self, id: NodeId, action: Action) -> Result<(), Violation> {
@@ -389,6 +401,9 @@ impl World {
                 self.summary.auto_range_changes += u64::from(is_auto_range_change(&log_event));
                 self.log(|| format!("node {id} {log_event:?}"));
                 if let LogEvent::SegmentOpened { segment, replicas, .. } = log_event {
+                    if let Some(clocks) = &mut self.records.loss.clocks {
+                        clocks.opened_at.insert(segment, self.now);
+                    }
                     return self.on_segment_opened(segment, replicas);
                 }
             }
@@ -415,6 +430,11 @@ impl World {
 
     pub(super) fn disk_step(&mut self, id: NodeId, volume: usize) -> Result<(), Violation> {
         let process_id = (id, self.nodes[&id].boot_id);
+        let hung_until = self.nodes[&id].hung_until[volume];
+        if self.now < hung_until {
+            self.schedule_at(hung_until, SimEvent::DiskStep(process_id, volume));
+            return Ok(());
+        }
         let disk = &mut self.node(id).disks[volume];
         let elapsed = disk.step();
         let mut completed = Vec::new();

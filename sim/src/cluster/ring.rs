@@ -211,14 +211,15 @@ impl World {
         Ok(())
     }
 
-    /// Checks that every vnode of a multi-vnode ring has its token range when a node becomes ready.
+    /// Checks that every vnode of a multi-vnode ring has its token range when a node starts to serve it.
     pub(super) fn check_token_ranges_assigned(&self, id: NodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         let Some(topology) = process.node.cluster_metadata().topology() else {
             return Err(Violation::new("INV-47", format!("node {id} is ready before the ring exists")));
         };
         let unassigned = topology.ring.iter().find(|(vnode, _)| {
-            self.ring.vnodes.get(vnode).is_none_or(|snapshot| snapshot.ownership == Ownership::All)
+            process.node.has_loaded(*vnode)
+                && self.ring.vnodes.get(vnode).is_none_or(|snapshot| snapshot.ownership == Ownership::All)
         });
         ensure(topology.ring.len() == 1 || unassigned.is_none(), "INV-47", || {
             format!("node {id} is ready before vnode {unassigned:?} has a token range")

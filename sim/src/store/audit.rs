@@ -133,7 +133,7 @@ impl World {
                 Reply::Failed(Error::Storage(_)) => replica.mark_rebuild_unknown(),
                 _ => {}
             },
-            Request::Inspect { .. } => {}
+            Request::Inspect { .. } | Request::Patch { .. } => {}
         }
         Ok(())
     }
@@ -209,7 +209,16 @@ impl World {
                     inv_24::check(segment, read, &frame.batch)?;
                     // A quarantined replica is read-only, so recovery does not fsync the tail that a crash
                     // left.
-                    ensure(frame.acked || replica.quarantined, "INV-41", || {
+                    let is_exempt = frame.acked || replica.quarantined;
+                    // Recovery adopts the frames behind corruption like any others: by making them durable.
+                    let is_adopted = || {
+                        let durable = self.log_bytes(segment, Layer::Durable);
+                        replica.corruption.is_some()
+                            && replica.frames_with_positions().any(|(at, frame)| {
+                                frame.batch == *read && inv_20::check(segment, &durable, at, read).is_ok()
+                            })
+                    };
+                    ensure(is_exempt || is_adopted(), "INV-41", || {
                         format!("{segment}: read an unacknowledged batch")
                     })?;
                 }
@@ -405,9 +414,7 @@ impl World {
             })?;
         }
         let lost = replica.journal_corrupt && is_quarantined;
-        let allowed = lost
-            || (corrupt_offset == Some(extent.end)
-                && (is_quarantined || !replica.corruption_is_detectable()));
+        let allowed = lost || (corrupt_offset == Some(extent.end) && !replica.corruption_is_detectable());
         if !allowed {
             inv_23::check(segment, extent.end, replica.acked_end())?;
         }

@@ -205,6 +205,7 @@ impl World {
             | Request::Read { .. }
             | Request::SeekTime { .. }
             | Request::Verify { .. }
+            | Request::Patch { .. }
             | Request::Inspect { .. } => {}
         }
     }
@@ -334,6 +335,7 @@ fn describe_request(request: &Request) -> String {
         Request::SeekTime { at, .. } => format!("s{segment} SeekTime {at}"),
         Request::Fence { epoch, .. } => format!("s{segment} Fence epoch {epoch}"),
         Request::Seal { end, .. } => format!("s{segment} Seal at {end}"),
+        Request::Patch { position, .. } => format!("s{segment} Patch at {position}"),
         Request::Rebuilt { .. } => format!("s{segment} Rebuilt"),
         Request::Quarantine { .. } => format!("s{segment} Quarantine"),
         Request::Verify { .. } => format!("s{segment} Verify"),

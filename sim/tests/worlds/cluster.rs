@@ -58,6 +58,7 @@ fn every_mutant_is_detected() {
         (Mutant::RemoveUncopied, 20),
         (Mutant::AnyTerm, 10),
         (Mutant::ShrinkFirst, 20),
+        (Mutant::AwaitAllVnodes, 60),
     ] {
         let taken = seeds_until_detected(mutant, limit);
         assert!(taken <= limit);

@@ -1,6 +1,5 @@
-//! Tests of the `groups` world: fixed seeds, mutant detection and determinism.
+//! Tests of the `groups` world: fixed seeds and determinism.
 
-use broker::mutants::Mutant;
 use malachi_sim::cluster::{Options, Summary, records};
 
 use crate::common::seeds;
@@ -28,13 +27,6 @@ fn regression_seeds_pass() {
     ] {
         records::run_groups(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
     }
-}
-
-#[test]
-fn opening_an_unlisted_segment_is_detected_before_any_write() {
-    let options = Options { mutant: Some(Mutant::OpenDeleted), ..Options::default() };
-    let failure = records::run_groups(33_010_109, options).expect_err("this seed detects the mutant");
-    assert!(failure.violation.detail.ends_with("its primary counts 1"), "{failure}");
 }
 
 #[test]

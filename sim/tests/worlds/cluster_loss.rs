@@ -25,3 +25,12 @@ fn unreported_skip_is_detected() {
         records::run_loss(5 * seed + 1, options).is_err()
     });
 }
+
+#[test]
+fn clock_mutants_are_detected() {
+    for mutant in [Mutant::TrustWallClock, Mutant::StayInFuture] {
+        let options = Options { mutant: Some(mutant), ..Options::default() };
+        // These seeds have large clock jumps.
+        seeds::until_detected(mutant, 30, |seed| records::run_loss(10 * seed + 4, options).is_err());
+    }
+}

@@ -136,6 +136,9 @@ fn every_replication_mutant_is_detected() {
         (Mutant::AckDuplicateEarly, 0..60),
         (Mutant::AckSealedDuplicate, 0..60),
         (Mutant::AppendOutOfOrder, 0..60),
+        (Mutant::TrustConnected, 0..60),
+        (Mutant::TrustLocalEnd, 0..60),
+        (Mutant::NeverPatch, 20..100),
     ] {
         let options = Options { mutant: Some(mutant), ..Options::default() };
         seeds::until_detected_in(mutant, seeds, |seed| records::run(seed, options).is_err());

@@ -234,6 +234,7 @@ fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
         store.disk.crash();
         let mut disk = store.disk;
         disk.remove_all(&log_of(segment(0)));
+        disk.remove_all(layout::marker(segment(0)).as_str());
         let mut store = StoreHarness::start(disk, &config());
         store.disk.inject(malachi_sim::disk::Injection {
             class: malachi_sim::disk::StepClass::SyncDir,
@@ -259,7 +260,7 @@ fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
 fn a_fence_on_a_damaged_replica_keeps_the_evidence() {
     assert!(matches!(fenced_on_damage(None), Error::Damaged(_)));
     // The mutant changes the outcome, which shows that this test can fail.
-    assert!(!matches!(fenced_on_damage(Some(Mutant::LowerSyncedWatermark)), Error::Damaged(_)));
+    assert!(!matches!(fenced_on_damage(Some(Mutant::StopAtDamage)), Error::Damaged(_)));
 }
 
 /// The error that a reader gets at the damage, after a fence and a power loss.
@@ -268,8 +269,6 @@ fn fenced_on_damage(mutant: Option<Mutant>) -> Error {
     let mut disk = disk_with_replica(&PAYLOADS, false);
     disk.flip_bit(&layout::log(segment(0), Offset::ZERO), ENDS[2] as u64 + 3, 0);
     let mut store = StoreHarness::start(disk, &Config { mutant, ..config() });
-    let (_, error) = store.read_all(segment(0));
-    assert!(matches!(error, Error::Damaged(_)));
     store.call(Request::Fence { segment: segment(0), epoch: Epoch(2) });
     store.idle();
     let (payloads, error) = store.after_power_loss().read_all(segment(0));

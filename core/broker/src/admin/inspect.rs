@@ -165,7 +165,7 @@ impl Node {
         topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)
     }
 
-    fn can_access_topic(&self, session: &Session, name: &[u8]) -> bool {
+    pub(crate) fn can_access_topic(&self, session: &Session, name: &[u8]) -> bool {
         self.is_authorized(session, Operation::Consume, name)
             || self.is_authorized(session, Operation::Produce, name)
     }

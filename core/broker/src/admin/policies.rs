@@ -10,14 +10,14 @@
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName, Setting};
 use metadata::vnode::Topic;
-use types::{TopicName, VnodeId, limits};
+use types::limits;
 use wire::Reason;
 
 use crate::api::action::{EffectiveSetting, Reply, SettingSource, TopicPolicy};
 use crate::api::event::{PolicyRequest, RequestId};
 use crate::auth::Session;
+use crate::metadata::MetadataError;
 use crate::metadata::stale_wait::DeferredRequest;
-use crate::metadata::{CLUSTER, MetadataError};
 use crate::node::Node;
 use crate::node::cluster_events::Continuation;
 
@@ -75,6 +75,10 @@ impl Node {
                 self.ctx.meta.cluster().policy(parsed.as_str()).ok_or(Reason::NoSuchPolicy)?;
                 if !force && self.is_policy_bound(&parsed) {
                     return Err(Reason::PolicyInUse);
+                }
+                // An unloaded vnode may have a topic that uses the policy.
+                if !force && !self.ctx.meta.is_fully_loaded() {
+                    return Err(Reason::Unavailable);
                 }
                 self.ctx.propose_cluster(&Command::DeletePolicy { name }, Continuation::Policy(id));
                 Ok(None)
@@ -158,20 +162,6 @@ impl Node {
     pub(crate) fn on_policy_bound(&mut self, id: RequestId, result: Result<(), MetadataError>) {
         let reply = result.map_or_else(|error| Reply::Failed(reason(error)), |()| Reply::Done);
         self.ctx.reply(id, reply);
-    }
-}
-
-impl PolicyRequest {
-    /// The Raft groups that need a read barrier before this request. `Delete` does not wait for every vnode,
-    /// because one leaderless vnode would then block all other deferred requests.
-    pub(crate) fn groups(&self, vnode_of: impl Fn(&TopicName) -> VnodeId) -> Vec<VnodeId> {
-        match self {
-            Self::Bind { topic, .. } | Self::Get { topic } => {
-                let name = TopicName::new(topic.as_deref().unwrap_or_default()).ok();
-                std::iter::once(CLUSTER).chain(name.map(|name| vnode_of(&name))).collect()
-            }
-            Self::Define { .. } | Self::Delete { .. } | Self::List => vec![CLUSTER],
-        }
     }
 }
 

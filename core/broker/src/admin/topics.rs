@@ -122,6 +122,7 @@ impl Node {
         self.drop_topic_watermarks(topic);
         self.remove_topic_groups(topic);
         self.forget_retention(topic);
+        self.lags.remove_topic(topic);
         self.auto_split.forget_topic(topic);
     }
 

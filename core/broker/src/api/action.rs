@@ -184,7 +184,7 @@ pub struct Fetched {
     pub slices: Vec<RecordSlice>,
     /// The encoded [`types::cursor::Cursor`] to resume from.
     pub cursor: Bytes,
-    /// Number of offsets that this read skipped because no replica has them intact.
+    /// See [`wire::response::Page::lost`].
     pub lost: u64,
 }
 
@@ -472,7 +472,7 @@ pub enum LogEvent {
     SegmentStuck { segment: SegmentId, detail: String },
     /// A range no longer accepts writes because its replica is corrupt or the device failed.
     RangeStopped { range: RangeId, detail: String },
-    /// A segment's only replica is corrupt. Any records in `end..resumes_at` are lost.
+    /// Any records in `end..resumes_at` are lost, because no replica has them intact.
     RecordsLost {
         segment: SegmentId,
         /// Exclusive end of the intact records.
@@ -533,6 +533,8 @@ pub enum LogEvent {
     },
     /// The metadata log rejects writes until the node restarts.
     MetadataStopped { detail: String },
+    /// A node left or returned to service.
+    Health(crate::HealthLogEvent),
     /// The cluster's node registry conflicts with this node's identity. Logged once.
     RegistrationConflict(RegistrationConflict),
 }

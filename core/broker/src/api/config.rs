@@ -42,6 +42,8 @@ pub struct Config {
     /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
     /// restart.
     pub replace_after: Duration,
+    /// The paths of the log directory and the Raft directory, for diagnostics.
+    pub directories: [String; 2],
     /// Replication factor for segments, capped by the number of nodes.
     pub segment_replicas: usize,
     pub placement: Placement,
@@ -198,6 +200,7 @@ impl Config {
             bootstrap: BootstrapMode::Create { vnodes: 1 },
             vnode_replicas: 3,
             replace_after: REPLACE_AFTER_DEFAULT,
+            directories: ["log", "raft"].map(str::to_owned),
             segment_replicas: 3,
             placement: Placement::default(),
             lease: Timing::default(),

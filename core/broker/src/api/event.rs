@@ -40,8 +40,8 @@ pub enum Event {
     Start,
     /// The current wall-clock time, used to timestamp the events that follow. May go backwards.
     WallClock(WallTime),
-    /// How much of a segment's age retention must disregard from now on. Initially nothing.
-    AgeDiscount(crate::cluster_clock::AgeDiscount),
+    /// How reliable that time is from now on. Until the first one, ages are taken at face value.
+    Clock(crate::cluster_clock::ClockStatus),
     /// A client request. Gets exactly one [`Action::Reply`](crate::Action::Reply), unless the client is
     /// [`Disconnected`](Event::Disconnected) first.
     Request {
@@ -65,6 +65,15 @@ pub enum Event {
     Disconnected(ConnectionId),
     /// A disk finished a job.
     Disk(Volume, Completion),
+    /// The result of the driver's test writes changed: a text that names the directory and its fault, or
+    /// `None` if it works again.
+    VolumeTested(Volume, Option<String>),
+    /// Follows [`PeerEvent::Up`] if the peer runs an older build that sends no heartbeats.
+    PeerWithoutHeartbeats(NodeId),
+    /// A node of another cluster answered at this listed peer address. Repeats with every attempt to connect.
+    ForeignCluster(String),
+    /// Whether the connection of the next [`PeerEvent::Up`] runs through a third node. For diagnostics only.
+    PeerRelayed(NodeId, bool),
     /// A message from a peer, or a change in its status.
     Peer(NodeId, PeerEvent),
     /// Starts a graceful shutdown by transferring leadership. Results in one

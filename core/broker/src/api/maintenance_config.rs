@@ -20,6 +20,8 @@ pub struct RetentionConfig {
     pub skips_max: usize,
     /// Minimum time between log messages about one reader's skips.
     pub skip_log_interval: Duration,
+    /// Whether readers fail at lost records instead of skipping them.
+    pub stop_at_loss: bool,
 }
 
 /// Timing and safety limits for deleting orphaned replicas.
@@ -215,6 +217,8 @@ pub enum LogEvent {
         offsets: u64,
         /// How many of them were lost to corruption. The rest expired.
         lost: u64,
+        /// Whether the reader also passed a gap of unknown size, which neither count includes.
+        lost_unknown: bool,
         origin: SkipOrigin,
         /// False if the reader covers only part of the range, which makes `offsets` an upper bound.
         exact: bool,
@@ -232,6 +236,7 @@ impl Default for RetentionConfig {
             bytes_max: None,
             unresolved_age_ms_max: None,
             skips_max: 10_000,
+            stop_at_loss: false,
             skip_log_interval: Duration::from_secs(600),
         }
     }

@@ -8,8 +8,10 @@
 //! - Once a majority has confirmed the time, a minority moves it by at most twice [`TOLERANCE_MS`].
 //! - Only raw clocks vote. Otherwise one wrong clock could gain a majority through the nodes that adopt it.
 //! - Without a majority, time continues on the monotonic clock and no segment expires by age.
-//! - A step of the cluster time does not age the segments that were sealed before it.
+//! - A step of the cluster time does not age the segments that were sealed before it. On a single node, neither
+//!   does a long downtime, which looks the same.
 
+mod history;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +21,10 @@ use std::time::Duration;
 use peer::message::ClockSample;
 use types::{Instant, NodeId, WallTime};
 
+pub use self::history::{History, Step};
+
+/// A timestamp that is more than this ahead of the cluster time came from a wrong clock.
+pub const FUTURE_MS: u64 = 60_000;
 /// Clocks that differ by at most this much agree.
 pub const TOLERANCE_MS: u64 = 5_000;
 /// How often the driver probes each connected peer.
@@ -29,6 +35,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
 /// A single node accepts a jump once it has lasted as long as its size, or this long.
 const JUMP_HOLD_MAX: Duration = Duration::from_secs(3600);
+/// The same for a jump back, which cannot make anything look old.
+const JUMP_BACK_HOLD_MAX: Duration = Duration::from_secs(60);
 /// A smaller change of the local offset waits for the next periodic vote.
 const JITTER_MS: u64 = 100;
 
@@ -42,13 +50,17 @@ pub struct ClusterClock {
     local: i64,
     /// The offset of the cluster time.
     offset: i64,
-    /// The lowest `offset` with which this process may have sealed a segment.
-    offset_min: Option<i64>,
+    /// The offset before the last step, or at which the previous process stopped.
+    previous_offset: Option<i64>,
+    /// Whether this process may have sealed a segment, so that `history` must follow its time.
+    is_resumed: bool,
     confirmed: bool,
     ever_confirmed: bool,
     /// On a single node, since when the wall clock has disagreed with the cluster time.
     jumped_at: Option<Instant>,
-    discount: AgeDiscount,
+    history: History,
+    /// The skew and confirmation in the last status. `None` after a step.
+    reported: Option<(i64, bool)>,
     vote_due: Instant,
 }
 
@@ -67,31 +79,53 @@ pub struct Reading {
     pub time: WallTime,
     /// How far the local wall clock is ahead of the majority. Negative if it is behind.
     pub skew_ms: i64,
-    /// [`AgeDiscount::HOLD`] while the time is unconfirmed.
-    pub discount: AgeDiscount,
+    /// While false, nothing expires by age.
+    pub is_confirmed: bool,
 }
 
-/// The part of a segment's age that retention must not count, because that time may not have passed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AgeDiscount {
-    /// The cluster time just after its last step. Later timestamps are accurate.
-    pub stepped_to: WallTime,
-    /// How much too old an earlier timestamp can appear.
-    pub step_ms: u64,
-}
-
-impl AgeDiscount {
-    /// Makes every age zero.
-    pub const HOLD: Self = Self { stepped_to: WallTime(u64::MAX), step_ms: u64::MAX };
-
-    /// The milliseconds that have certainly passed since `at`. Zero if `at` is in the future.
-    pub(crate) fn age_ms(self, at: WallTime, now: WallTime) -> u64 {
-        let latest = at.0.saturating_add(self.step_ms).min(self.stepped_to.0).max(at.0);
-        now.0.saturating_sub(latest)
-    }
+/// How far the node can rely on the time that it is given.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClockStatus {
+    /// See [`Reading::skew_ms`].
+    pub skew_ms: i64,
+    /// See [`Reading::is_confirmed`].
+    pub is_confirmed: bool,
+    /// The time is confirmed, or continues from a confirmed time on the monotonic clock.
+    pub was_confirmed: bool,
+    pub history: History,
 }
 
 impl ClusterClock {
+    /// Continues the history of the previous process.
+    #[must_use]
+    pub fn new(history: History) -> Self {
+        Self { history, ..Self::default() }
+    }
+
+    /// What the next process must be given.
+    #[must_use]
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The status after the last [`Self::read`], if the node must be told of it.
+    pub fn take_status(&mut self) -> Option<ClockStatus> {
+        let (skew_ms, is_confirmed) = (self.local.saturating_sub(self.offset), self.confirmed);
+        let is_current = |(skew, confirmed): (i64, bool)| {
+            agree(skew, skew_ms) && agree(skew, 0) == agree(skew_ms, 0) && confirmed == is_confirmed
+        };
+        if self.reported.is_some_and(is_current) {
+            return None;
+        }
+        self.reported = Some((skew_ms, is_confirmed));
+        Some(ClockStatus {
+            skew_ms,
+            is_confirmed,
+            was_confirmed: self.ever_confirmed,
+            history: self.history.clone(),
+        })
+    }
+
     /// Returns the cluster time, given both local clocks. Takes constant time between votes.
     pub fn read(&mut self, now: Instant, wall: WallTime) -> Reading {
         let local = offset_of(wall, now);
@@ -102,7 +136,7 @@ impl ClusterClock {
         Reading {
             time: if agree(local, self.offset) { wall } else { time_at(self.offset, now) },
             skew_ms: local.saturating_sub(self.offset),
-            discount: if self.confirmed { self.discount } else { AgeDiscount::HOLD },
+            is_confirmed: self.confirmed,
         }
     }
 
@@ -168,8 +202,11 @@ impl ClusterClock {
         if agree(self.local, self.offset) {
             return Some(self.offset);
         }
-        let hold = Duration::from_millis(self.local.abs_diff(self.offset)).min(JUMP_HOLD_MAX);
-        if now.since(jumped_at) >= hold {
+        let hold_max = if self.local < self.offset { JUMP_BACK_HOLD_MAX } else { JUMP_HOLD_MAX };
+        let hold = Duration::from_millis(self.local.abs_diff(self.offset)).min(hold_max);
+        // A jump that undoes most of the previous one is its correction.
+        let returns_to = |previous| self.local.abs_diff(previous) < self.offset.abs_diff(previous) / 2;
+        if self.previous_offset.is_some_and(returns_to) || now.since(jumped_at) >= hold {
             return Some(self.local);
         }
         self.jumped_at = Some(jumped_at);
@@ -177,8 +214,8 @@ impl ClusterClock {
     }
 
     /// The best guess of a node that has not seen a majority yet: the time that its peers have confirmed, or
-    /// else the median clock. A tie goes to the earlier clock, because a range's append times never decrease
-    /// and so cannot return from the future.
+    /// else the median clock. A tie goes to the earlier clock, because a range ignores a time that is
+    /// before its last append.
     fn provisional_offset(&self) -> i64 {
         let mut confirmed: Vec<i64> = self.samples.values().filter_map(|peer| peer.cluster_time).collect();
         confirmed.sort_unstable();
@@ -192,13 +229,20 @@ impl ClusterClock {
     }
 
     fn move_to(&mut self, now: Instant, offset: i64) {
-        let lowest = self.offset_min.map_or(offset, |lowest| lowest.min(offset));
-        if self.offset_min.is_some() && !agree(offset, self.offset) {
-            self.discount =
-                AgeDiscount { stepped_to: time_at(offset, now), step_ms: offset.abs_diff(lowest) };
+        let (before, time) = (std::mem::replace(&mut self.offset, offset), time_at(offset, now));
+        let Some(peers) = &self.peers else { return };
+        if !std::mem::replace(&mut self.is_resumed, true) {
+            let last = self.history.last;
+            self.history.resume(time, peers.is_empty());
+            (self.previous_offset, self.reported) =
+                ((last > WallTime(0)).then(|| offset_of(last, now)), None);
+        } else if !agree(offset, before) {
+            self.history.step(time_at(before, now), time);
+            (self.previous_offset, self.reported) = (Some(before), None);
         }
-        self.offset_min = self.peers.is_some().then_some(lowest);
-        self.offset = offset;
+        // A restart may accept the jump that this process still disputes.
+        let highest = if self.confirmed { offset } else { offset.max(self.local) };
+        (self.history.last, self.history.highest) = (time, self.history.highest.max(time_at(highest, now)));
     }
 }
 

@@ -36,17 +36,22 @@ impl Rig {
             self.clock.on_sample(self.now, NodeId(node), sample);
         }
         self.reading = self.clock.read(self.now, self.time(clocks[0]));
-        (offset_of(self.reading.time, self.now) - TRUE_OFFSET, self.reading.discount != AgeDiscount::HOLD)
+        (offset_of(self.reading.time, self.now) - TRUE_OFFSET, self.reading.is_confirmed)
     }
 
     fn age_ms(&self, at: WallTime) -> u64 {
-        self.reading.discount.age_ms(at, self.reading.time)
+        self.clock.history.age_ms(at, self.reading.time)
+    }
+
+    fn restart(&mut self) {
+        let peers = self.clock.peers.take();
+        self.clock = ClusterClock { peers, ..ClusterClock::new(self.clock.history.clone()) };
     }
 }
 
 #[test]
 fn single_node_holds_until_its_clock_returns_or_the_jump_has_lasted() {
-    for (jump, hold_seconds) in [(MONTH, 3600), (-MONTH, 3600), (60_000, 60)] {
+    for (jump, hold_seconds) in [(MONTH, 3600), (-MONTH, 60), (60_000, 60)] {
         let mut rig = Rig::new(1);
         assert_eq!(rig.after(1, &[0]), (0, true));
         assert_eq!(rig.after(0, &[jump]), (0, false));
@@ -55,6 +60,51 @@ fn single_node_holds_until_its_clock_returns_or_the_jump_has_lasted() {
         assert_eq!(rig.after(hold_seconds - 1, &[jump]), (0, false));
         assert_eq!(rig.after(1, &[jump]), (jump, true));
     }
+}
+
+#[test]
+fn single_node_that_starts_ahead_keeps_ages_and_follows_the_correction_at_once() {
+    for restarts in [false, true] {
+        let mut rig = Rig::new(1);
+        rig.after(1, &[0]);
+        let before = rig.reading.time;
+        rig.restart();
+        rig.after(0, &[MONTH]);
+        assert_eq!((rig.after(7, &[MONTH]), rig.age_ms(before)), ((MONTH, true), 7000));
+        if restarts {
+            rig.restart();
+        }
+        assert_eq!(rig.after(0, &[0]), (0, true));
+        let after = rig.reading.time;
+        rig.after(2, &[0]);
+        assert_eq!((rig.age_ms(before), rig.age_ms(after)), (9000, 2000));
+    }
+}
+
+#[test]
+fn long_downtime_counts_only_with_a_majority_and_running_time_always() {
+    for (clocks, downtime, counted) in [(&[0][..], 60, 60), (&[0], 50_000, 0), (&[0; 3], 50_000, 50_000)] {
+        let (mut rig, mut seals) = (Rig::new(clocks.len()), Vec::new());
+        for _ in 0..200 {
+            rig.restart();
+            rig.after(downtime, clocks);
+            rig.after(1000, clocks);
+            seals.push(rig.reading.time);
+        }
+        assert_eq!(rig.age_ms(seals[189]), 10 * (1000 + counted) * 1000);
+        assert!(rig.clock.history.steps.len() <= 64);
+    }
+}
+
+#[test]
+fn majority_that_ran_behind_between_two_restarts_keeps_ages() {
+    let mut rig = Rig::new(3);
+    let times = [0, -MONTH, 0].map(|error| {
+        rig.restart();
+        rig.after(1, &[error; 3]);
+        rig.reading.time
+    });
+    assert!(rig.age_ms(times[1]) <= 2000);
 }
 
 #[test]
@@ -99,7 +149,7 @@ fn starting_node_adopts_a_confirmed_time_but_does_not_count_it_as_a_vote() {
         let sample = rig.clock.sample(rig.now, rig.now);
         assert_eq!((sample.wall, sample.cluster_time), (rig.time(error), None));
         assert_eq!(rig.after(1, &[error, 0, 0]), (0, true));
-        assert_eq!((rig.reading.skew_ms, rig.reading.discount), (error, AgeDiscount::default()));
+        assert_eq!((rig.reading.skew_ms, rig.clock.history.steps.len()), (error, 0));
     }
 }
 
@@ -143,10 +193,13 @@ proptest! {
     #[test]
     fn no_sequence_of_jumps_ages_a_segment(
         node_count in 1..4_usize,
-        rounds in vec((0..5000_u64, vec(-2..3_i64, 3)), 1..30),
+        rounds in vec((0..5000_u64, vec(-2..3_i64, 3), any::<bool>()), 1..30),
     ) {
         let (mut rig, mut seals) = (Rig::new(node_count), Vec::new());
-        for (seconds, months) in rounds {
+        for (seconds, months, restarts) in rounds {
+            if restarts && node_count == 1 {
+                rig.restart();
+            }
             let clocks: Vec<i64> = months[..node_count].iter().map(|months| months * MONTH).collect();
             rig.after(seconds, &clocks);
             seals.push((rig.now, rig.reading.time));

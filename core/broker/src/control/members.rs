@@ -53,17 +53,11 @@ impl Node {
         topology.and_then(|topology| topology.placements.get(&id)).cloned().unwrap_or_default()
     }
 
-    /// At most five members, so that commits stay fast, and three rather than four, because a fourth adds no
-    /// fault tolerance.
     fn desired_cluster_group_members(&self) -> Vec<NodeId> {
         let Some(group) = self.ctx.meta.group(CLUSTER) else { return Vec::new() };
         let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
         let view = self.node_view();
-        let rf = match view.members.len() {
-            few @ 0..=2 => few,
-            3 | 4 => 3,
-            _ => 5,
-        };
+        let rf = cluster_group_size(view.members.len());
         repair_members(Item::Cluster, &current, &view, rf, self.ctx.group_domains().as_ref())
     }
 
@@ -142,6 +136,16 @@ impl Node {
             group.peers().filter(|peer| is_caught_up(group, peer)).map(|peer| peer.member.node).collect();
         membership.caught_up.insert(self.ctx.config.node);
         membership
+    }
+}
+
+/// At most five members, so that commits stay fast, and three rather than four, since a fourth adds no fault
+/// tolerance.
+pub(crate) fn cluster_group_size(node_count: usize) -> usize {
+    match node_count {
+        few @ 0..=2 => few,
+        3 | 4 => 3,
+        _ => 5,
     }
 }
 

@@ -30,7 +30,7 @@ use crate::node::Node;
 use crate::node::cluster_events;
 pub use flags::FLAGS;
 use lease::Lease;
-pub(crate) use members::{NodeView, is_lagging};
+pub(crate) use members::{NodeView, cluster_group_size, is_lagging};
 pub(crate) use operator::{PendingNodeChange, take_page};
 use rebalance::Rebalance;
 use ring::RingChangeState;

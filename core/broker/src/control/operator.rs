@@ -201,6 +201,8 @@ impl Node {
         let is_empty = vnode_count == 0 && !in_cluster_group && segments == 0;
         match pending.change {
             NodeChange::Remove if !is_empty => Err(Reason::NodeNotDrained),
+            // An unloaded vnode may have segments on the node.
+            NodeChange::Remove if !self.ctx.meta.is_fully_loaded() => Err(Reason::Unavailable),
             NodeChange::Drain | NodeChange::Undrain | NodeChange::Remove | NodeChange::ForceRemove => Ok(()),
         }
     }
@@ -239,6 +241,23 @@ impl Node {
             in_cluster_group: meta.group(CLUSTER).is_some_and(is_member),
             segments: segment_count as u64,
         }
+    }
+
+    /// Counts the segments on `node` whose other reachable replicas are too few to be sure to have every
+    /// acknowledged record. Linear in the total number of segments.
+    pub(crate) fn segments_at_risk(&self, node: NodeId) -> usize {
+        let remains = |other: &&NodeId| {
+            **other != node
+                && self.ctx.liveness.is_up(**other)
+                && !self.ctx.meta.cluster().is_node_removed(**other)
+        };
+        let segments = self.ctx.meta.vnodes().flat_map(Vnode::segments);
+        let at_risk = segments.filter(|(_, segment)| {
+            let needed =
+                if segment.is_active() { types::quorum::seal_count(segment.replicas.len()) } else { 1 };
+            segment.replicas.contains(&node) && segment.replicas.iter().filter(remains).count() < needed
+        });
+        at_risk.count()
     }
 
     /// The vnodes of each node: the union of its placements and of the memberships known to local Raft

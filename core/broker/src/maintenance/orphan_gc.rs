@@ -9,6 +9,7 @@
 //!   registration is applied. No future entry can therefore reference an orphan.
 //! - A pass lists the replicas, runs a read barrier on every vnode, and only then compares. It deletes
 //!   nothing if a barrier fails, the ring changed, or topics are migrating.
+//! - While a vnode is unavailable, a pass covers only the topics that the other vnodes list and own.
 //! - A replica is deleted only after a minimum number of consecutive passes and a minimum time as an orphan.
 //! - GC never runs on metadata that is corrupt, missing or of an unsupported version, because the node does
 //!   not serve.
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use metadata::vnode::Vnode;
 use storage::store::{self, Status};
-use types::{Instant, SegmentId, VnodeId};
+use types::{Instant, SegmentId, TopicId, VnodeId};
 
 use crate::api::action::{LogEvent, StopReason};
 use crate::api::config::OrphanPolicy;
@@ -70,6 +71,8 @@ struct Pass {
     scanning: Option<(SegmentId, BTreeSet<SegmentId>)>,
     /// During the read barrier: the suspected orphans and the ring version at its start.
     confirming: Option<(BTreeSet<SegmentId>, Option<u64>)>,
+    /// The vnodes that the read barrier leaves out.
+    unavailable: BTreeSet<VnodeId>,
 }
 
 /// Since when, and for how many consecutive passes, a replica has been an orphan.
@@ -128,13 +131,14 @@ impl Node {
     ///
     /// Migrating topics are exempt, because the local view of such a topic dates from when it left its old
     /// vnode.
-    pub(crate) fn check_stale_metadata(&self) -> Option<StopReason> {
+    pub(crate) fn check_stale_metadata(&self, only: Option<VnodeId>) -> Option<StopReason> {
         let meta = &self.ctx.meta;
         let is_in_owning_vnode = |segment: &SegmentId| {
             let topic = segment.range.topic;
             let vnode = meta
                 .owner_of(topic)
-                .filter(|vnode| !meta.is_removed(*vnode))
+                .filter(|vnode| !meta.is_removed(*vnode) && meta.is_topic_loaded(topic))
+                .filter(|vnode| only.is_none_or(|only| only == *vnode))
                 .map(|vnode| meta.vnode_state(vnode));
             vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
         };
@@ -183,8 +187,11 @@ impl Node {
             return self.sweep_orphans(&removed);
         }
         let topology = self.ctx.meta.cluster().topology();
-        let vnodes: Vec<VnodeId> =
-            topology.into_iter().flat_map(|ring| ring.placements.keys().copied()).collect();
+        let (vnodes, unavailable): (BTreeSet<VnodeId>, _) = topology
+            .into_iter()
+            .flat_map(|ring| ring.placements.keys().copied())
+            .partition(|vnode| self.ctx.meta.is_loaded(*vnode) && !self.ctx.meta.lacks_quorum(*vnode));
+        self.orphans.pass.unavailable = unavailable;
         self.orphans.pass.confirming = Some((removed, topology.map(|ring| ring.version)));
         self.ctx.start_read_barrier(BarrierPurpose::OrphanGc, std::iter::once(CLUSTER).chain(vnodes));
     }
@@ -195,7 +202,7 @@ impl Node {
 
     /// Sweeps the suspected orphans if the read barrier succeeded and the ring is stable.
     pub(crate) fn on_orphan_barrier(&mut self, confirmed: bool) {
-        let Some((suspects, version)) = self.orphans.pass.confirming.take() else { return };
+        let Some((mut suspects, version)) = self.orphans.pass.confirming.take() else { return };
         let topology = self.ctx.meta.cluster().topology();
         let detail = if !confirmed {
             "the read barrier failed on at least one vnode"
@@ -203,6 +210,10 @@ impl Node {
             "the ring changed during the scan"
         } else if topology.is_some_and(|ring| ring.pending.is_some()) {
             "a ring change is in progress"
+        } else if !self.orphans.pass.unavailable.is_empty() {
+            suspects.retain(|segment| self.has_confirmed_owner(segment.range.topic));
+            self.sweep_orphans(&suspects);
+            "a vnode is unavailable, so replicas that may belong to it are kept"
         } else if !self.ctx.meta.covers_ring() {
             "topics are migrating between vnodes"
         } else {
@@ -212,6 +223,16 @@ impl Node {
         if !std::mem::replace(&mut self.orphans.skip_logged, true) {
             self.ctx.log_maintenance(maintenance_config::LogEvent::OrphanSweepSkipped { detail });
         }
+    }
+
+    /// Whether a vnode that passed the read barrier lists and owns `topic`.
+    fn has_confirmed_owner(&self, topic: TopicId) -> bool {
+        let meta = &self.ctx.meta;
+        meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
+            !self.orphans.pass.unavailable.contains(&vnode)
+                && meta.vnode_for_name(&row.name) == vnode
+                && meta.is_authoritative_for(vnode, &row.name)
+        })
     }
 
     /// Logs new orphans and removes those whose grace period has passed.

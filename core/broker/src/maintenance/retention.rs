@@ -21,7 +21,6 @@ use metadata::vnode::{Sealed, Segment, SegmentState, Topic};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::api::maintenance_config::{self, ExpiryRefusal, LogEvent};
-use crate::cluster_clock::AgeDiscount;
 use crate::groups::lag::RetentionLimits;
 use crate::groups::progress;
 use crate::metadata::{BarrierPurpose, CLUSTER, MetadataError};
@@ -51,7 +50,8 @@ pub(crate) struct Retention {
     refused: BTreeSet<RangeId>,
     /// Topics whose policy was undefined at the last check.
     unresolved: BTreeSet<TopicId>,
-    pub(crate) age_discount: AgeDiscount,
+    /// When a sweep first saw each segment that is dated in the future.
+    future_since: BTreeMap<SegmentId, Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,24 +127,24 @@ fn resolve_setting(setting: &Setting<u64>, default: Option<u64>) -> Option<u64> 
 
 /// Counts how many of a range's oldest segments have expired.
 ///
-/// `segments` lists all of them in order. Every group has consumed the offsets below `read`.
+/// `segments` lists all of them in order. Every group has consumed the offsets below `read`. `age_ms` takes a
+/// segment's index and seal time.
 fn count_expired<'a>(
     segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
     bounds: Bounds,
     read: Offset,
-    now: WallTime,
-    discount: AgeDiscount,
+    age_ms: impl Fn(usize, WallTime) -> u64,
 ) -> usize {
     let sealed_prefix = segments.map_while(|segment| match segment.state {
         SegmentState::Active => None,
         SegmentState::Sealed(sealed) => Some((segment.start, sealed)),
     });
-    let is_old = |(start, sealed): &(Offset, Sealed)| {
+    let is_old = |(index, (start, sealed)): &(usize, (Offset, Sealed))| {
         let is_read = start.0.checked_add(sealed.length).is_some_and(|end| end <= read.0);
         let age_max = if is_read { bounds.read_age_max } else { bounds.age_max };
-        age_max.is_some_and(|age_max| discount.age_ms(sealed.at, now) > age_max)
+        age_max.is_some_and(|age_max| age_ms(*index, sealed.at) > age_max)
     };
-    let by_age = sealed_prefix.clone().take_while(is_old).count();
+    let by_age = sealed_prefix.clone().enumerate().take_while(is_old).count();
     let sealed = sealed_prefix.map(|(_, sealed)| sealed);
     let by_size = bounds.bytes_max.map_or(0, |bytes_max| {
         let mut total: u128 = sealed.clone().map(|sealed| u128::from(sealed.byte_size)).sum();
@@ -214,6 +214,7 @@ impl Node {
         let SweepState::AwaitingBarrier { since } = self.retention.sweep else { return };
         self.retention.sweep = SweepState::Idle;
         self.retention.refused.clear();
+        self.retention.future_since.retain(|segment, _| self.ctx.meta.contains_segment(*segment));
         if !confirmed {
             return self.ctx.log_maintenance(LogEvent::RetentionSkipped);
         }
@@ -273,7 +274,7 @@ impl Node {
 
     /// Appends the range's expired segments that are not already being deleted. Returns the number of
     /// consumer groups examined.
-    fn collect_expired(&self, range: RangeId, to_expire: &mut Vec<(SegmentId, u64)>) -> usize {
+    fn collect_expired(&mut self, range: RangeId, to_expire: &mut Vec<(SegmentId, u64)>) -> usize {
         let (vnode, defaults) = (self.ctx.meta.state_for(range.topic), &self.ctx.config.retention);
         let Some(topic) = vnode.topic(range.topic) else { return 0 };
         let mut bounds = bounds(defaults, self.ctx.meta.cluster(), topic);
@@ -288,11 +289,36 @@ impl Node {
         let segments: Vec<(SegmentId, &Segment)> = vnode.segments_of(range).collect();
         let row = vnode.range(range).filter(|_| bounds.depends_on_groups());
         let read = row.and_then(|row| progress::consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
-        let (now, discount) = (self.ctx.wall, self.retention.age_discount);
-        let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, now, discount);
+        // A segment that is dated in the future is at least as old as the next one that is not, and as the
+        // first sweep that saw it.
+        let (mut next_seal, mut least_ages) = (self.ctx.wall, BTreeMap::new());
+        for (index, (id, segment)) in segments.iter().enumerate().rev() {
+            let Some(at) = segment.sealed_at() else { continue };
+            if self.is_future(at) || self.retention.future_since.contains_key(id) {
+                let since = *self.retention.future_since.entry(*id).or_insert(self.ctx.now);
+                let seen_ms = u64::try_from(self.ctx.now.since(since).as_millis()).unwrap_or(u64::MAX);
+                least_ages.insert(index, self.confirmed_age_ms(next_seal.min(at)).map(|ms| ms.max(seen_ms)));
+            } else {
+                next_seal = at;
+            }
+        }
+        let age_ms = |index, at| {
+            least_ages.get(&index).copied().unwrap_or_else(|| self.confirmed_age_ms(at)).unwrap_or(0)
+        };
+        let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, age_ms);
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.retention.expiring.contains_key(id)));
         row.map_or(0, |_| vnode.groups_of(range.topic).count())
+    }
+
+    /// The time that has certainly passed since `at`, or `None` while retention is held.
+    fn confirmed_age_ms(&self, at: WallTime) -> Option<u64> {
+        let now = self.ctx.wall;
+        let Some(clock) = &self.ctx.clock else { return Some(now.0.saturating_sub(at.0)) };
+        if self.ctx.config.has_mutant(Mutant::TrustWallClock) {
+            return Some(now.0.saturating_add_signed(clock.skew_ms).saturating_sub(at.0));
+        }
+        clock.is_confirmed.then(|| clock.history.age_ms(at, now))
     }
 
     /// The retention limits that apply to a topic's unconsumed records.
@@ -383,7 +409,7 @@ mod tests {
     fn count(rows: &[(u64, u64)], age_max: Option<u64>, bytes_max: Option<u64>, now: u64) -> usize {
         let segments = segments(rows, true);
         let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, resolved: true };
-        count_expired(segments.iter(), bounds, Offset::ZERO, WallTime(now), AgeDiscount::default())
+        count_expired(segments.iter(), bounds, Offset::ZERO, |_, at| u64::saturating_sub(now, at.0))
     }
 
     #[test]
@@ -426,7 +452,7 @@ mod tests {
             .collect();
         let expired = |read: u64, bytes_max, now| {
             let bounds = Bounds { age_max: Some(600), read_age_max: Some(50), bytes_max, resolved: true };
-            count_expired(segments.iter(), bounds, Offset(read), WallTime(now), AgeDiscount::default())
+            count_expired(segments.iter(), bounds, Offset(read), |_, at| u64::saturating_sub(now, at.0))
         };
         assert_eq!([0, 1, 2, 3, u64::MAX].map(|read| expired(read, None, 400)), [0, 1, 2, 3, 3]);
         assert_eq!(expired(3, None, 220), 1, "consumed segments expire once they are old enough");
@@ -476,7 +502,7 @@ mod tests {
             let count_with = |age_max, bytes_max, now| {
                 let read_age_max = [read.1, age_max].into_iter().flatten().min();
                 let bounds = Bounds { age_max, read_age_max, bytes_max, resolved: true };
-                count_expired(segments.iter(), bounds, Offset(read.0), WallTime(now), AgeDiscount::default())
+                count_expired(segments.iter(), bounds, Offset(read.0), |_, at| u64::saturating_sub(now, at.0))
             };
             let expired = count_with(age, bytes, now);
             prop_assert!(expired <= rows.len());

@@ -100,6 +100,7 @@ impl Node {
 
     /// Schedules a replica ahead of the rotation, after a failed read or a repair.
     pub(crate) fn prioritize_scrub(&mut self, segment: SegmentId) {
+        self.schedule_seal_if_quarantined(segment);
         if self.scrub.priority.len() < PRIORITY_QUEUE_MAX && self.can_scrub(segment) {
             self.scrub.priority.insert(segment);
         }

@@ -108,7 +108,7 @@ impl Metadata {
             } else {
                 self.complete_or_redirect(group, proposal, command, reply);
             }
-        } else if self.ready.1 {
+        } else if self.is_loaded(group) {
             self.report_external_change(command, reply);
         }
         self.report_unsupported_version(group, unsupported_version);

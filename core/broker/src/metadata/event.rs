@@ -23,6 +23,12 @@ pub(crate) enum MetadataEvent {
     BootstrapNeeded,
     /// The local state of every vnode includes all acknowledged writes. Proposals are accepted from now on.
     Recovered,
+    /// The node started without this vnode or some of its topics, and may now serve them.
+    VnodeLoaded {
+        vnode: types::VnodeId,
+        /// No topic has moved since the start, so this process has written to none of the vnode's replicas.
+        is_untouched: bool,
+    },
     /// The local cluster metadata includes all acknowledged writes.
     ClusterRecovered,
     /// This node became leader of a group and has applied all entries of earlier terms.

@@ -71,9 +71,9 @@ impl Metadata {
         self.isolation.since.iter().filter(move |(_, since)| timed_out(since)).map(|(group, _)| *group)
     }
 
-    /// Whether a local vnode replica has been cut off from its leader for `ISOLATION_TIMEOUT` while some peer
-    /// is reachable. That peer may still be able to write metadata.
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.isolated_groups().any(|group| group != CLUSTER)
+    /// Whether the local replica of `vnode` has been cut off from its leader for `ISOLATION_TIMEOUT` while
+    /// some peer is reachable. That peer may still be able to write metadata.
+    pub(crate) fn is_isolated_from(&self, vnode: VnodeId) -> bool {
+        self.isolation.since.get(&vnode).is_some_and(|since| self.now.since(*since) >= ISOLATION_TIMEOUT)
     }
 }

@@ -67,7 +67,7 @@ impl Node {
     pub(crate) fn preferred_primary(&self, id: RangeId) -> NodeId {
         let local = self.ctx.config.node;
         let item = Item::Segment(SegmentId { range: id, seq: SegmentSeq(0) });
-        rank(item, &self.ctx.eligible_nodes()).first().copied().unwrap_or(local)
+        rank(item, &self.ctx.primary_candidates(id.topic)).first().copied().unwrap_or(local)
     }
 
     /// Resolves a topic name. Invalid names count as unknown.
@@ -131,7 +131,7 @@ impl Node {
         time
     }
 
-    /// A lower bound for a range's next append time, based on the range's own history.
+    /// A lower bound for a range's next append time, based on the range's own history, except the future.
     pub(crate) fn append_time_floor(&self, id: RangeId) -> WallTime {
         // This may be outdated if another node has been the primary since.
         let known = self.ranges.get(&id).map(|range| range.appended_at).unwrap_or_default();
@@ -144,7 +144,7 @@ impl Node {
                 SegmentState::Sealed(sealed) => sealed.at,
             });
         let removed = self.ctx.meta.state_for(id.topic).range(id).map(|entry| entry.removed_until);
-        last.chain(removed).max().unwrap_or_default().max(known)
+        last.chain(removed).chain([known]).filter(|at| !self.is_future(*at)).max().unwrap_or_default()
     }
 
     /// Exclusive end of the readable records in a range's active segment, or `None` if this node does not

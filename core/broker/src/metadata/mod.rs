@@ -21,11 +21,13 @@ mod forwarding;
 mod isolated_replica;
 mod leader_history;
 pub(crate) mod lookup;
+mod lost_quorum;
 mod observer;
 mod origin;
 mod pending_proposals;
 mod proposals;
 mod read_barrier;
+pub mod recovery;
 mod redirect;
 mod replies;
 mod routing;
@@ -137,9 +139,11 @@ pub(crate) struct Metadata {
     isolation: isolated_replica::Isolation,
     startup_barrier: startup_barrier::StartupBarrier,
     read_barriers: read_barrier::ReadBarriers,
+    /// Vnodes that failed their last quorum probe.
+    without_quorum: BTreeSet<VnodeId>,
     mutants: ActiveMutant,
     leader_history: leader_history::LeaderHistory,
-    /// Whether recovery has been reported for (the cluster metadata, all vnodes).
+    /// Whether recovery has been reported for (the cluster metadata, the vnodes).
     ready: (bool, bool),
     events: Vec<MetadataEvent>,
 }
@@ -198,6 +202,7 @@ impl Metadata {
             isolation: isolated_replica::Isolation::default(),
             startup_barrier: startup_barrier::StartupBarrier::default(),
             read_barriers: read_barrier::ReadBarriers::default(),
+            without_quorum: BTreeSet::new(),
             mutants: ActiveMutant::from_config(config),
             leader_history: leader_history::LeaderHistory::default(),
             ready: (false, false),
@@ -229,6 +234,10 @@ impl Metadata {
     /// The cluster metadata, as of the last locally applied entry.
     pub(crate) fn cluster(&self) -> &Cluster {
         self.cluster.state()
+    }
+
+    pub(crate) fn has_log_failed(&self) -> bool {
+        self.host.has_failed()
     }
 
     pub(crate) fn log_gauges(&self) -> raft_log::Gauges {
@@ -274,6 +283,8 @@ impl Metadata {
             self.probe_membership();
             self.update_observed_groups();
             self.retry_redirects();
+            self.report_late_vnodes();
+            self.probe_quorums();
             self.send_startup_barrier_requests(out);
             self.send_barrier_requests(out);
             self.drain_events(out);

@@ -9,7 +9,7 @@
 //!   state has reached it.
 //! - Every barrier either succeeds or times out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
@@ -17,6 +17,7 @@ use peer::message::ReadIndexReply;
 use raft::ReadId;
 use types::{Instant, NodeId, RaftIndex, VnodeId};
 
+use super::stale_wait::Scope;
 use super::{Metadata, MetadataEvent, forwarding};
 use crate::api::action::{Action, Actions};
 use crate::api::event::RpcId;
@@ -24,6 +25,9 @@ use crate::node::Context;
 
 /// Timeout for a barrier, across all its groups.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Outlasts the loss of a leader, and still lets the clients of a cut-off node move soon.
+const TOPIC_END_TIMEOUT: Duration = Duration::from_secs(3);
+const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies the caller. Each purpose has at most one barrier in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,9 +37,27 @@ pub(crate) enum BarrierPurpose {
     /// Local replicas are about to be compared with the metadata.
     OrphanGc,
     /// A request refers to something missing from the local metadata.
-    StaleMetadata,
+    StaleMetadata(Scope),
     /// None of the listed replicas appears to have the requested records.
     ReplicaLookup,
+    /// A reader is about to be told where a topic of this vnode ends.
+    TopicEnd(VnodeId),
+    /// The vnode may have lost its quorum.
+    Quorum(VnodeId),
+}
+
+impl BarrierPurpose {
+    fn timeout(self) -> Duration {
+        match self {
+            Self::TopicEnd(_) | Self::Quorum(_) => TOPIC_END_TIMEOUT,
+            Self::StaleMetadata(_) | Self::ReplicaLookup => STALE_METADATA_TIMEOUT,
+            Self::Retention | Self::OrphanGc => BARRIER_TIMEOUT,
+        }
+    }
+
+    fn delays_clients(self) -> bool {
+        matches!(self, Self::TopicEnd(_) | Self::StaleMetadata(_) | Self::ReplicaLookup)
+    }
 }
 
 /// Progress of a barrier in one group.
@@ -65,6 +87,18 @@ pub(super) struct ReadBarriers {
 }
 
 impl ReadBarriers {
+    /// Adds a barrier unless its purpose has one. The next tick sends its request.
+    pub(super) fn ensure(&mut self, purpose: BarrierPurpose, group: VnodeId, now: Instant) {
+        let deadline = now.plus(purpose.timeout());
+        self.pending
+            .entry(purpose)
+            .or_insert_with(|| ReadBarrier { groups: [(group, Stage::Idle)].into(), deadline });
+    }
+
+    pub(super) fn cancel(&mut self, purpose: BarrierPurpose) {
+        self.pending.remove(&purpose);
+    }
+
     fn stages(&mut self) -> impl Iterator<Item = (VnodeId, &mut Stage)> {
         self.pending
             .values_mut()
@@ -108,24 +142,34 @@ impl Context {
         purpose: BarrierPurpose,
         groups: impl IntoIterator<Item = VnodeId>,
     ) {
-        let groups = groups.into_iter().map(|group| (group, Stage::Idle)).collect();
-        let deadline = self.now.plus(BARRIER_TIMEOUT);
+        let own: BTreeSet<VnodeId> = groups.into_iter().collect();
+        let groups = own.iter().map(|group| (*group, Stage::Idle)).collect();
+        let deadline = self.now.plus(purpose.timeout());
         self.meta.read_barriers.pending.insert(purpose, ReadBarrier { groups, deadline });
-        self.meta.send_barrier_requests(&mut self.out);
+        self.meta.request_read_indexes(own, &mut self.out);
         self.meta.drain_events(&mut self.out);
     }
 }
 
 impl Metadata {
+    /// Whether this node has nobody to ask for a read index of `group`.
+    pub(crate) fn is_cut_off_from(&self, group: VnodeId) -> bool {
+        self.connected.is_empty() && !self.leads(group) || self.lacks_quorum(group)
+    }
+
     /// Requests a read index for every idle group.
     pub(super) fn send_barrier_requests(&mut self, out: &mut Actions) {
-        let idle: Vec<VnodeId> = self
+        let idle = self
             .read_barriers
             .stages()
             .filter(|(_, stage)| **stage == Stage::Idle)
             .map(|(group, _)| group)
             .collect();
-        for group in idle {
+        self.request_read_indexes(idle, out);
+    }
+
+    fn request_read_indexes(&mut self, groups: BTreeSet<VnodeId>, out: &mut Actions) {
+        for group in groups {
             let stage = if self.leads(group) {
                 let id = ReadId(self.read_barriers.next_read);
                 self.read_barriers.next_read += 1;
@@ -180,12 +224,19 @@ impl Metadata {
         };
         let outcome = |(purpose, barrier): (&BarrierPurpose, &ReadBarrier)| {
             let confirmed = barrier.groups.iter().all(is_caught_up);
-            (confirmed || barrier.deadline <= self.now).then_some((*purpose, confirmed))
+            // A client is better served by another broker than by waiting for this one to reconnect.
+            let gives_up =
+                purpose.delays_clients() && barrier.groups.keys().any(|group| self.is_cut_off_from(*group));
+            (confirmed || gives_up || barrier.deadline <= self.now).then_some((*purpose, confirmed))
         };
         let finished: Vec<(BarrierPurpose, bool)> =
             self.read_barriers.pending.iter().filter_map(outcome).collect();
         for (purpose, confirmed) in finished {
-            self.read_barriers.pending.remove(&purpose);
+            if let Some(barrier) = self.read_barriers.pending.remove(&purpose)
+                && !confirmed
+            {
+                barrier.groups.into_keys().for_each(|group| self.probe_quorum(group));
+            }
             self.events.push(MetadataEvent::ReadBarrierDone { purpose, confirmed });
         }
     }

@@ -149,7 +149,7 @@ impl Metadata {
 
     /// The token range assigned to `vnode`. A vnode that never got an assignment covers everything if it is
     /// alone on the ring.
-    fn token_range_of(&self, vnode: VnodeId) -> Option<TokenRange> {
+    pub(super) fn token_range_of(&self, vnode: VnodeId) -> Option<TokenRange> {
         match self.vnode_state(vnode).ownership() {
             Ownership::Tokens(token_range) => Some(token_range),
             Ownership::Nothing => None,
@@ -177,7 +177,8 @@ impl Metadata {
     /// Updates the topic-to-vnode map after `vnode` applied a command.
     pub(super) fn update_routes(&mut self, vnode: VnodeId, command: &Bytes, reply: &Reply) {
         match reply {
-            Reply::TopicCreated { root } => drop(self.topics.insert(root.topic, vnode)),
+            // A vnode that is still loading may replay the creation of a topic that has since moved.
+            Reply::TopicCreated { root } => self.on_topic_seen(root.topic, vnode),
             Reply::TopicInserted => {
                 if let Some(Command::InsertTopic { export, .. }) = Command::read(command) {
                     self.on_topic_seen(export.topic().0, vnode);

@@ -35,7 +35,10 @@ const MEMBERSHIP_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 impl Metadata {
     pub(crate) fn on_peer_event(&mut self, node: NodeId, event: PeerEvent, out: &mut Actions) {
         match event {
-            PeerEvent::Up => drop(self.connected.insert(node)),
+            PeerEvent::Up => {
+                self.connected.insert(node);
+                self.reconsider_quorums(node);
+            }
             PeerEvent::Down => self.on_peer_disconnected(node),
             PeerEvent::Message(Message::Raft(envelopes)) => {
                 for RaftGroupMessage { vnode, message } in envelopes {
@@ -100,6 +103,7 @@ impl Metadata {
             | Message::Watermark(_)
             | Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
+            | Message::Heartbeat(_)
             | Message::Members(_) => None,
         };
         out.extend(reply.map(|message| reply_to(caller, message)));
@@ -409,6 +413,7 @@ impl Metadata {
     /// Times out overdue proposals and long polls.
     pub(super) fn expire_requests(&mut self) {
         for (key, error) in self.forwarder.overdue(self.now) {
+            self.probe_quorum(key.0);
             self.fail_forwarded(key, error);
         }
         for key in self.forwarder.stranded(|group| self.is_removed(group) && !self.host.has_replica(group)) {

@@ -1,20 +1,22 @@
-//! Rebuilds topic names and segment lengths from what is left of a Raft log, for the offline tools.
+//! Rebuilds the metadata from what is left of a Raft log, for the offline tools.
 //!
 //! Entries above the stored commit index are applied too, because that index lags after a crash. This hides
 //! no acknowledged record: any proposed seal covers all of them.
 
 use std::collections::BTreeMap;
 
+use metadata::cluster::Cluster;
 pub use metadata::vnode::Segment;
 use metadata::vnode::{Command, Vnode};
 use raft::Image;
 use storage::raft_log::{SalvagedGroup, SalvagedLog};
 use types::{RaftIndex, SegmentId, TopicId, TopicName, VnodeId};
 
-use super::CLUSTER;
 use super::origin::Origin;
+use super::state_machine::{ReplicatedState, RestoreError};
+use super::{CLUSTER, group_name};
 
-/// The metadata of the vnodes that one node hosted. It may be stale or incomplete.
+/// The metadata of the Raft groups that one node hosted. It may be stale or incomplete.
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// Every name found, including those of deleted topics.
@@ -22,16 +24,30 @@ pub struct Catalog {
     pub segments: BTreeMap<SegmentId, Segment>,
     /// One description per fault in the Raft directory.
     pub problems: Vec<String>,
-    vnodes: Vec<Vnode>,
+    /// See [`SalvagedLog::corrections`].
+    pub corrections: Vec<String>,
+    /// Whether a newer release wrote any of the metadata.
+    pub is_newer_format: bool,
+    /// Empty if the node had no replica of the cluster Raft group.
+    pub cluster: Cluster,
+    pub(super) vnodes: BTreeMap<VnodeId, Vnode>,
 }
 
 impl Catalog {
     #[must_use]
     pub fn new(log: SalvagedLog) -> Self {
-        let mut catalog = Self { problems: log.problems, ..Self::default() };
+        let SalvagedLog { groups, problems, corrections, is_newer_format } = log;
+        let mut catalog = Self { problems, corrections, is_newer_format, ..Self::default() };
+        if let Some(group) = groups.get(&CLUSTER) {
+            catalog.cluster = catalog.rebuild(CLUSTER, group);
+        }
         // The ids from `CLUSTER` up are not vnodes.
-        for (id, group) in log.groups.range(..CLUSTER) {
-            let vnode = catalog.rebuild(*id, group);
+        for (id, group) in groups.range(..CLUSTER) {
+            // A new member that has received nothing does not hold the vnode.
+            if group.snapshot.is_none() && group.entries.is_empty() {
+                continue;
+            }
+            let vnode: Vnode = catalog.rebuild(*id, group);
             catalog.names.extend(vnode.topics().map(|(id, topic)| (id, topic.name.clone())));
             for (id, segment) in vnode.segments() {
                 // A migrating topic is in two vnodes. Keep the row that has the seal.
@@ -39,51 +55,84 @@ impl Catalog {
                     catalog.segments.insert(id, segment.clone());
                 }
             }
-            catalog.vnodes.push(vnode);
+            catalog.vnodes.insert(*id, vnode);
         }
         catalog
     }
 
-    fn rebuild(&mut self, id: VnodeId, group: &SalvagedGroup) -> Vnode {
-        let (mut vnode, mut covered) = (Vnode::default(), 0);
+    fn rebuild<M: ReplicatedState>(&mut self, id: VnodeId, group: &SalvagedGroup) -> M {
+        let (mut state, mut reached, name) = (M::default(), 0, group_name(id));
         if let Some((index, image)) = &group.snapshot {
-            match Image::decode(image.clone()).map(|image| Vnode::decode_snapshot(image.state)) {
-                Ok(Ok(state)) => (vnode, covered) = (state, index.0),
-                Ok(Err(error)) => self.problems.push(format!("snapshot of vnode {id}: {error}")),
-                Err(error) => self.problems.push(format!("snapshot of vnode {id}: {error}")),
+            let image =
+                Image::decode(image.clone()).map_err(|error| RestoreError::Damaged(error.to_string()));
+            let decoded = image.and_then(|image| M::decode_snapshot(image.state));
+            self.is_newer_format |= matches!(decoded, Err(RestoreError::NewerFormat(_)));
+            match decoded {
+                Ok(decoded) => (state, reached) = (decoded, index.0),
+                Err(RestoreError::Damaged(error) | RestoreError::NewerFormat(error)) => {
+                    self.problems.push(format!("snapshot of {name}: {error}"))
+                }
             }
         }
+        let covered = reached;
         for (index, (term, data)) in &group.entries {
+            self.report_lost_entries(id, reached, index.saturating_sub(1));
+            reached = reached.max(*index);
             let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
             let Some((origin, command)) = entry else { continue };
             // After a lost entry the state machine may refuse this command, but the name is still right.
-            if let Some(Command::CreateTopic(create)) = Command::read(&command) {
+            if let Some(Command::CreateTopic(create)) = Command::read(&command).filter(|_| id != CLUSTER) {
                 self.names.extend(TopicName::new(&create.name).map(|name| (create.id, name)));
             }
             if *index > covered && !origin.has_stale_term(*term) {
-                vnode.apply(RaftIndex(*index), &command);
+                state.apply(RaftIndex(*index), Some(&command));
             }
         }
-        if let Some(version) = vnode.unsupported_version() {
-            self.problems.push(format!("vnode {id} has the newer version {}", version.0));
+        self.report_lost_entries(id, reached, group.last.0);
+        if let Some(version) = state.unsupported_version() {
+            self.is_newer_format = true;
+            self.problems.push(format!("{name} has the newer version {}", version.0));
         }
-        vnode
+        state
+    }
+
+    fn report_lost_entries(&mut self, id: VnodeId, after: u64, last: u64) {
+        if after < last {
+            let subject = if id == CLUSTER { "users, ACLs or policies" } else { "topics or positions" };
+            let (first, name) = (after + 1, group_name(id));
+            self.problems
+                .push(format!("entries {first} to {last} of {name} are lost, with any changes to {subject}"));
+        }
+    }
+
+    /// Whether nothing is left of any Raft group.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.vnodes.is_empty() && self.cluster.applied() == RaftIndex::ZERO
+    }
+
+    /// Whether the segment's topic is known, but its number was never allocated.
+    #[must_use]
+    pub fn predates(&self, segment: SegmentId) -> bool {
+        self.has_topic(segment.range.topic) && !self.was_allocated(segment)
+    }
+
+    fn was_allocated(&self, segment: SegmentId) -> bool {
+        let mut ranges = self.vnodes.values().filter_map(|vnode| vnode.range(segment.range));
+        ranges.any(|range| segment.seq < range.next_segment_seq)
     }
 
     /// Whether a vnode lists the topic as existing.
     #[must_use]
     pub fn has_topic(&self, topic: TopicId) -> bool {
-        self.vnodes.iter().any(|vnode| vnode.topic(topic).is_some())
+        self.vnodes.values().any(|vnode| vnode.topic(topic).is_some())
     }
 
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.
     #[must_use]
     pub fn is_deleted(&self, segment: SegmentId) -> bool {
-        let was_allocated = |vnode: &Vnode| {
-            vnode.range(segment.range).is_some_and(|range| segment.seq < range.next_segment_seq)
-        };
         self.problems.is_empty()
-            && self.vnodes.iter().any(was_allocated)
-            && !self.vnodes.iter().any(|vnode| vnode.references_segment(segment))
+            && self.was_allocated(segment)
+            && !self.vnodes.values().any(|vnode| vnode.references_segment(segment))
     }
 }

@@ -7,8 +7,9 @@
 //! - Only up-to-date metadata can reject a cursor or report that a topic does not exist.
 //! - A consumer group's fetch or stream starts at its latest commit, whichever node handled that commit.
 //! - Every request gets one reply, which is `unavailable` if a required barrier fails.
+//! - Requests share a barrier only if they need the same Raft groups, so no vnode delays another.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use types::{Instant, TopicName, VnodeId, limits};
 use wire::Reason;
@@ -16,16 +17,27 @@ use wire::Reason;
 use crate::api::action::Reply;
 use crate::api::event::{Commit, ConnectionId, Fetch, PolicyRequest, RequestId};
 use crate::auth::Session;
-use crate::metadata::BarrierPurpose;
+use crate::metadata::{BarrierPurpose, CLUSTER};
 use crate::node::Node;
 
 /// Requests waiting for a read barrier.
 #[derive(Debug, Default)]
 pub(crate) struct StaleMetadataWait {
+    /// A scope has an entry exactly while its barrier is in progress.
+    rounds: BTreeMap<Scope, Round>,
+}
+
+/// The Raft groups whose metadata a request depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scope {
+    vnode: Option<VnodeId>,
+    cluster: bool,
+}
+
+#[derive(Debug)]
+struct Round {
     /// Requests that arrived before the current barrier started.
     waiting: Vec<(RequestId, DeferredRequest)>,
-    /// The Raft groups that the current barrier covers.
-    groups: BTreeSet<VnodeId>,
     /// Requests that arrived during the current barrier and need the next one.
     queued: Vec<(RequestId, DeferredRequest)>,
 }
@@ -45,20 +57,13 @@ pub(crate) enum DeferredRequest {
 }
 
 impl DeferredRequest {
-    /// The Raft groups whose metadata the request depends on.
-    fn groups(&self, vnode_of: impl Fn(&TopicName) -> VnodeId) -> Vec<VnodeId> {
-        if let Self::Policies(_, request) = self {
-            return request.groups(vnode_of);
-        }
-        self.topic().map(|name| vnode_of(&name)).into_iter().collect()
-    }
-
-    /// The topic that the request reads or commits to.
+    /// The topic that the request is about.
     fn topic(&self) -> Option<TopicName> {
         let name = match self {
             Self::Fetch(request, _) | Self::GroupFetch(request, _) => &request.topic,
             Self::Stream(topic) => topic,
             Self::Commit(_, request) => &request.topic,
+            Self::Policies(_, PolicyRequest::Bind { topic, .. } | PolicyRequest::Get { topic }) => topic,
             Self::Policies(..) => &None,
         };
         TopicName::new(name.as_deref()?).ok()
@@ -68,8 +73,10 @@ impl DeferredRequest {
 impl StaleMetadataWait {
     /// Drops the requests of a closed connection.
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
-        self.waiting.retain(|(id, _)| id.connection != connection);
-        self.queued.retain(|(id, _)| id.connection != connection);
+        for round in self.rounds.values_mut() {
+            round.waiting.retain(|(id, _)| id.connection != connection);
+            round.queued.retain(|(id, _)| id.connection != connection);
+        }
     }
 }
 
@@ -83,15 +90,18 @@ impl Node {
 
     /// Retries a request after the next read barrier.
     pub(crate) fn defer_until_fresh(&mut self, id: RequestId, deferred: DeferredRequest) {
-        if self.stale_wait.waiting.len() + self.stale_wait.queued.len() >= limits::PENDING_FETCHES_MAX {
+        let sizes = self.stale_wait.rounds.values().map(|round| round.waiting.len() + round.queued.len());
+        if sizes.sum::<usize>() >= limits::PENDING_FETCHES_MAX {
             if let DeferredRequest::Stream(_) = deferred {
                 return self.end_stream(id, Reason::Overloaded);
             }
             return self.ctx.reply(id, Reply::Failed(Reason::Overloaded));
         }
-        self.stale_wait.queued.push((id, deferred));
-        if self.stale_wait.waiting.is_empty() {
-            self.start_deferred_barrier();
+        let vnode = deferred.topic().map(|name| self.ctx.meta.vnode_for_name(&name));
+        let scope = Scope { vnode, cluster: matches!(deferred, DeferredRequest::Policies(..)) };
+        match self.stale_wait.rounds.get_mut(&scope) {
+            Some(round) => round.queued.push((id, deferred)),
+            None => self.start_deferred_barrier(scope, vec![(id, deferred)]),
         }
     }
 
@@ -99,27 +109,25 @@ impl Node {
         request.topic.as_ref().is_some_and(|name| self.topic_entry(name).is_some())
     }
 
-    fn start_deferred_barrier(&mut self) {
-        self.stale_wait.waiting = std::mem::take(&mut self.stale_wait.queued);
-        let meta = &self.ctx.meta;
-        let groups = self
-            .stale_wait
-            .waiting
-            .iter()
-            .flat_map(|(_, deferred)| deferred.groups(|name| meta.vnode_for_name(name)));
-        let groups: BTreeSet<VnodeId> = groups.collect();
-        self.stale_wait.groups.clone_from(&groups);
-        self.ctx.start_read_barrier(BarrierPurpose::StaleMetadata, groups);
+    fn start_deferred_barrier(&mut self, scope: Scope, waiting: Vec<(RequestId, DeferredRequest)>) {
+        self.stale_wait.rounds.insert(scope, Round { waiting, queued: Vec::new() });
+        let groups = scope.vnode.into_iter().chain(scope.cluster.then_some(CLUSTER));
+        self.ctx.start_read_barrier(BarrierPurpose::StaleMetadata(scope), groups);
     }
 
     /// Retries the waiting requests. `confirmed` is false if the barrier failed.
-    pub(crate) fn on_deferred_barrier(&mut self, confirmed: bool) {
-        for (id, deferred) in std::mem::take(&mut self.stale_wait.waiting) {
+    pub(crate) fn on_deferred_barrier(&mut self, scope: Scope, confirmed: bool) {
+        let Some(Round { waiting, queued }) = self.stale_wait.rounds.remove(&scope) else { return };
+        if !queued.is_empty() {
+            self.start_deferred_barrier(scope, queued);
+        }
+        for (id, deferred) in waiting {
             // If the local ring was stale, the topic may live in a vnode that the barrier did not cover.
             let is_covered = |name: TopicName| {
-                self.stale_wait.groups.iter().any(|group| self.ctx.meta.is_authoritative_for(*group, &name))
+                scope.vnode.is_some_and(|vnode| self.ctx.meta.is_authoritative_for(vnode, &name))
             };
-            let confirmed = confirmed && deferred.topic().is_none_or(is_covered);
+            let is_policy = matches!(deferred, DeferredRequest::Policies(..));
+            let confirmed = confirmed && (is_policy || deferred.topic().is_none_or(is_covered));
             match deferred {
                 DeferredRequest::GroupFetch(request, deadline)
                     if confirmed || self.knows_fetch_topic(&request) =>
@@ -139,9 +147,6 @@ impl Node {
                     self.policies_with_fresh_metadata(id, &session, request)
                 }
             }
-        }
-        if !self.stale_wait.queued.is_empty() {
-            self.start_deferred_barrier();
         }
     }
 }

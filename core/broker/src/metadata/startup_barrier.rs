@@ -4,18 +4,38 @@
 //! State loaded from disk or from a peer may lack the latest acknowledged writes. A leader is current once it
 //! has applied all entries of earlier terms. Any other node requests a read index once and waits until it has
 //! applied that index. After that, only normal replication lag remains.
+//!
+//! A vnode without a quorum never passes. After a grace period the node starts without it, and the vnode stays
+//! *unloaded*: its local state may be arbitrarily old, so nothing may be answered or deleted because of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use metadata::vnode::Ownership;
 use peer::Message;
 use peer::message::ReadIndexReply;
 use raft::Group;
-use types::{NodeId, RaftIndex, VnodeId};
+use types::{Instant, NodeId, RaftIndex, TokenRange, TopicId, TopicName, VnodeId};
 
+use super::routing::token_of;
 use super::{CLUSTER, FIRST_VNODE, Metadata, MetadataEvent, forwarding};
 use crate::api::action::{Action, Actions};
 use crate::api::event::RpcId;
 use crate::mutants::Mutant;
+
+/// How long the start waits for vnodes of which most members are unreachable.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(2);
+/// How long it waits for any vnode.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// The state of a node that serves only some vnodes.
+#[derive(Debug)]
+struct PartialStart {
+    /// The vnodes reported as loaded, with their token ranges at that time.
+    loaded: BTreeMap<VnodeId, Option<TokenRange>>,
+    /// The ring version at the start, unless the ring was changing.
+    ring_version: Option<u64>,
+}
 
 /// Progress of the startup barrier in each group.
 #[derive(Debug, Default)]
@@ -23,6 +43,8 @@ pub(super) struct StartupBarrier {
     rpcs: BTreeMap<RpcId, (VnodeId, NodeId)>,
     read_indexes: BTreeMap<VnodeId, RaftIndex>,
     done: BTreeSet<VnodeId>,
+    cluster_done_at: Instant,
+    partial: Option<PartialStart>,
 }
 
 impl StartupBarrier {
@@ -37,12 +59,51 @@ impl StartupBarrier {
 }
 
 impl Metadata {
-    /// Emits `ClusterRecovered` and then `Recovered`, once each. The vnodes must also cover the whole ring,
-    /// because topics in an uncovered token range may be migrating and missing from the local state.
+    /// Emits `ClusterRecovered` and then `Recovered`, once each.
     pub(super) fn report_recovery(&mut self) {
         if self.ready == (true, true) {
             return;
         }
+        self.mark_passed_groups();
+        if !self.ready.0 && self.startup_barrier.done.contains(&CLUSTER) {
+            self.ready.0 = true;
+            self.startup_barrier.cluster_done_at = self.now;
+            self.cluster_changed = true;
+            self.events.push(MetadataEvent::ClusterRecovered);
+        }
+        // The cluster metadata comes first because it lists the vnodes.
+        if !self.ready.0 {
+            return;
+        }
+        if !self.have_all_passed() {
+            if !self.may_start_partially() {
+                return;
+            }
+            let (loaded, ring_version) = (self.loadable_vnodes(false), self.stable_ring_version());
+            self.startup_barrier.partial = Some(PartialStart { loaded, ring_version });
+        }
+        self.ready.1 = true;
+        self.events.push(MetadataEvent::Recovered);
+    }
+
+    /// After a partial start, emits `VnodeLoaded` for each vnode that has passed the barrier or has a new
+    /// token range. Called on every tick.
+    pub(super) fn report_late_vnodes(&mut self) {
+        let Some(before) = self.startup_barrier.partial.take() else { return };
+        self.mark_passed_groups();
+        let is_complete = self.have_all_passed();
+        let loaded = self.loadable_vnodes(is_complete);
+        let is_same_ring = before.ring_version.is_some() && before.ring_version == self.stable_ring_version();
+        for (&vnode, tokens) in &loaded {
+            if before.loaded.get(&vnode) != Some(tokens) {
+                let is_untouched = is_same_ring && !before.loaded.contains_key(&vnode);
+                self.events.push(MetadataEvent::VnodeLoaded { vnode, is_untouched });
+            }
+        }
+        self.startup_barrier.partial = (!is_complete).then_some(PartialStart { loaded, ..before });
+    }
+
+    fn mark_passed_groups(&mut self) {
         for group in self.startup_groups() {
             let leads = self.host.group(group).is_some_and(Group::is_ready);
             let reached = self
@@ -56,19 +117,79 @@ impl Metadata {
                 self.startup_barrier.done.insert(group);
             }
         }
-        if !self.ready.0 && self.startup_barrier.done.contains(&CLUSTER) {
-            self.ready.0 = true;
-            self.cluster_changed = true;
-            self.events.push(MetadataEvent::ClusterRecovered);
-        }
-        // The cluster metadata comes first because it lists the vnodes.
+    }
+
+    /// The vnodes must also cover the whole ring, because topics in an uncovered token range may be migrating
+    /// and missing from the local state.
+    fn have_all_passed(&self) -> bool {
         let is_done = |group: VnodeId| self.startup_barrier.done.contains(&group);
-        let complete = self.ready.0 && self.required_groups().into_iter().all(is_done);
-        let skip_coverage_check = self.mutants.has(Mutant::ReadyUncovered);
-        if complete && (skip_coverage_check || self.is_covered(is_done)) {
-            self.ready.1 = true;
-            self.events.push(MetadataEvent::Recovered);
+        self.required_groups().into_iter().all(is_done)
+            && (self.mutants.has(Mutant::ReadyUncovered) || self.is_covered(is_done))
+    }
+
+    fn may_start_partially(&self) -> bool {
+        let waited = self.now.since(self.startup_barrier.cluster_done_at);
+        if waited < UNREACHABLE_GRACE || self.connected.is_empty() || self.mutants.has(Mutant::AwaitAllVnodes)
+        {
+            return false;
         }
+        let (done, ring) = (&self.startup_barrier.done, self.ring_vnodes());
+        let is_forming =
+            ring.is_empty() || ring.iter().any(|vnode| done.contains(vnode) && self.is_unassigned(*vnode));
+        let mut missing = self.all_vnodes();
+        missing.retain(|vnode| !done.contains(vnode));
+        let is_hopeless =
+            !missing.is_empty() && missing.iter().all(|vnode| !self.reaches_majority_of(*vnode));
+        !is_forming && (is_hopeless || waited >= GRACE)
+    }
+
+    fn is_unassigned(&self, vnode: VnodeId) -> bool {
+        self.vnode_state(vnode).ownership() == Ownership::All && self.token_range_of(vnode).is_none()
+    }
+
+    fn loadable_vnodes(&self, is_complete: bool) -> BTreeMap<VnodeId, Option<TokenRange>> {
+        let is_loadable = |vnode: &VnodeId| {
+            is_complete || self.startup_barrier.done.contains(vnode) && !self.is_unassigned(*vnode)
+        };
+        self.all_vnodes()
+            .into_iter()
+            .filter(is_loadable)
+            .map(|vnode| (vnode, self.token_range_of(vnode)))
+            .collect()
+    }
+
+    fn stable_ring_version(&self) -> Option<u64> {
+        self.cluster().topology().filter(|ring| ring.pending.is_none()).map(|ring| ring.version)
+    }
+
+    /// Whether the local state includes every topic that existed when this process started.
+    pub(crate) fn is_fully_loaded(&self) -> bool {
+        self.ready.1 && self.startup_barrier.partial.is_none()
+    }
+
+    pub(crate) fn is_loaded(&self, vnode: VnodeId) -> bool {
+        self.ready.1
+            && self.startup_barrier.partial.as_ref().is_none_or(|start| start.loaded.contains_key(&vnode))
+    }
+
+    /// The vnodes of the ring that have not passed the barrier.
+    pub(crate) fn unloaded_vnodes(&self) -> impl Iterator<Item = VnodeId> {
+        self.ring_vnodes().into_iter().filter(|vnode| !self.is_loaded(*vnode))
+    }
+
+    /// Whether a loaded vnode answers for `name`, which need not exist.
+    pub(crate) fn is_name_loaded(&self, name: &TopicName) -> bool {
+        let Some(start) = &self.startup_barrier.partial else { return self.ready.1 };
+        let vnode = self.vnode_for_name(name);
+        let tokens = start.loaded.get(&vnode).copied().flatten();
+        tokens.is_some_and(|tokens| tokens.covers(token_of(name))) && self.is_authoritative_for(vnode, name)
+    }
+
+    /// Whether `topic` certainly belongs to no unloaded vnode.
+    pub(crate) fn is_topic_loaded(&self, topic: TopicId) -> bool {
+        self.is_fully_loaded()
+            || self.owner_of(topic).is_some_and(|vnode| self.is_loaded(vnode))
+                && self.state_for(topic).topic(topic).is_some_and(|row| self.is_name_loaded(&row.name))
     }
 
     /// Whether the cluster metadata has passed the startup barrier.
@@ -92,7 +213,7 @@ impl Metadata {
 
     /// Requests a read index for each group that still needs one.
     pub(super) fn send_startup_barrier_requests(&mut self, out: &mut Actions) {
-        if self.ready == (true, true) {
+        if self.is_fully_loaded() {
             return;
         }
         for group in self.startup_groups() {

@@ -12,7 +12,7 @@ use crate::node::Node;
 
 impl Node {
     pub(crate) fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
-        if !self.is_serving() {
+        if !self.is_serving() || self.needs_unavailable_vnode(session, &request) {
             return self.ctx.reply(id, Reply::Failed(Reason::Unavailable));
         }
         match request {

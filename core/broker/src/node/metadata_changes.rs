@@ -131,7 +131,6 @@ impl Node {
         let names = self.topics.iter().filter(|(_, id)| **id == topic).map(|(name, _)| name.clone());
         let names: Vec<_> = names.collect();
         self.drop_topic(topic);
-        self.lags.remove_topic(topic);
         self.end_streams_of(topic);
         segments.into_iter().for_each(|segment| self.delete_replica_if_local(segment));
         for name in names {

@@ -11,9 +11,12 @@
 
 pub(crate) mod client_requests;
 pub(crate) mod cluster_events;
+pub(crate) mod health;
+pub(crate) mod join_check;
 pub(crate) mod metadata_changes;
 pub(crate) mod peer_events;
 pub(crate) mod readiness;
+mod unavailable_vnodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -56,7 +59,7 @@ pub(crate) use crate::runtime::store_waiter::StoreWaiter;
 use crate::write::forwarder::Forwarders;
 use crate::write::idempotence::DedupStats;
 use crate::write::produce::Admission;
-use crate::write::range_writer::{RangeWriter, WriterState};
+use crate::write::range_writer::RangeWriter;
 use crate::write::replica_placement::AvoidedNodes;
 use crate::write::replication::ReplicationChecks;
 
@@ -124,6 +127,7 @@ pub struct Node {
     /// `None` until the cluster metadata is recovered.
     pub(crate) seeding: Option<Seeding>,
     pub(crate) control: Control,
+    pub(crate) health: health::HealthMonitor,
     /// When to next remove expired lockouts.
     pub(crate) lockout_sweep_at: Instant,
     phase: Phase,
@@ -150,6 +154,7 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) now: Instant,
     pub(crate) wall: WallTime,
+    pub(crate) clock: Option<crate::cluster_clock::ClockStatus>,
     pub(crate) rng: Rng,
     pub(crate) meta: Metadata,
     /// Which peers are reachable.
@@ -214,6 +219,7 @@ impl Node {
             seal_retries: BTreeSet::new(),
             seeding: None,
             control,
+            health: health::HealthMonitor::default(),
             lockout_sweep_at: Instant(0),
             phase: Phase::Recovering { replicas: None, metadata: false },
         }
@@ -226,8 +232,10 @@ impl Node {
         self.ctx.now = now;
         self.ctx.meta.set_now(now);
         if self.phase != Phase::Stopped {
+            let earlier = self.ctx.out.len();
             self.dispatch_event(event);
             self.drain_events();
+            self.health.volumes.on_actions(&self.ctx.out[earlier..]);
         }
         std::mem::swap(&mut self.ctx.out, actions);
     }
@@ -236,6 +244,7 @@ impl Node {
     ///
     /// The driver calls this after each batch of events, so that the appends in the batch share one fsync.
     pub fn flush(&mut self, actions: &mut Actions) {
+        let earlier = actions.len();
         std::mem::swap(&mut self.ctx.out, actions);
         loop {
             self.flush_batched_writes();
@@ -251,6 +260,7 @@ impl Node {
                 break;
             }
         }
+        self.health.volumes.on_actions(&self.ctx.out[earlier..]);
         std::mem::swap(&mut self.ctx.out, actions);
     }
 
@@ -267,14 +277,24 @@ impl Node {
         match event {
             Event::Start => self.ctx.start(),
             Event::WallClock(wall) => self.ctx.wall = wall,
-            Event::AgeDiscount(discount) => self.retention.age_discount = discount,
+            Event::Clock(status) => self.on_clock_status(status),
             Event::Request { id, session, request } => self.on_client_request(id, &session, request),
             Event::Login { id, login } => self.login(id, login),
             Event::Pushed { stream } => self.on_push_written(stream),
             Event::Disconnected(connection) => self.on_client_disconnected(connection),
-            Event::Disk(volume, completion) => self.ctx.on_disk_completed(volume, completion),
-            Event::Peer(node, event) => self.on_peer_event(node, event),
-            Event::Shutdown => self.begin_graceful_shutdown(),
+            Event::Disk(volume, completion) => {
+                self.health.on_disk_completed(volume, &completion);
+                self.ctx.on_disk_completed(volume, completion);
+            }
+            Event::VolumeTested(volume, problem) => self.health.volumes.on_tested(volume, problem),
+            Event::PeerWithoutHeartbeats(node) => self.on_peer_without_heartbeats(node),
+            Event::ForeignCluster(address) => self.on_foreign_cluster(address),
+            Event::PeerRelayed(node, is_relayed) => self.on_peer_relayed(node, is_relayed),
+            Event::Peer(node, event) => self.screen_peer_event(node, event),
+            Event::Shutdown => {
+                self.ctx.store.checkpoint_for_shutdown(&mut self.ctx.store_actions);
+                self.begin_graceful_shutdown();
+            }
             Event::Timer => {}
         }
     }
@@ -318,7 +338,7 @@ impl Node {
         match action {
             store::Action::Disk(job) => self.ctx.out.push(Action::Disk(Volume::Log, job)),
             store::Action::Reply(id, reply) => {
-                self.ctx.disk_health.on_reply(self.ctx.now, id, &reply);
+                self.track_store_reply(id, &reply);
                 if matches!(reply, store::Reply::Deleted) {
                     self.prune_scrub_findings();
                 }
@@ -385,6 +405,7 @@ impl Node {
         match metadata_event {
             MetadataEvent::BootstrapNeeded => self.maybe_bootstrap(),
             MetadataEvent::Recovered => self.on_metadata_recovered(),
+            MetadataEvent::VnodeLoaded { vnode, is_untouched } => self.on_vnode_loaded(vnode, is_untouched),
             MetadataEvent::ClusterRecovered => {
                 self.seed_users();
                 self.maybe_start_serving();
@@ -421,18 +442,14 @@ impl Node {
             MetadataEvent::SegmentSealed { range, result } => self.on_seal_committed(range, result),
             MetadataEvent::SegmentDeleted { segment } => self.remove_replica(segment),
             MetadataEvent::SegmentExpired { segment, result } => self.on_segment_expired(segment, result),
-            MetadataEvent::ReadBarrierDone { purpose: BarrierPurpose::Retention, confirmed } => {
-                self.on_retention_barrier(confirmed)
-            }
-            MetadataEvent::ReadBarrierDone { purpose: BarrierPurpose::OrphanGc, confirmed } => {
-                self.on_orphan_barrier(confirmed)
-            }
-            MetadataEvent::ReadBarrierDone { purpose: BarrierPurpose::StaleMetadata, confirmed } => {
-                self.on_deferred_barrier(confirmed)
-            }
-            MetadataEvent::ReadBarrierDone { purpose: BarrierPurpose::ReplicaLookup, confirmed } => {
-                self.on_missing_replica_barrier(confirmed)
-            }
+            MetadataEvent::ReadBarrierDone { purpose, confirmed } => match purpose {
+                BarrierPurpose::Retention => self.on_retention_barrier(confirmed),
+                BarrierPurpose::OrphanGc => self.on_orphan_barrier(confirmed),
+                BarrierPurpose::StaleMetadata(scope) => self.on_deferred_barrier(scope, confirmed),
+                BarrierPurpose::Quorum(vnode) => self.ctx.meta.on_quorum_probe(vnode, confirmed),
+                BarrierPurpose::ReplicaLookup => self.on_missing_replica_barrier(confirmed),
+                BarrierPurpose::TopicEnd(vnode) => self.on_end_barrier(vnode, confirmed),
+            },
             MetadataEvent::FailoverSealed { segment, result } => {
                 self.on_failover_seal_result(segment, result)
             }
@@ -486,22 +503,11 @@ impl Node {
         if !self.is_seeded() {
             return;
         }
-        if let Some(reason) = self.check_stale_metadata() {
+        if let Some(reason) = self.check_stale_metadata(None) {
             return self.stop(reason);
         }
-        // A primary never resumes appending to a segment that a previous process opened.
-        for (segment, entry, topic) in self.ctx.meta.active_segments() {
-            // Ranges with a remote primary are loaded on demand.
-            if entry.replicas.first() != Some(&self.ctx.config.node) {
-                continue;
-            }
-            self.stale.insert(segment.range);
-            let state = WriterState::Stale { segment, base: entry.start };
-            let topic = Bytes::copy_from_slice(topic.as_str().as_bytes());
-            let appended_at =
-                self.append_time_floor(segment.range).max(self.ancestor_time_floor(segment.range));
-            self.ranges.insert(segment.range, RangeWriter::new(topic, state, appended_at));
-        }
+        self.mark_stale_segments();
+        self.log_partial_start();
         self.phase = Phase::Serving;
         self.ctx.out.push(Action::Ready);
         self.seal_stale_segments();
@@ -555,6 +561,7 @@ impl Node {
         if self.ctx.store_tick_at <= now {
             self.ctx.tick_store();
             self.reads.readahead.tick();
+            self.tick_health();
         }
         self.expire_long_polls();
         self.tick_forwarders();
@@ -567,7 +574,6 @@ impl Node {
         }
         self.tick_lockouts();
         let metadata = self.ctx.meta.on_timer(&mut self.ctx.out);
-        self.ctx.avoid_self_if_isolated();
         self.tick_control();
         self.maybe_start_serving();
         self.drain_events();
@@ -600,6 +606,7 @@ impl Context {
         Self {
             now: Instant(0),
             wall: WallTime(0),
+            clock: None,
             rng: Rng::new(config.seed),
             meta: Metadata::new(&config),
             liveness: Liveness::new(config.node),

@@ -57,6 +57,6 @@ impl Node {
     /// Whether the Raft log has stopped accepting writes after a disk error.
     #[must_use]
     pub fn has_raft_log_failed(&self) -> bool {
-        self.ctx.meta.log_gauges().failed
+        self.ctx.meta.has_log_failed()
     }
 }

@@ -37,6 +37,9 @@ pub enum Error {
     /// Nothing could be read because no replica is reachable.
     #[error("no replica is reachable")]
     Unavailable,
+    /// The next records are lost, and readers may not skip them.
+    #[error("the next records are lost")]
+    DataLoss,
 }
 
 impl Error {
@@ -49,6 +52,7 @@ impl Error {
             Self::Storage => Reason::Storage,
             Self::Overloaded => Reason::Overloaded,
             Self::Unavailable => Reason::Unavailable,
+            Self::DataLoss => Reason::DataLoss,
         }
     }
 }
@@ -129,11 +133,11 @@ impl Node {
                 let wait = request.wait_ms.min(limits::FETCH_WAIT_MS_MAX);
                 let since = Instant(deadline.0.saturating_sub(u64::from(wait) * 1000));
                 let purpose = ReadPurpose::Fetch { deadline, since, member };
-                let reader =
+                let mut reader =
                     Reader::new(topic, positions, self.read_rotation, read_limits, purpose).for_group(group);
                 let can_wait = deadline > self.ctx.now;
-                let reader =
-                    if can_wait { reader } else { reader.without_waiting(self.watermarks.next_ticket()) };
+                reader.ticket = self.watermarks.next_ticket();
+                let reader = if can_wait { reader } else { reader.without_waiting() };
                 self.continue_read(id, reader);
             }
         }
@@ -228,8 +232,8 @@ impl Node {
             let failed = reader.failed();
             // An unreachable replica may come back before the deadline.
             let can_wait = failed == Some(Error::Unavailable) && deadline > self.ctx.now;
-            if let Some(error) = failed.filter(|_| !can_wait) {
-                return self.ctx.reply(id, Reply::Failed(error.reason()));
+            if reader.final_deadline.is_some() || (failed.is_some() && !can_wait) {
+                return self.finish_empty_fetch(id, reader);
             }
             let exists = self.ctx.meta.state_for(reader.id()).topic(reader.id()).is_some();
             if deadline > self.ctx.now
@@ -239,11 +243,12 @@ impl Node {
             {
                 return self.start_long_poll(id, deadline, reader);
             }
+            return self.finish_empty_fetch(id, reader);
         }
         self.reply_to_fetch(id, reader);
     }
 
-    fn start_long_poll(&mut self, id: RequestId, deadline: Instant, reader: Reader) {
+    pub(super) fn start_long_poll(&mut self, id: RequestId, deadline: Instant, reader: Reader) {
         if let ReadPurpose::Fetch { member: Some(member), since, .. } = &reader.purpose {
             if !self.has_member(&member.key, &member.cursor.member) {
                 // The member left during the read. A long poll would make it rejoin.
@@ -260,12 +265,12 @@ impl Node {
     }
 
     /// Whether the member's assignment has changed since its fetch started.
-    fn assignment_changed(&self, member: &MemberFetch) -> bool {
+    pub(super) fn assignment_changed(&self, member: &MemberFetch) -> bool {
         let assignment = self.member_assignment(&member.key, &member.cursor.member);
         assignment.cursor.generation != member.cursor.generation
     }
 
-    fn reply_to_fetch(&mut self, id: RequestId, reader: Reader) {
+    pub(super) fn reply_to_fetch(&mut self, id: RequestId, reader: Reader) {
         if let Some(error) = reader.failed().filter(|_| reader.is_empty()) {
             return self.ctx.reply(id, Reply::Failed(error.reason()));
         }
@@ -336,7 +341,10 @@ impl Node {
             PendingFetch::NoTopic(..) | PendingFetch::StreamNoTopic => false,
         };
         for (id, pending) in self.long_polls.take_topic_where(topic, belongs_to_member) {
-            self.complete_long_poll(id, pending);
+            self.on_long_poll_ended(&pending);
+            if let PendingFetch::AtEnd(reader) = pending {
+                self.reply_to_fetch(id, reader);
+            }
         }
     }
 
@@ -362,11 +370,12 @@ impl Node {
         }
     }
 
-    /// Completes the long polls whose deadline has passed.
+    /// Completes the long polls whose deadline has passed, or whose node is cut off.
     pub(crate) fn expire_long_polls(&mut self) {
         for (id, pending) in self.long_polls.take_due(self.ctx.now) {
             self.complete_long_poll(id, pending);
         }
+        self.check_idle_readers();
     }
 
     fn complete_long_poll(&mut self, id: RequestId, pending: PendingFetch) {
@@ -375,7 +384,7 @@ impl Node {
             PendingFetch::NoTopic(request, _) => self.reply_no_topic(id, request, false),
             // Streams have no deadline.
             PendingFetch::StreamNoTopic => {}
-            PendingFetch::AtEnd(reader) => self.reply_to_fetch(id, reader),
+            PendingFetch::AtEnd(reader) => self.finish_empty_fetch(id, reader),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the cursor for a timestamp, like Kafka's `offsetsForTimes`.
 //!
 //! Append times never decrease along a key's chain of ranges. The search therefore skips entire segments and
-//! ranges by their seal times and queries only the segment that contains the timestamp.
+//! ranges by their seal times and queries only the segment that contains the timestamp. Segments that a wrong
+//! clock dated in the future are skipped by the opening times of their successors.
 //!
 //! It sends one replica request at a time. For a range with a remote primary, it first fetches the high
 //! watermark.
@@ -61,6 +62,17 @@ impl Node {
         let Some(topic) = topic.and_then(|name| self.topic(name)) else {
             return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
         };
+        // Any seek but one to the beginning may stop at the end of a range.
+        if at_ms > 0 && self.must_confirm_end() {
+            return self.seek_after_barrier(id, topic, at_ms);
+        }
+        self.start_seek(id, topic, at_ms);
+    }
+
+    pub(super) fn start_seek(&mut self, id: RequestId, topic: TopicId, at_ms: u64) {
+        if self.ctx.meta.state_for(topic).topic(topic).is_none() {
+            return self.ctx.reply(id, Reply::Failed(Reason::NoSuchTopic));
+        }
         let full_span = self.ctx.meta.state_for(topic).full_span_of(topic);
         let beginning = positions::resolve(&[], &[], full_span.as_slice());
         let (at, ticket) = (WallTime(at_ms), self.watermarks.next_ticket());
@@ -136,9 +148,7 @@ impl Node {
     fn seek_step(&self, seek: &Seek, position: SpanPosition) -> SeekStep {
         let vnode = self.ctx.meta.state_for(seek.topic);
         let range = RangeId { topic: seek.topic, seq: position.range };
-        if let Some((active, _)) = self.remote_active_segment(range)
-            && !self.watermarks.is_fresh_for(active, seek.ticket)
-        {
+        if self.is_watermark_stale(range, seek.ticket) {
             return SeekStep::AwaitWatermark(position, range);
         }
         // Do not report the end of a range while its high watermark is unknown.
@@ -155,10 +165,16 @@ impl Node {
             segment.end().map_or_else(|| self.locate(range, from) != Location::End, |end| end > from)
         };
         // A segment's seal time is at least its last append time.
-        let candidate = vnode.segments_of(range).find(|(_, segment)| {
-            has_records(segment) && segment.sealed_at().is_none_or(|sealed| sealed >= seek.at)
+        let candidate = vnode.segments_of(range).find(|(id, segment)| {
+            has_records(segment)
+                && segment.sealed_at().is_none_or(|sealed| sealed >= seek.at)
+                && !self.ended_before(*id, segment, seek.at)
         });
         if let Some((segment, entry)) = candidate {
+            if !entry.is_active() && self.are_replicas_removed(entry) {
+                // Stop before the lost segment, so that the reader learns of it.
+                return SeekStep::Found(SpanPosition { next: position.next.max(entry.start), ..position });
+            }
             return SeekStep::QueryReplica(
                 SpanPosition { next: position.next.max(entry.start), ..position },
                 segment,

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A skip is counted once per consumer group, and once for all readers without a group, however often it
 //!   repeats before a commit. If more records expire in between, only the new ones are added.
-//! - Skipped corruption is reported to the reader every time.
+//! - Skipped corruption is reported to the reader every time, or stops it if `stop_at_loss` is set.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +20,7 @@ use crate::api::maintenance_config::{LogEvent, SkipOrigin};
 use crate::node::Node;
 use crate::read::fetch;
 use crate::read::reader::Reader;
+use crate::write::data_loss::Gaps;
 
 /// Maximum number of corrupt offset spans remembered.
 const CORRUPT_SPANS_MAX: usize = 256;
@@ -74,7 +75,7 @@ impl SkipTracker {
     }
 
     /// Remembers an unrecoverable span for diagnostics.
-    fn record_corruption(&mut self, segment: SegmentId, from: Offset, to: Offset) {
+    pub(crate) fn record_corruption(&mut self, segment: SegmentId, from: Offset, to: Offset) {
         if self.corrupt.contains(&(segment, from, to)) {
             return;
         }
@@ -125,12 +126,30 @@ impl Node {
             .then_some(end)
     }
 
-    /// Accounts for a reader that jumps from `position` to `to` because the records in between are gone.
-    pub(crate) fn on_records_skipped(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset) {
-        self.record_skip(reader, position, to, false);
+    /// Moves a reader from `position` to `to`, over offsets that are in no segment. Returns `false` if it must
+    /// stop there instead, in which case it has gone on to its next range.
+    pub(crate) fn skip_absent_records(
+        &mut self,
+        reader: &mut Reader,
+        position: SpanPosition,
+        to: Offset,
+    ) -> bool {
+        let range = RangeId { topic: reader.id(), seq: position.range };
+        let gaps = Gaps::between(self.ctx.meta.state_for(range.topic), range, position.next..to);
+        self.skip_or_stop(reader, position, to, gaps)
     }
 
-    /// Moves a reader past records that are corrupt in every replica of a sealed segment.
+    fn skip_or_stop(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) -> bool {
+        if gaps.offsets() > 0 && self.ctx.config.retention.stop_at_loss {
+            reader.fail_range(fetch::Error::DataLoss);
+            return false;
+        }
+        self.record_skip(reader, position, to, gaps);
+        reader.move_to(to);
+        true
+    }
+
+    /// Moves a reader past records of a sealed segment that no replica has intact.
     pub(crate) fn skip_corrupt_records(
         &mut self,
         reader: &mut Reader,
@@ -144,8 +163,7 @@ impl Node {
         match reader.current() {
             Some((range, position)) if range == segment.range && position.next == from && to > from => {
                 self.skips.record_corruption(segment, from, to);
-                self.record_skip(reader, position, to, true);
-                reader.move_to(to);
+                self.skip_or_stop(reader, position, to, Gaps { records: to.since(from), reserved: 0 });
             }
             // The reader has moved, or there is no later offset to resume at.
             Some(_) | None => reader.fail_range(fetch::Error::Storage),
@@ -154,15 +172,16 @@ impl Node {
 
     /// The corrupt spans of `range` that readers have skipped, as (segment, start, exclusive end).
     pub(crate) fn corrupt_spans(&self, range: RangeId) -> impl Iterator<Item = (SegmentId, Offset, Offset)> {
-        let of_range = move |(segment, ..): &(SegmentId, Offset, Offset)| segment.range == range;
+        let of_range = move |(segment, ..): &(SegmentId, Offset, Offset)| {
+            segment.range == range && self.ctx.meta.contains_segment(*segment)
+        };
         self.skips.corrupt.iter().copied().filter(of_range)
     }
 
-    fn record_skip(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, is_corrupt: bool) {
+    fn record_skip(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) {
         let (topic, group) = (reader.id(), reader.group().cloned());
         let range = RangeId { topic, seq: position.range };
-        let lost =
-            if is_corrupt { to.since(position.next) } else { self.lost_between(range, position.next, to) };
+        let lost = if gaps.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gaps.records };
         reader.lost_offsets = reader.lost_offsets.saturating_add(lost);
         let span = (position.span.start(), position.span.end());
         let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
@@ -172,6 +191,7 @@ impl Node {
         if offsets == 0 {
             return;
         }
+        let offsets = offsets.saturating_sub(gaps.reserved);
         // For a reader of part of a range, the count is only an upper bound.
         let exact =
             self.ctx.meta.state_for(topic).range(range).is_some_and(|range| range.span == position.span);
@@ -182,7 +202,8 @@ impl Node {
             range,
             to,
             offsets,
-            lost: lost.min(offsets),
+            lost: gaps.records.min(offsets),
+            lost_unknown: gaps.reserved > 0,
             origin: if reader.is_positioned() { SkipOrigin::Cursor } else { SkipOrigin::Start },
             exact,
             suppressed,

@@ -206,6 +206,9 @@ impl Node {
         if self.streams.len() >= limits::STREAMS_MAX {
             return Err(Reason::Overloaded);
         }
+        if self.is_cut_off_from_topic(&name) {
+            return Err(Reason::Unavailable);
+        }
         let topic = Bytes::copy_from_slice(valid_name_or_empty(&name));
         let effective = |requested: u32, default: u32, limit: u32| match requested {
             0 => default,
@@ -337,6 +340,9 @@ impl Node {
                 self.on_push_written(id);
             }
             return;
+        }
+        if reader.failed() == Some(fetch::Error::DataLoss) {
+            return self.end_stream(id, Reason::DataLoss);
         }
         // Keep waiting if a replica is merely unreachable.
         if reader.failed().is_some_and(|error| error != fetch::Error::Unavailable) {

@@ -40,6 +40,7 @@ impl DeletePrecondition {
             | Request::SeekTime { .. }
             | Request::Seal { .. }
             | Request::Quarantine { .. }
+            | Request::Patch { .. }
             | Request::Rebuilt { .. } => {}
         }
         true

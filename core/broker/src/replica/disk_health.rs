@@ -21,6 +21,10 @@ const SLOW_APPEND_STREAK: u32 = 8;
 /// The disk also counts as slow while a single append has been pending for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 
+/// The next step for a full volume.
+pub(crate) const FREE_SPACE: &str = "grow the volume, delete a topic or shorten retention; the next write that \
+                                     succeeds there clears this report";
+
 /// Storage errors and corrupt replicas since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageFailures {
@@ -74,6 +78,8 @@ impl DiskHealth {
             }
         }
         match reply {
+            // An empty replica still fits into the reserve of a full volume.
+            store::Reply::Created if self.is_full() => {}
             store::Reply::Created | store::Reply::Appended { .. } => self.failing = None,
             store::Reply::Failed(store::Error::Storage(error)) => self.on_error(now, error),
             _ => {}
@@ -99,6 +105,10 @@ impl DiskHealth {
         self.failing = Some((since, reason));
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self.failing, Some((_, FailReason::Enospc)))
+    }
+
     pub(crate) fn mark_slow(&mut self, now: Instant) {
         self.slow_at = Some(now);
     }
@@ -111,11 +121,10 @@ impl DiskHealth {
             return Some(match reason {
                 FailReason::Enospc => {
                     let text = format!(
-                        "the volume of {node} is full: writes are rejected, but reads, commits, \
+                        "the volume of {node} is full: it rejects appends, but reads, commits, \
                          deletions and retention continue"
                     );
-                    let next = "free disk space or let segments expire; writes resume automatically";
-                    Cause::stalled("full", text, next).since(since)
+                    Cause::stalled("full", text, FREE_SPACE).since(since)
                 }
                 FailReason::Erofs => {
                     let text = format!("the volume of {node} is read-only");
@@ -123,8 +132,7 @@ impl DiskHealth {
                 }
                 FailReason::Eio | FailReason::Other => {
                     let text = format!("writes to the disk of {node} are failing");
-                    Cause::stalled("disk_failing", text, "check the disk; new writes go to other nodes")
-                        .since(since)
+                    Cause::stalled("disk_failing", text, "repair or replace the disk").since(since)
                 }
             });
         }

@@ -213,6 +213,7 @@ fn timeout_for(request: &store::Request) -> Duration {
         | store::Request::Quarantine { .. }
         | store::Request::Delete { .. }
         | store::Request::Inspect { .. }
+        | store::Request::Patch { .. }
         | store::Request::Rebuilt { .. } => WRITE_TIMEOUT,
     }
 }
@@ -225,7 +226,7 @@ impl Node {
 
     /// Handles a peer's request for a local replica.
     pub(crate) fn on_replica_request(&mut self, node: NodeId, call: CallId, message: ReplicaRequest) {
-        if !self.is_serving() {
+        if !self.serves_topic(message.segment.range.topic) {
             return self.ctx.send_replica_response(node, call, replica::Reply::NotServed);
         }
         let (segment, bulk, bytes) =
@@ -262,6 +263,9 @@ impl Node {
             // The peer will just try another replica, so check this one now instead of waiting for the
             // rotation.
             self.prioritize_scrub(segment);
+        }
+        if let store::Reply::Verified(store::Report { damage: Some(_), .. }) = reply {
+            self.patch_replica(segment);
         }
         let reply = translate::reply_to_peer(segment, reply);
         let limit = if bulk { limits::REPLICA_BULK_BYTES_MAX } else { limits::REPLICA_FRAME_BYTES_MAX };

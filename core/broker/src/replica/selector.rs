@@ -7,9 +7,11 @@
 //! - Readers also skip records if some replicas lack them and the rest are missing, once a read barrier
 //!   confirms the replica set. If all replicas are missing, nothing is skipped, because an operator may
 //!   restore them.
+//! - A replica on a removed node lacks every record: the operator has declared it lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use metadata::vnode::Segment;
 use storage::store::{self, Damage};
 use types::{NodeId, Offset, SegmentId, limits};
 
@@ -31,6 +33,8 @@ const CONFIRMED_MISSING_MAX: usize = 256;
 pub(crate) struct MissingReplicas {
     /// The set for which a read barrier is in progress.
     confirming: Option<(SegmentId, Vec<NodeId>)>,
+    /// Reads to repeat after that barrier. Each has waiting readers, which bounds their number.
+    deferred: BTreeSet<(SegmentId, Offset)>,
     /// Sets that were unchanged after a read barrier, oldest first.
     confirmed: VecDeque<(SegmentId, Vec<NodeId>)>,
 }
@@ -45,6 +49,8 @@ pub(crate) struct FailedReplicas {
     may_recover: bool,
     /// Number of replicas that do not exist.
     absent: usize,
+    /// A replica is on a node that was removed from the cluster.
+    any_removed: bool,
     /// The lowest offset at which a corrupt replica becomes readable again.
     resumes: Option<Offset>,
 }
@@ -134,13 +140,22 @@ impl Node {
         }
     }
 
+    /// Whether the node has been removed from the cluster and will not answer again.
+    pub(crate) fn is_node_gone(&self, node: NodeId) -> bool {
+        self.ctx.meta.cluster().is_node_removed(node) && !self.ctx.liveness.is_up(node)
+    }
+
+    pub(crate) fn are_replicas_removed(&self, segment: &Segment) -> bool {
+        segment.replicas.iter().all(|node| self.is_node_gone(*node))
+    }
+
     fn has_unreachable_replica(&self, segment: SegmentId) -> bool {
         let entry = self.ctx.meta.state_for(segment.range.topic).segment(segment);
         entry.is_some_and(|entry| entry.replicas.iter().any(|node| !self.ctx.liveness.is_up(*node)))
     }
 
     /// If the records at `from` in a sealed segment are permanently lost, returns the offset that readers
-    /// should skip to.
+    /// should skip to. Defers the read if that needs confirmation.
     fn unrecoverable_until(
         &mut self,
         segment: SegmentId,
@@ -155,15 +170,19 @@ impl Node {
             return None;
         }
         let (set, missing) = ((segment, entry.replicas.clone()), &mut self.reads.missing_replicas);
-        if (tried.absent == 0 && tried.resumes.is_some()) || missing.confirmed.contains(&set) {
+        if (tried.absent == 0 && !tried.any_removed && tried.resumes.is_some())
+            || missing.confirmed.contains(&set)
+        {
             return Some(tried.resumes.unwrap_or(end));
         }
-        // A replica may have moved. Fail this read, and skip only if a later read finds the same set after a
-        // read barrier.
+        // A replica may have moved. Skip only if the read finds the same set again after a read barrier.
         if missing.confirming.is_none() {
             let vnode = self.ctx.meta.owner_of(segment.range.topic)?;
             missing.confirming = Some(set);
             self.ctx.start_read_barrier(BarrierPurpose::ReplicaLookup, BTreeSet::from([vnode]));
+        }
+        if self.reads.has_waiters((segment, from)) {
+            self.reads.missing_replicas.deferred.insert((segment, from));
         }
         None
     }
@@ -175,9 +194,17 @@ impl Node {
             confirmed && entry.is_some_and(|entry| entry.replicas == *set)
         };
         let missing = &mut self.reads.missing_replicas;
+        let failed = missing.confirming.as_ref().map(|(segment, _)| *segment).filter(|_| !confirmed);
         missing.confirmed.extend(missing.confirming.take().filter(is_unchanged));
         if missing.confirmed.len() > CONFIRMED_MISSING_MAX {
             missing.confirmed.pop_front();
+        }
+        for (segment, from) in std::mem::take(&mut missing.deferred) {
+            if failed == Some(segment) {
+                self.on_read_completed(segment, from, Err(ReadError::Unavailable));
+            } else {
+                self.start_replica_read(segment, from, limits::READ_WINDOW_BYTES);
+            }
         }
     }
 
@@ -213,7 +240,12 @@ impl Node {
             ReplicaResponse::Unreachable | ReplicaResponse::NoReply => ReadError::Unavailable,
         };
         let mut tried = self.reads.attempts.remove(&key).unwrap_or_default();
-        tried.record(replica, &failure);
+        if matches!(failure, ReadError::Unavailable) && self.is_node_gone(replica) {
+            tried.nodes.push(replica);
+            tried.any_removed = true;
+        } else {
+            tried.record(replica, &failure);
+        }
         // A lagging replica is not an error as long as another replica may have the records.
         let is_lagging = matches!(failure, ReadError::Store(store::Error::EndOfData { .. }));
         let next =
@@ -222,6 +254,7 @@ impl Node {
             let any_unreachable = tried.any_unreachable || self.has_unreachable_replica(segment);
             let failure = match self.unrecoverable_until(segment, from, &tried) {
                 Some(resumes) => ReadError::Unrecoverable { resumes },
+                None if self.reads.missing_replicas.deferred.contains(&key) => return,
                 None if any_unreachable && (is_lagging || tried.resumes.is_some()) => ReadError::Unavailable,
                 None => failure,
             };

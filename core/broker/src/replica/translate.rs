@@ -44,6 +44,7 @@ pub(super) fn to_peer(request: &Request, bulk: bool) -> ReplicaRequest {
         Request::Delete { .. } => replica::Request::Delete,
         Request::Inspect { .. } => replica::Request::Inspect,
         Request::Rebuilt { .. } => replica::Request::Rebuilt,
+        Request::Patch { .. } => unreachable!("a node patches only its own replicas"),
     };
     ReplicaRequest { segment, bulk, request }
 }

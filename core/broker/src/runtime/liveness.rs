@@ -10,6 +10,7 @@
 //! | no report | alive | suspect, or unknown if never seen |
 //!
 //! - A connected peer can be suspect, because a connection is slow to notice a dead peer. It is never dead.
+//! - A peer that has withdrawn or fallen silent (`node::health`) counts as disconnected and dead.
 //! - Suspect and unknown peers are not treated as dead.
 //! - Reports about an older incarnation do not apply to the current one.
 
@@ -37,6 +38,8 @@ pub(crate) enum Health {
 struct PeerState {
     is_up: bool,
     disconnected_at: Option<Instant>,
+    /// When the peer withdrew or fell silent. It may still answer the failure detector.
+    excluded_at: Option<Instant>,
     /// The failure detector's latest report and when it arrived.
     report: Option<(Incarnation, Status, Instant)>,
 }
@@ -60,6 +63,7 @@ impl Liveness {
             PeerEvent::Up => {
                 if let Some(peer) = self.peer_mut(node) {
                     peer.is_up = true;
+                    peer.excluded_at = None;
                 }
             }
             PeerEvent::Down => {
@@ -79,6 +83,12 @@ impl Liveness {
             | PeerEvent::Request { .. }
             | PeerEvent::Response { .. }
             | PeerEvent::RpcFailed { .. } => {}
+        }
+    }
+
+    pub(crate) fn set_excluded(&mut self, node: NodeId, since: Option<Instant>) {
+        if let Some(peer) = self.peer_mut(node) {
+            peer.excluded_at = since;
         }
     }
 
@@ -122,6 +132,9 @@ impl Liveness {
     /// The time since which `node` has been continuously dead, or `None` if it is not dead.
     pub(crate) fn dead_since(&self, node: NodeId) -> Option<Instant> {
         let peer = self.peers.get(&node).filter(|_| self.is_dead(node))?;
+        if peer.excluded_at.is_some() {
+            return peer.excluded_at;
+        }
         let (.., reported_at) = peer.report?;
         Some(peer.disconnected_at.map_or(reported_at, |at| at.max(reported_at)))
     }
@@ -138,6 +151,7 @@ impl Liveness {
         }
         let Some(peer) = self.peers.get(&node) else { return Health::Unknown };
         match self.current_status(node, peer) {
+            _ if peer.excluded_at.is_some() => Health::Dead,
             Some(Status::Alive) => Health::Alive,
             Some(Status::Down) if !peer.is_up => Health::Dead,
             Some(Status::Suspect | Status::Down) => Health::Suspect,

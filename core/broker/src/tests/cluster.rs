@@ -2,7 +2,10 @@
 
 mod corruption;
 mod dead_nodes;
+mod dead_vnode;
 mod explain;
+mod explain_outages;
+mod false_end;
 mod forwarding;
 mod lag;
 mod leader_fencing;
@@ -14,9 +17,12 @@ mod partial_partition;
 mod placement;
 mod positions;
 mod prepared_segment;
+mod recovery;
 mod repair;
 mod replicas;
 mod ring;
+mod scattered_damage;
+mod sick_nodes;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +48,8 @@ struct Cluster {
     stalled_disk: Option<usize>,
     /// A node whose observe requests are dropped for every Raft group except the first vnode.
     observes_only_first_vnode: Option<usize>,
+    /// A vnode whose observe requests fail.
+    unobservable: Option<types::VnodeId>,
 }
 
 impl Cluster {
@@ -65,6 +73,7 @@ impl Cluster {
             next_call: 0,
             stalled_disk: None,
             observes_only_first_vnode: None,
+            unobservable: None,
         }
     }
 
@@ -132,6 +141,15 @@ impl Cluster {
         (0..self.nodes.len()).filter(|other| *other != node).for_each(|other| self.connect(node, other));
     }
 
+    /// Reconnects a node and lets it notice, but delivers no message from its peers yet.
+    fn reconnect_without_catching_up(&mut self, node: usize) {
+        self.deliver_all();
+        self.reconnect(node);
+        for (to, from, event) in std::mem::take(&mut self.in_flight) {
+            self.nodes[to].step(Event::Peer(from, event));
+        }
+    }
+
     /// Restarts a node on the same disks.
     fn restart(&mut self, node: usize) {
         self.restart_without_recovery(node);
@@ -173,6 +191,11 @@ impl Cluster {
         match action {
             Action::SendRequest { message: peer::Message::Observe(observe), .. }
                 if self.observes_only_first_vnode == Some(from) && observe.vnode != FIRST_VNODE => {}
+            Action::SendRequest { to, rpc, message: peer::Message::Observe(observe), .. }
+                if self.unobservable == Some(observe.vnode) =>
+            {
+                self.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
+            }
             Action::Send { to, message } if linked(&self.links, index_of(to)) => {
                 assert!(message.fits_stream(), "{:?} is too large to be sent", message.kind());
                 self.in_flight.push_back((index_of(to), id(from), PeerEvent::Message(message)));

@@ -32,6 +32,12 @@ pub(super) struct Disk {
 }
 
 impl Disk {
+    pub(super) fn with_files(files: &[(String, Bytes)]) -> Self {
+        let paths = files.iter().map(|(name, _)| Path { dir: None, name: Name::new(name).unwrap() });
+        let contents = files.iter().map(|(_, bytes)| bytes.to_vec()).collect();
+        Self { files: paths.zip(0..).collect(), contents, ..Self::default() }
+    }
+
     /// Runs the oldest job that is not held.
     pub(super) fn run_one(&mut self) -> Option<Completion> {
         if self.stalled {
@@ -67,9 +73,14 @@ impl Disk {
 
     /// Flips a bit of byte `at` in the file whose path ends with `suffix`.
     pub(super) fn flip(&mut self, suffix: &str, at: usize) {
+        self.content_mut(suffix)[at] ^= 0x40;
+    }
+
+    /// The bytes of the file whose path ends with `suffix`.
+    pub(super) fn content_mut(&mut self, suffix: &str) -> &mut Vec<u8> {
         let found = self.files.iter().find(|(path, _)| path.to_string().ends_with(suffix));
         let (_, &index) = found.expect("the file is there");
-        self.contents[index][at] ^= 0x40;
+        &mut self.contents[index]
     }
 
     /// Removes every subdirectory out of band.

@@ -7,12 +7,12 @@ use super::*;
 
 /// A test producer and the sequence template for its requests.
 #[derive(Clone, Copy)]
-struct Producer {
+pub(super) struct Producer {
     sequence: ProducerSequence,
 }
 
 impl Producer {
-    fn new(broker: &mut TestBroker) -> Self {
+    pub(super) fn new(broker: &mut TestBroker) -> Self {
         let Reply::Producer { id, now } = broker.call(Request::NewProducer { topic: name("t") }) else {
             panic!("expected a producer id");
         };
@@ -35,7 +35,7 @@ impl Producer {
         Request::Produce(Produce { sequence: Some(ProducerSequence { first, ..self.sequence }), ..produce })
     }
 
-    fn send(&self, first: u32, values: &[&str]) -> Request {
+    pub(super) fn send(&self, first: u32, values: &[&str]) -> Request {
         self.request(first, produce("t", values))
     }
 }
@@ -187,10 +187,10 @@ fn failed_append_is_not_treated_as_stored() {
     broker.log.fail_writes = Some(ErrorKind::Full);
     let (first, duplicate) = (broker.send(producer.send(1, &["b"])), broker.send(producer.send(1, &["b"])));
     broker.run_to_idle();
-    assert_eq!(broker.reply(first), Some(failed(Reason::Storage)));
+    assert_eq!(broker.reply(first), Some(failed(Reason::StorageFull)));
     assert_eq!(
         broker.reply(duplicate),
-        Some(failed(Reason::Storage)),
+        Some(failed(Reason::StorageFull)),
         "the duplicate fails with the original"
     );
     broker.log.fail_writes = None;

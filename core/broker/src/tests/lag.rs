@@ -206,3 +206,13 @@ fn explain_describes_pending_long_polls() {
     assert_eq!(facts(&explanation, "member"), ["m: 1 ranges, idle for 0 ms, last delivery 0 ms ago"]);
     assert_eq!(facts(&explanation, "range_lag"), ["range 0: 1 records, oldest 0 ms"]);
 }
+
+#[test]
+fn deleting_a_topic_drops_its_lag_state() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    broker.group_lag("g");
+    assert_eq!(broker.node.lags.cached_append_times(), 1);
+    assert_eq!(broker.call(Request::Admin(AdminRequest::DeleteTopic { topic: name("t") })), Reply::Done);
+    assert_eq!(broker.node.lags.cached_append_times(), 0);
+}

@@ -105,9 +105,9 @@ fn full_disk_fails_produces_then_rolls_to_a_new_segment() {
     let ids: Vec<_> = ["b", "c"].map(|value| broker.send(produce("t", &[value]))).into();
     broker.run_to_idle();
     for id in ids {
-        assert_eq!(broker.reply(id), Some(failed(Reason::Storage)));
+        assert_eq!(broker.reply(id), Some(failed(Reason::StorageFull)));
     }
-    assert_eq!(broker.call(produce("t", &["d"])), failed(Reason::Storage));
+    assert_eq!(broker.call(produce("t", &["d"])), failed(Reason::StorageFull));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a"], "what was acknowledged is readable meanwhile");
     broker.log.fail_writes = None;
     broker.advance(Duration::from_secs(2));
@@ -130,8 +130,8 @@ fn full_disk_fails_produces_then_rolls_to_a_new_segment() {
 fn failed_replica_create_is_reported_and_retried() {
     let mut broker = TestBroker::with_topic();
     broker.log.fail_writes = Some(ErrorKind::Full);
-    assert_eq!(broker.call(produce("t", &["a"])), failed(Reason::Storage));
-    assert_eq!(broker.call(produce("t", &["b"])), failed(Reason::Storage));
+    assert_eq!(broker.call(produce("t", &["a"])), failed(Reason::StorageFull));
+    assert_eq!(broker.call(produce("t", &["b"])), failed(Reason::StorageFull));
     assert_eq!(broker.fetch_page(fetch("t")).values, [""; 0]);
     broker.log.fail_writes = None;
     broker.advance(Duration::from_secs(2));

@@ -116,7 +116,9 @@ fn unsealable_parent_blocks_only_its_own_keys() {
     broker.log.fail_creates_matching = Some("r1-s0/copy.meta");
     assert_eq!(broker.call(split(1)), Reply::Split { left: 3, right: 4 });
     for _ in 0..3 {
-        assert_eq!(broker.call(produce_keyed("t", &[(&low, "1")])), failed(Reason::Storage));
+        // The volume counts as full only until the other range's next write succeeds.
+        let reply = broker.call(produce_keyed("t", &[(&low, "1")]));
+        assert!(matches!(reply, Reply::Failed(Reason::StorageFull | Reason::Storage)), "{reply:?}");
         assert_eq!(broker.call(produce_keyed("t", &[(&high, "1")])), Reply::Stored(1));
         let page = broker.fetch_page(fetch("t"));
         assert!(page.values.contains(&"0".to_owned()), "{page:?}");
@@ -323,4 +325,19 @@ fn seek_by_time_works_on_a_segment_left_open_by_a_crash() {
             reply => assert_eq!(reply, failed(Reason::Unavailable), "after {jobs} jobs"),
         }
     }
+}
+
+/// A registration result arrived after its segment was sealed and deleted. The segment was opened as if it had
+/// one replica, and acknowledged writes without a quorum.
+#[test]
+fn late_registration_does_not_open_a_deleted_segment() {
+    let mut broker = TestBroker::with_topic();
+    let request = broker.send(produce("t", &["a"]));
+    let range = *broker.node.ranges.keys().next().unwrap();
+    let segment = types::SegmentId { range, seq: types::SegmentSeq(7) };
+    let registered = crate::metadata::RegisteredSegment { segment, base: Offset::ZERO };
+    broker.node.on_segment_registered(range, Ok(registered));
+    let actions = std::mem::take(&mut broker.node.ctx.out);
+    broker.perform(actions);
+    assert_eq!(broker.reply(request), Some(failed(Reason::Unavailable)));
 }

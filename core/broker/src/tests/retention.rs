@@ -5,7 +5,7 @@ use types::GroupName;
 
 use super::*;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SkipOrigin};
-use crate::cluster_clock::AgeDiscount;
+use crate::cluster_clock::{ClockStatus, History, Step};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -116,10 +116,11 @@ fn clock_jump_does_not_age_segments() {
     let mut broker = new_broker(|config| config.retention.age_ms_max = Some(300_000));
     broker.produce_records(3);
     let step_ms = 30 * 86_400_000;
-    broker.step(Event::AgeDiscount(AgeDiscount::HOLD));
+    broker.step(Event::Clock(ClockStatus::default()));
     broker.wall.0 += step_ms;
     broker.age(2 * MINUTE);
-    broker.step(Event::AgeDiscount(AgeDiscount { stepped_to: broker.wall, step_ms }));
+    let history = History { steps: vec![Step { to: broker.wall, by_ms: step_ms }], ..History::default() };
+    broker.step(Event::Clock(ClockStatus { skew_ms: 0, is_confirmed: true, was_confirmed: true, history }));
     broker.age(2 * MINUTE);
     assert_eq!(broker.expired(), 0);
     broker.age(2 * MINUTE);
@@ -133,7 +134,7 @@ fn clock_hold_stops_age_limits_but_not_size_limits() {
             config.retention.age_ms_max = Some(0);
             config.retention.bytes_max = bytes_max;
         });
-        broker.step(Event::AgeDiscount(AgeDiscount::HOLD));
+        broker.step(Event::Clock(ClockStatus::default()));
         broker.produce_records(3);
         broker.age(3 * MINUTE);
         assert_eq!(broker.expired(), expired);

@@ -110,6 +110,7 @@ fn range_continues_after_its_only_replica_is_corrupted() {
     broker.log.flip(".log", 90 + 72 + 5);
     broker.restart();
     assert!(broker.ready);
+    broker.advance(Duration::from_secs(1));
     let lost = |broker: &TestBroker| {
         let lost = broker.log_events.iter().filter_map(|log_event| match log_event {
             LogEvent::RecordsLost { end, resumes_at, .. } => Some((end.0, resumes_at.0)),
@@ -118,7 +119,7 @@ fn range_continues_after_its_only_replica_is_corrupted() {
         lost.collect::<Vec<_>>()
     };
     let [(end, resumes_at)] = lost(&broker)[..] else { panic!("{:?}", broker.log_events) };
-    assert!(end == 1 && resumes_at > 3, "acknowledged offsets are never reused: {end} to {resumes_at}");
+    assert_eq!((end, resumes_at), (1, 2));
     // Readers get the intact records and skip the gap, which is logged once. The range stays writable.
     assert_eq!(broker.call(produce("t", &["d"])), Reply::Stored(1));
     let page = broker.fetch_page(Fetch { max: 1, ..fetch("t") });
@@ -136,11 +137,11 @@ fn range_continues_after_its_only_replica_is_corrupted() {
     };
     for _ in 0..2 {
         let next = Fetch { cursor: Some(page.cursor.clone()), ..fetch("t") };
-        assert_eq!(broker.fetch_page(next).values, ["d"]);
+        assert_eq!(broker.fetch_page(next).values, ["c", "d"]);
         assert_eq!(skips(&broker), [(resumes_at - 1, resumes_at - 1)]);
     }
     broker.restart();
-    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "d"]);
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "c", "d"]);
     assert_eq!(lost(&broker).len(), 1, "the loss is logged once: {:?}", broker.log_events);
     assert!(
         broker.log.dirs().iter().filter(|dir| dir.contains("-s")).count() >= 2,
@@ -151,9 +152,8 @@ fn range_continues_after_its_only_replica_is_corrupted() {
     assert_eq!(broker.call(produce("u", &["x"])), Reply::Stored(1));
 }
 
-/// The node knows an active segment's acknowledged end, so the gap is exact.
 #[test]
-fn corrupt_active_segment_skips_only_acked_offsets() {
+fn corrupt_batch_is_restored_from_the_tail_cache() {
     let mut broker = TestBroker::with_topic();
     for value in ["a", "b", "c"] {
         assert_eq!(broker.call(produce("t", &[value])), Reply::Stored(1));
@@ -170,12 +170,14 @@ fn corrupt_active_segment_skips_only_acked_offsets() {
     );
     broker.run_to_idle();
     assert_eq!(broker.call(produce("t", &["e"])), Reply::Stored(1));
+    broker.advance(Duration::from_secs(1));
     let gap = broker.log_events.iter().find_map(|log_event| match log_event {
         LogEvent::RecordsLost { end, resumes_at, .. } => Some((end.0, resumes_at.0)),
         _ => None,
     });
-    assert_eq!(gap, Some((1, 3)));
-    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "e"]);
+    assert_eq!(gap, None);
+    broker.restart();
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c", "e"]);
 }
 
 /// An I/O error or a quarantine alone does not prove that records are lost.

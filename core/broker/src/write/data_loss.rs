@@ -1,11 +1,12 @@
 //! Handles corruption in a segment's only replica by resuming the range after every offset that may have been
 //! acknowledged.
 //!
-//! The replica is not modified, and the records before the corruption remain readable.
+//! The replica is not modified. The segment is sealed at the replica's end, and readers skip the corrupt
+//! batches below it. Only if the end itself is lost does a gap of reserved offsets follow.
 //!
 //! ```text
-//! ├── intact ──┤╳╳╳ corrupt or unreachable ╳╳╳├── next segment
-//!              end                            end + lost
+//! ├── intact ──┤╳╳╳├── intact ──┤ reserved, usually none ├── next segment
+//!                               end                      end + lost
 //! ```
 //!
 //! Invariants:
@@ -15,6 +16,9 @@
 //! - The gap is committed to the metadata before the range resumes. Readers skip it, and the skipped offsets
 //!   are counted separately from expired ones.
 
+use std::ops::Range;
+
+use metadata::vnode::Vnode;
 use storage::store::{self, Damage, DamageClass, Extent, Report};
 use types::{Offset, RangeId, SegmentId, limits};
 
@@ -40,11 +44,11 @@ impl Node {
             return;
         }
         match result {
-            Ok(Report { records, bytes, damage: Some(damage) }) if is_data_corruption(damage) => {
-                self.seal_with_loss(id, records, bytes);
+            Ok(Report { damage: Some(damage), .. }) if is_data_corruption(damage) => {
+                self.seal_with_loss(segment)
             }
             // The replica existed and was deleted manually.
-            Err(store::Error::NoSuchSegment) => self.seal_with_loss(id, 0, 0),
+            Err(store::Error::NoSuchSegment) => self.seal_with_loss(segment),
             Ok(Report { damage: Some(damage), .. }) => {
                 self.stop_range(id, &format!("out of service, {}", store::Error::Damaged(damage)));
             }
@@ -53,14 +57,21 @@ impl Node {
         }
     }
 
-    /// Seals the segment at its intact prefix and reserves a gap for the offsets that it may have held.
-    fn seal_with_loss(&mut self, id: RangeId, records: u64, bytes: u64) {
-        let upper_bound = self.replica_records_max();
-        let Some((sealer, _)) = self.sealer_mut(id) else { return };
-        let (base, end) = (sealer.base, sealer.base.plus(records));
+    /// Seals the segment at its replica's end, and reserves any further offsets that it may have held.
+    fn seal_with_loss(&mut self, segment: SegmentId) {
+        let id = segment.range;
+        let upper_bound = if self.ctx.store().knows_end(segment) { 0 } else { self.replica_records_max() };
+        let status = self.ctx.local_replica(segment);
+        let Some((sealer, appended_at)) = self.sealer_mut(id) else { return };
+        let base = sealer.base;
+        let (end, bytes, last_append) = match status {
+            Some(store::Status::Present(extent)) => (extent.end, extent.bytes, extent.last_append),
+            Some(_) | None => (base, 0, None),
+        };
+        *appended_at = (*appended_at).max(last_append.unwrap_or_default());
         // The process that opened the segment knows what it acknowledged. After a restart, only the segment's
-        // capacity bounds that. A retry reuses the first result, because `committed_end` has since been set
-        // to the intact end.
+        // capacity bounds a lost tail. A retry reuses the first result, because `committed_end` has since
+        // been set to the replica's end.
         let lost = match (sealer.lost, sealer.committed_end) {
             (Some(lost), _) => lost,
             (None, Some(committed)) => committed.0.saturating_sub(end.0),
@@ -85,23 +96,47 @@ impl Node {
         else {
             return;
         };
+        let is_quarantined = matches!(
+            self.ctx.local_replica(segment),
+            Some(store::Status::Present(Extent { state: store::State::Quarantined(_), .. }))
+        );
+        if is_quarantined && entry.is_some_and(|entry| entry.replicas.len() == 1) {
+            // With no other replica to ask, this logs each corrupt batch as lost.
+            self.patch_replica(segment);
+        }
         if resumes_at > end {
             self.ctx.log(LogEvent::RecordsLost { segment, end, resumes_at });
         }
     }
+}
 
-    /// Number of offsets in `from..to` that the metadata records as lost, as opposed to expired or present.
-    pub(crate) fn lost_between(&self, range: RangeId, from: Offset, to: Offset) -> u64 {
-        let vnode = self.ctx.meta.state_for(range.topic);
+/// Offsets between segments, which the metadata records as lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gaps {
+    /// Offsets that are known to have held records.
+    pub(crate) records: u64,
+    /// Offsets reserved after a segment whose end is unknown. Few or none of them held records.
+    pub(crate) reserved: u64,
+}
+
+impl Gaps {
+    pub(crate) fn between(vnode: &Vnode, range: RangeId, offsets: Range<Offset>) -> Self {
+        let mut gaps = Self::default();
         // A gap lies after the end of the segment that records it.
-        let segments = vnode.segments_of(range).rev();
-        let overlapping =
-            segments.take_while(|(_, segment)| segment.next_start().is_none_or(|end| end > from));
-        let lost = overlapping.map(|(_, segment)| match (segment.end(), segment.next_start()) {
-            (Some(end), Some(resumes_at)) => resumes_at.min(to).0.saturating_sub(end.max(from).0),
-            (None, _) | (_, None) => 0,
-        });
-        lost.sum()
+        let all =
+            vnode.segments_of(range).rev().filter_map(|(_, entry)| Some(entry.end()?..entry.next_start()?));
+        for gap in all.take_while(|gap| gap.end > offsets.start) {
+            let overlap = gap.end.min(offsets.end).0.saturating_sub(gap.start.max(offsets.start).0);
+            match gap.end.since(gap.start) {
+                limits::RESERVED_OFFSETS_MIN.. => gaps.reserved += overlap,
+                _ => gaps.records += overlap,
+            }
+        }
+        gaps
+    }
+
+    pub(crate) fn offsets(self) -> u64 {
+        self.records + self.reserved
     }
 }
 

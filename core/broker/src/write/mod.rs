@@ -19,3 +19,4 @@ pub(crate) mod records;
 pub(crate) mod replica_placement;
 pub(crate) mod replication;
 pub(crate) mod sealer;
+pub(crate) mod time_rewind;

@@ -394,7 +394,7 @@ impl Node {
             Requester::Client(id) => {
                 let reply = match result {
                     Ok(count) => Reply::Stored(count),
-                    Err(error) => Reply::Failed(error.reason()),
+                    Err(error) => Reply::Failed(self.produce_failure_reason(error.reason())),
                 };
                 self.ctx.reply(id, reply);
             }
@@ -445,6 +445,9 @@ impl Node {
         if !self.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
         }
+        if !self.serves_topic(range.topic) {
+            return Err(Refusal::Unavailable);
+        }
         let vnode = self.ctx.meta.state_for(range.topic);
         let entry = vnode.range(range).ok_or(Refusal::NoSuchTopic)?;
         if entry.state != RangeState::Active {
@@ -454,7 +457,7 @@ impl Node {
         if primary.is_some_and(|primary| primary != self.ctx.config.node) {
             return Err(Refusal::NotPrimary { hint: primary });
         }
-        if primary.is_none() && self.ctx.declines_primary() {
+        if primary.is_none() && self.ctx.declines_primary(range.topic) {
             return Err(Refusal::NotPrimary { hint: Some(self.preferred_primary(range)) });
         }
         // Replicas will store this checksum. A mismatch means that the records were corrupted after leaving

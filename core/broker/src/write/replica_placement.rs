@@ -26,8 +26,8 @@ use crate::node::Context;
 /// How long placement avoids a node after one of its replicas failed or lagged.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
 
-/// How long a node avoids itself after finding that it cannot reach a vnode leader.
-const ISOLATED_AVOID_DURATION: Duration = Duration::from_millis(500);
+/// How long placement avoids a node that said that it is not serving.
+const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
 
 /// Counts of placements that span too few failure domains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,11 +56,20 @@ impl Context {
         self.avoid_for(node, AVOID_DURATION);
     }
 
-    /// Directs writes to other nodes while this one cannot reach a leader and so cannot register segments.
-    pub(crate) fn avoid_self_if_isolated(&mut self) {
-        if self.meta.is_isolated() && !self.avoided_nodes.contains(self.config.node, self.now) {
-            self.avoid_for(self.config.node, ISOLATED_AVOID_DURATION);
+    /// Lets another node open the next segment, because `node` is connected but still starting, or suspended.
+    pub(crate) fn avoid_not_serving(&mut self, node: NodeId) {
+        if !self.avoided_nodes.contains(node, self.now) {
+            self.avoid_for(node, NOT_SERVING_AVOID_DURATION);
         }
+    }
+
+    /// The eligible nodes, without this one if it cannot reach the leader that registers the topic's segments.
+    pub(crate) fn primary_candidates(&self, topic: TopicId) -> Vec<NodeId> {
+        let mut nodes = self.eligible_nodes();
+        if self.meta.owner_of(topic).is_some_and(|vnode| self.meta.is_isolated_from(vnode)) {
+            nodes.retain(|node| *node != self.config.node);
+        }
+        nodes
     }
 
     fn avoid_for(&mut self, node: NodeId, duration: Duration) {
@@ -99,8 +108,8 @@ impl Context {
 
     /// Whether this node should not open segments, because it is being decommissioned or only other nodes are
     /// eligible.
-    pub(crate) fn declines_primary(&self) -> bool {
-        let (local, eligible) = (self.config.node, self.eligible_nodes());
+    pub(crate) fn declines_primary(&self, topic: TopicId) -> bool {
+        let (local, eligible) = (self.config.node, self.primary_candidates(topic));
         self.is_decommissioning() || !eligible.is_empty() && !eligible.contains(&local)
     }
 

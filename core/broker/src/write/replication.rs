@@ -356,7 +356,7 @@ impl Node {
 
     /// Seals the range's segment if its replica set is unhealthy.
     fn check_replica_set(&mut self, id: RangeId) {
-        let (now, timeout) = (self.ctx.now, self.ctx.config.replication_timeout);
+        let (now, timeout) = (self.ctx.now, self.append_timeout());
         let Some(range) = self.ranges.get(&id) else { return };
         let Some(replica_set) = range.replica_set.as_deref() else { return };
         let status = replica_set.primary.status(now);
@@ -405,11 +405,20 @@ impl Node {
             | WriterState::Stopped => {}
         }
         self.expire_appends(id);
+        if self.full_wait_max().is_some_and(|max| now.since(since) >= max)
+            && self.ranges.get(&id).is_some_and(|range| !matches!(range.state, WriterState::Open(_)))
+        {
+            self.fail_waiting(id, produce::Error::Storage);
+        }
+    }
+
+    fn append_timeout(&self) -> Duration {
+        self.ctx.config.replication_timeout.min(self.full_wait_max().unwrap_or(Duration::MAX))
     }
 
     /// Fails appends that exceeded the replication timeout. Their outcome is unknown.
     fn expire_appends(&mut self, id: RangeId) {
-        let (now, timeout) = (self.ctx.now, self.ctx.config.replication_timeout);
+        let (now, timeout) = (self.ctx.now, self.append_timeout());
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let in_flight = match &mut range.state {
             WriterState::Open(open) => &mut open.in_flight,
@@ -434,7 +443,9 @@ impl Node {
             .failed_followers()
             .filter_map(|follower| replica_set.replicas.get(follower).copied())
             .collect();
-        failed.into_iter().for_each(|node| self.ctx.avoid(node));
+        if !self.ctx.meta.is_topic_in_doubt(id.topic) {
+            failed.into_iter().for_each(|node| self.ctx.avoid(node));
+        }
     }
 
     /// Rolls segments that could have more replicas or healthier ones.
@@ -445,12 +456,12 @@ impl Node {
         let (now, lag_max) = (self.ctx.now, self.ctx.config.follower_lag_max);
         let bytes_max = self.ctx.config.follower_lag_bytes_max;
         let eligible = self.ctx.eligible_nodes();
-        let declines_primary = self.ctx.declines_primary();
         let target = self.ctx.config.segment_replicas.min(eligible.len());
         let mut moves: Vec<(RangeId, Vec<NodeId>)> = Vec::new();
         for (id, range) in &self.ranges {
             let WriterState::Open(open) = &range.state else { continue };
-            if now.since(open.opened_at) < lag_max {
+            // Without a quorum, no segment could follow this one.
+            if now.since(open.opened_at) < lag_max || self.ctx.meta.topic_lacks_quorum(id.topic) {
                 continue;
             }
             let (healthy, lagging) = match range.replica_set.as_deref() {
@@ -471,7 +482,7 @@ impl Node {
             };
             // Roll only if the new set would be larger without counting the lagging nodes.
             let achievable = eligible.iter().filter(|node| !lagging.contains(node)).count().min(target);
-            if declines_primary || achievable > healthy {
+            if self.ctx.declines_primary(id.topic) || achievable > healthy {
                 moves.push((*id, lagging));
                 if moves.len() >= MOVES_PER_CHECK {
                     break;

@@ -67,7 +67,7 @@ pub(crate) struct Sealer {
     bytes: u64,
     /// The next segment, which is created concurrently.
     pub(crate) next: Option<Box<PreparedSegment>>,
-    /// Number of offsets that the only replica lost after its intact end, once known.
+    /// Number of offsets that the only replica lost after its end, once known.
     pub(crate) lost: Option<u64>,
     /// Epoch of the fence.
     epoch: Epoch,
@@ -86,7 +86,7 @@ pub(crate) enum SealStep {
     Fencing,
     /// Waiting for the local replica to be sealed.
     Sealing,
-    /// Scanning the only replica, which is out of service, for its intact prefix.
+    /// Scanning the only replica, which is out of service, for corruption.
     Verifying,
     /// Waiting for the seal to commit in the metadata.
     Committing(Extent),
@@ -255,7 +255,7 @@ impl Node {
 
     /// Hands the segment to failover, which determines its end from all replicas.
     fn delegate_seal(&mut self, id: RangeId) {
-        let deadline = self.ctx.now.plus(FAILOVER_WAIT_MAX);
+        let deadline = self.ctx.now.plus(self.full_wait_max().unwrap_or(FAILOVER_WAIT_MAX));
         let Some((sealer, _)) = self.sealer_mut(id) else { return };
         let overdue = matches!(sealer.step, SealStep::Delegated { .. });
         sealer.step = SealStep::Delegated { overdue };
@@ -509,6 +509,7 @@ impl Node {
         let stored = stored.and_then(|end| if is_quorum { Ok(end) } else { Err(end) });
         self.resolve_in_flight(id, in_flight, stored);
         self.activate_next_segment(id, next);
+        self.rewind_if_ahead(id);
         self.on_ancestor_sealed(id);
         self.wake_retired_range_readers(id);
         self.seal_stale_segments();

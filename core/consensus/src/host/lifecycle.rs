@@ -19,7 +19,7 @@ use crate::registry::{Registration, Registry, ReplicaState};
 /// The reserved group id under which the registry is stored in the log.
 pub(super) const REGISTRY: VnodeId = VnodeId(u64::MAX - 1);
 /// The registry is not replicated, so all its entries have the same term.
-const TERM: Term = Term(1);
+pub(super) const TERM: Term = Term(1);
 /// The registry is snapshotted after this many changes.
 const REGISTRY_ENTRIES_MAX: u64 = 256;
 

@@ -6,6 +6,7 @@
 mod lifecycle;
 mod messaging;
 mod persistence;
+pub mod sole_voter;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -228,6 +229,12 @@ impl Host {
     #[must_use]
     pub fn gauges(&self) -> raft_log::Gauges {
         self.log.gauges()
+    }
+
+    /// Whether a failed write has stopped all replicas until the next restart.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// The running local replica of `group`.

@@ -24,6 +24,7 @@ mod lockout;
 mod nodes;
 mod policy;
 mod read;
+mod recovery;
 mod reply;
 mod ring;
 mod snapshot;

@@ -37,6 +37,7 @@ mod ownership;
 mod position;
 mod range;
 mod read;
+mod recovery;
 mod refusal;
 mod reply;
 mod rows;
@@ -60,6 +61,7 @@ pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
 pub use position::{Commit, ExpireGroup};
 pub use range::{Prepared, Range, RangeState};
+pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
 pub use reply::{Removed, Reply};
 pub use segment::{

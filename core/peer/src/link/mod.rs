@@ -147,6 +147,7 @@ enum State {
 #[derive(Debug)]
 pub struct Link {
     advertised_cluster: Option<ControlPlaneId>,
+    advertised_features: u64,
     state: State,
     incoming: BytesMut,
     out: Rope,
@@ -184,6 +185,7 @@ impl Link {
     fn new(setup: Setup, role: Role, expected_peer: Option<NodeId>, now: Instant) -> Self {
         let deadline = now.plus(Duration::from_millis(limits::PEER_HANDSHAKE_MS));
         let advertised_cluster = setup.identity.control_plane;
+        let advertised_features = setup.identity.features;
         let (handshake, hello) = Handshake::start(setup, role, expected_peer, deadline);
         let mut out = Rope::new();
         if let Some(hello) = hello {
@@ -191,6 +193,7 @@ impl Link {
         }
         Self {
             advertised_cluster,
+            advertised_features,
             state: State::Handshake(Box::new(handshake)),
             incoming: BytesMut::new(),
             out,
@@ -211,6 +214,12 @@ impl Link {
     #[must_use]
     pub fn advertised_cluster(&self) -> Option<ControlPlaneId> {
         self.advertised_cluster
+    }
+
+    /// The feature bits that this end sent in its hello.
+    #[must_use]
+    pub fn advertised_features(&self) -> u64 {
+        self.advertised_features
     }
 
     /// The buffer to append received bytes to. After each append, call [`receive`](Self::receive) until it

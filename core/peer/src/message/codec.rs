@@ -7,6 +7,7 @@
 //!                    list<key:blob value:blob> list<capability:blob> ring_version:u64 list<vnode:u64 term:u64>
 //! clock_probe      = sent_at:u64
 //! clock_sample     = probed_at:u64 wall_ms:u64 cluster_time_ms:opt<u64>
+//! heartbeat        = withdrawn:bool raft_log_failed:bool full:bool leaderless:bool fault:opt<blob>
 //! forward          = session:u64 user:blob revision:u64 body:blob
 //! observe          = vnode:u64 from:u64 snapshot_progress:opt<index:u64 received:u64> wait_ms:u32
 //! propose          = vnode:u64 fence:opt<u64> command:blob
@@ -29,7 +30,7 @@ use types::{
 };
 
 use super::{
-    Attributes, ClockSample, Forward, ForwardReply, Kind, Message, Observe, ObserveReply, Propose,
+    Attributes, ClockSample, Forward, ForwardReply, Heartbeat, Kind, Message, Observe, ObserveReply, Propose,
     ProposeRefusal, ProposeReply, RaftGroupMessage, ReadIndexReply, group, load, primary, replica,
 };
 use crate::hello::{opt_u128, put_opt_u128, text};
@@ -94,6 +95,7 @@ impl Message {
             Self::Loads(loads) => load::encode_loads(loads, out.fields()),
             Self::ClockProbe(sent_at) => out.fields().put_u64(sent_at.0),
             Self::ClockSample(sample) => sample.encode(out.fields()),
+            Self::Heartbeat(heartbeat) => heartbeat.encode(out.fields()),
         }
     }
 
@@ -162,7 +164,37 @@ impl Message {
             Kind::Loads => Self::Loads(load::loads(reader)?),
             Kind::ClockProbe => Self::ClockProbe(Instant(reader.u64()?)),
             Kind::ClockSample => Self::ClockSample(ClockSample::read(reader)?),
+            Kind::Heartbeat => Self::Heartbeat(Heartbeat::read(reader)?),
         })
+    }
+}
+
+impl Heartbeat {
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_bool(self.withdrawn);
+        out.put_bool(self.raft_log_failed);
+        out.put_bool(self.full);
+        out.put_bool(self.leaderless);
+        out.put_bool(self.fault.is_some());
+        if let Some(fault) = &self.fault {
+            out.put_blob(fault.as_bytes());
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, Error> {
+        let mut heartbeat = Self {
+            withdrawn: reader.bool()?,
+            raft_log_failed: reader.bool()?,
+            full: reader.bool()?,
+            leaderless: reader.bool()?,
+            fault: None,
+        };
+        if reader.bool()? {
+            let bytes = reader.blob()?;
+            let fault = std::str::from_utf8(&bytes).ok().filter(|text| text.len() <= Self::FAULT_BYTES_MAX);
+            heartbeat.fault = Some(fault.ok_or(Error::Invalid("a fault"))?.to_owned());
+        }
+        Ok(heartbeat)
     }
 }
 

@@ -52,10 +52,11 @@ pub enum Kind {
     Loads,
     ClockProbe,
     ClockSample,
+    Heartbeat,
 }
 
 impl Kind {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Raft,
         Self::RaftBulk,
         Self::Attributes,
@@ -83,6 +84,7 @@ impl Kind {
         Self::Loads,
         Self::ClockProbe,
         Self::ClockSample,
+        Self::Heartbeat,
     ];
 
     /// The number on the wire.
@@ -116,6 +118,7 @@ impl Kind {
             Self::Loads => ONE_WAY | 5,
             Self::ClockProbe => ONE_WAY | 6,
             Self::ClockSample => ONE_WAY | 7,
+            Self::Heartbeat => ONE_WAY | 12,
         }
     }
 
@@ -180,6 +183,7 @@ impl Message {
             Self::Loads(_) => Kind::Loads,
             Self::ClockProbe(_) => Kind::ClockProbe,
             Self::ClockSample(_) => Kind::ClockSample,
+            Self::Heartbeat(_) => Kind::Heartbeat,
         }
     }
 }

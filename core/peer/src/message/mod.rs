@@ -72,6 +72,28 @@ pub enum Message {
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.
     ClockProbe(Instant),
     ClockSample(ClockSample),
+    Heartbeat(Heartbeat),
+}
+
+/// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The sender ignores all other messages, and must be treated as dead.
+    pub withdrawn: bool,
+    /// The sender's Raft replicas have stopped until it restarts.
+    pub raft_log_failed: bool,
+    /// The sender's latest write failed for lack of disk space.
+    pub full: bool,
+    /// The sender hears from no leader of the cluster Raft group, or has no replica of it.
+    pub leaderless: bool,
+    /// Names the sender's unusable data directories and their faults.
+    pub fault: Option<String>,
+}
+
+impl Heartbeat {
+    /// The hello feature bit of a node that sends heartbeats.
+    pub const FEATURE: u64 = 1;
+    pub const FAULT_BYTES_MAX: usize = 4096;
 }
 
 /// A node's clocks, sent in answer to [`Message::ClockProbe`].
@@ -255,7 +277,7 @@ impl Message {
                 }
                 _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::Attributes(_) | Self::ClockProbe(_) | Self::ClockSample(_) => {
+            Self::Attributes(_) | Self::ClockProbe(_) | Self::ClockSample(_) | Self::Heartbeat(_) => {
                 StreamId::for_key(Class::Control, 0)
             }
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),

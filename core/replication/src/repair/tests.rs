@@ -59,6 +59,17 @@ fn rebuilt_replica_that_fails_verification_is_rejected() {
 }
 
 #[test]
+fn rebuilt_replica_with_excess_is_verified_before_it_is_sealed() {
+    for (records, next) in
+        [(15, RepairAction::Seal { node: TARGET }), (9, RepairAction::Failed(Failure::Inconsistent))]
+    {
+        let mut repair = repair(&[1]);
+        assert_eq!(repair.on_reply(ends_at(25, Health::Rebuilding)), RepairAction::Verify { node: TARGET });
+        assert_eq!(repair.on_reply(RepairReply::Verified { records, bytes: records * 100 }), next);
+    }
+}
+
+#[test]
 fn corrupt_replica_is_removed_only_after_source_is_verified() {
     let mut repair = repair(&[1, 2]);
     assert_eq!(repair.on_reply(ends_at(14, Health::Damaged)), RepairAction::Verify { node: NodeId(1) });

@@ -177,6 +177,18 @@ fn decision_of(actions: &[SealAction]) -> &SealDecision {
 }
 
 #[test]
+fn corruption_below_a_known_end_neither_loses_offsets_nor_blocks_the_seal() {
+    let corrupt = |end| FenceReply::CorruptWithin(status(end, Health::Damaged));
+    let mut sealer = sealer(3);
+    let _ = sealer.on_reply(1, node(0), corrupt(9));
+    let _ = sealer.on_reply(1, node(1), corrupt(7));
+    let backfills = sealer.on_reply(1, node(2), ends_at(2));
+    let [SealAction::Backfill { round, .. }] = backfills[..] else { panic!("{backfills:?}") };
+    let actions = sealer.on_backfilled(round, node(2), BackfillResult::SourceFailed);
+    assert_eq!((decision_of(&actions).end, decision_of(&actions).is_lossy), (Offset(9), false));
+}
+
+#[test]
 fn last_resort_seals_at_highest_surviving_offset() {
     // One replica is intact, but the other two may have committed records without it.
     let actions = actions_after(3, &[ends_at(5), FenceReply::Unreadable, FenceReply::Unreadable]);

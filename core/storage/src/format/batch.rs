@@ -5,7 +5,7 @@
 //!  4  payload length          u32      1 ..= limits::BATCH_BYTES_MAX
 //!  8  record count            u32      at least 1
 //! 12  base offset             u64      of the first record, range-relative
-//! 20  append time             u64      ms, never decreases within a range
+//! 20  append time             u64      ms, never decreases within a segment
 //! 28  epoch                   u64      segment epoch it was appended under
 //! 36  producer id             u64  \
 //! 44  producer epoch          u32   |  zero when the producer is not idempotent

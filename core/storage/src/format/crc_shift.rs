@@ -5,7 +5,7 @@
 //! libraries take one per bit.
 
 /// The IEEE 802.3 polynomial. Like all values in this module it is reflected: the highest bit is `x^0`.
-const POLYNOMIAL: u32 = 0xEDB8_8320;
+pub(super) const POLYNOMIAL: u32 = 0xEDB8_8320;
 const ONE: u32 = 1 << 31;
 
 /// `POWERS[byte_index][digit]` is `x^(8 · digit · 256^byte_index)`.

@@ -4,7 +4,8 @@
 //! ```text
 //!  0  magic "MLCM"            4
 //!  4  version                 u16      1
-//!  6  flags                   u16      sealed 1, quarantined 2, rebuilding 4, repair intent 8, deleting 16
+//!  6  flags                   u16      sealed 1, quarantined 2, rebuilding 4, repair intent 8, deleting 16,
+//!                                      end unknown 32
 //!  8  topic, range, segment   16+8+8
 //! 40  base offset             u64
 //! 48  nonce                   u64      see `batch`
@@ -37,6 +38,7 @@ const QUARANTINED: u16 = 2;
 const REBUILDING: u16 = 4;
 const REPAIR_INTENT: u16 = 8;
 const DELETING: u16 = 16;
+const END_UNKNOWN: u16 = 32;
 
 /// The contents of `copy.meta`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,8 @@ pub struct Meta {
     pub repair_intent: bool,
     /// The replica is being deleted. Startup completes an interrupted deletion.
     pub deleting: bool,
+    /// The replica is quarantined, and may have acknowledged records beyond the end of its log.
+    pub end_unknown: bool,
 }
 
 /// Why a `copy.meta` file does not decode.
@@ -101,6 +105,7 @@ impl Meta {
             rebuilding: false,
             repair_intent: false,
             deleting: false,
+            end_unknown: false,
         }
     }
 
@@ -121,7 +126,8 @@ impl Meta {
                 | flag(self.quarantined.is_some(), QUARANTINED)
                 | flag(self.rebuilding, REBUILDING)
                 | flag(self.repair_intent, REPAIR_INTENT)
-                | flag(self.deleting, DELETING),
+                | flag(self.deleting, DELETING)
+                | flag(self.end_unknown, END_UNKNOWN),
         );
         out.put_slice(&self.segment.to_bytes());
         out.put_u64(self.base.0);
@@ -157,7 +163,7 @@ impl Meta {
             return Err(Undecodable::Damaged);
         }
         let flags = reader.u16()?;
-        if flags & !(SEALED | QUARANTINED | REBUILDING | REPAIR_INTENT | DELETING) != 0 {
+        if flags & !(SEALED | QUARANTINED | REBUILDING | REPAIR_INTENT | DELETING | END_UNKNOWN) != 0 {
             return Err(Undecodable::Damaged);
         }
         let range = RangeId { topic: TopicId(reader.u128()?), seq: RangeSeq(reader.u64()?) };
@@ -174,6 +180,7 @@ impl Meta {
             rebuilding: flags & REBUILDING != 0,
             repair_intent: flags & REPAIR_INTENT != 0,
             deleting: flags & DELETING != 0,
+            end_unknown: flags & END_UNKNOWN != 0,
         };
         debug_assert_eq!(reader.remaining(), META_BYTES - CRC_AT);
         // Accept only the canonical encoding.

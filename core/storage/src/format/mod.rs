@@ -1,6 +1,7 @@
 //! On-disk formats: headers, checksums and versions. There is one module per format.
 
 pub mod batch;
+mod correction;
 mod crc_shift;
 pub mod index;
 pub mod journal;

@@ -35,6 +35,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader, Writer};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
+use super::correction::{correct_header, correct_payload};
+
 /// Bytes of a record before its payload.
 pub const HEADER_BYTES: usize = 56;
 /// The group id used by marks. No vnode has this id.
@@ -254,6 +256,27 @@ fn parse_fields(bytes: &[u8]) -> Result<Header, codec::Error> {
 #[must_use]
 pub fn payload_is_intact(identity: FileIdentity, at: u64, header: &Header, payload: &[u8]) -> bool {
     payload.len() == header.payload_len as usize && crc(identity, at, payload) == header.payload_crc
+}
+
+/// Corrects each header and payload of a file that has one damaged byte. Returns the positions.
+pub fn correct(identity: FileIdentity, file: &mut [u8]) -> Vec<usize> {
+    let (mut at, mut corrected) = (0, Vec::new());
+    while let Some(mut bytes) = file.get(at..).and_then(<[u8]>::first_chunk::<HEADER_BYTES>).copied() {
+        let (start, position) = (at + HEADER_BYTES, at as u64);
+        let in_header = correct_header(&mut bytes, |fields| crc(identity, position, fields));
+        let Ok(header) = decode_header(identity, position, &bytes) else {
+            at += 1 + memchr::memmem::find(&file[at + 1..], &MAGIC).unwrap_or(file.len());
+            continue;
+        };
+        file[at..start].copy_from_slice(&bytes);
+        corrected.extend(in_header.map(|byte| at + byte));
+        at += header.record_len();
+        if let Some(payload) = file.get_mut(start..at) {
+            let syndrome = crc(identity, position, payload) ^ header.payload_crc;
+            corrected.extend(correct_payload(payload, syndrome).map(|byte| start + byte));
+        }
+    }
+    corrected
 }
 
 /// Decodes and validates an update from a payload whose CRC has been verified.

@@ -15,6 +15,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader};
 use types::{RaftIndex, Term, VnodeId};
 
+use super::correction::{correct_header, correct_payload};
+
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 44;
 const MAGIC: [u8; 3] = *b"RSN";
@@ -81,6 +83,17 @@ pub fn decode_any(bytes: &Bytes) -> Result<(Id, Bytes), Error> {
         return Err(Error::Damaged);
     }
     Ok((found, payload))
+}
+
+/// Corrects one damaged byte in the header and one in the payload. Returns the positions of those bytes.
+pub fn correct(file: &mut [u8]) -> Vec<usize> {
+    let Some((header, payload)) = file.split_at_mut_checked(HEADER_BYTES) else { return Vec::new() };
+    let mut corrected = Vec::from_iter(correct_header(header, crc32fast::hash));
+    if let Ok((_, _, crc)) = parse_fields(&header[4..CRC_AT]) {
+        let syndrome = crc32fast::hash(payload) ^ crc;
+        corrected.extend(correct_payload(payload, syndrome).map(|byte| HEADER_BYTES + byte));
+    }
+    corrected
 }
 
 fn parse_fields(bytes: &[u8]) -> Result<(Id, u64, u32), codec::Error> {

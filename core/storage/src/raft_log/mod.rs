@@ -38,6 +38,7 @@
 mod file_reader;
 mod files;
 mod flush;
+mod fresh;
 mod group;
 mod maintenance;
 mod names;
@@ -52,6 +53,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use types::{RaftIndex, Term, VnodeId};
 
+pub use fresh::fresh_directory;
 pub use recovery::salvage::{SalvagedGroup, SalvagedLog};
 #[cfg(feature = "mutants")]
 pub use request::Mutants;

@@ -51,6 +51,8 @@ pub struct Scan {
     read_at: u64,
     payload: Option<PartialPayload>,
     stop: Option<Stop>,
+    /// The damage being skipped. It stays set if no header follows it.
+    resync: Option<Box<(Damage, ResyncSearch)>>,
 }
 
 #[derive(Debug)]
@@ -73,14 +75,30 @@ impl Scan {
             read_at: position,
             payload: None,
             stop: None,
+            resync: None,
         };
         scan.check_limit();
         scan
     }
 
+    /// Continues a scan that stopped at corruption from the next valid header. If there is none, the scan
+    /// stops at the same place again. Returns whether the scan is running again.
+    pub fn skip_damage(&mut self) -> bool {
+        let (Some(Stop::Bad(damage)), None) = (self.stop, &self.resync) else { return false };
+        let search = ResyncSearch::new(self.identity, &damage, self.limit, Offset(u64::MAX));
+        if damage.class == DamageClass::Unsupported || search.next_read().is_none() {
+            return false;
+        }
+        (self.stop, self.payload, self.resync) = (None, None, Some(Box::new((damage, search))));
+        true
+    }
+
     /// The next read as `(position, length)`, or `None` once the scan has stopped.
     #[must_use]
     pub fn next_read(&self) -> Option<(u64, usize)> {
+        if let Some((_, search)) = self.resync.as_deref() {
+            return search.next_read();
+        }
         let remaining = usize::try_from(self.limit.saturating_sub(self.read_at)).unwrap_or(usize::MAX);
         self.stop.is_none().then_some((self.read_at, remaining.min(self.window)))
     }
@@ -106,6 +124,14 @@ impl Scan {
     /// Consumes the result of the last read, which may be short only at the end of the file. Calls `visit`
     /// for each completed frame, and stops if it returns `false`.
     pub fn feed(&mut self, mut data: Bytes, visit: &mut impl FnMut(&ScannedFrame) -> bool) {
+        if let Some((damage, search)) = self.resync.as_deref_mut() {
+            if let Some(Entry { position, offset, .. }) = search.feed(&data) {
+                (self.at, self.read_at, self.next, self.resync) = (position, position, offset, None);
+            } else if search.next_read().is_none() {
+                self.stop = Some(Stop::Bad(*damage));
+            }
+            return;
+        }
         let eof = self.next_read().is_some_and(|(_, len)| data.len() < len);
         while self.stop.is_none() {
             let more = if self.payload.is_some() {
@@ -253,7 +279,8 @@ impl TailSearch {
 
 /// Searches for this replica's next valid header after a corrupt region.
 ///
-/// The payload after that header is not verified; the read that resumes there does so.
+/// The payload after that header is not verified; the read that resumes there does so. Records cannot
+/// imitate a header, because its checksum covers the replica's nonce, which no client sees.
 #[derive(Debug)]
 pub struct ResyncSearch {
     identity: Identity,
@@ -285,9 +312,11 @@ impl ResyncSearch {
     pub fn feed(&mut self, data: &[u8]) -> Option<Entry> {
         for at in self.finder.find_iter(data) {
             let Some(bytes) = data[at..].first_chunk::<HEADER_BYTES>() else { break };
-            let Ok((header, _)) = Header::decode(bytes, self.identity) else { continue };
+            let Ok((header, durable_before)) = Header::decode(bytes, self.identity) else { continue };
             let position = self.read_at + at as u64;
-            let fits = header.frame_len() <= self.limit.saturating_sub(position);
+            // A frame below its own watermark is a stray copy of a later one, and would hide those between.
+            let fits =
+                durable_before <= position && header.frame_len() <= self.limit.saturating_sub(position);
             if header.base_offset > self.after && header.end_offset() <= self.end && fits {
                 let (offset, time) = (header.base_offset, header.append_time);
                 return Some(Entry { offset, time, position });

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use types::{Instant, SegmentId, limits};
 
-use super::Store;
 use super::shared_state::SharedState;
+use super::{Action, Store};
 
 /// Maximum checkpoints per tick.
 const PER_TICK: usize = 32;
+/// Maximum checkpoints at shutdown, which waits for them.
+const AT_SHUTDOWN: usize = 256;
 /// Concurrent checkpoints. This bounds how many an append can queue behind.
 const PER_GROUP: usize = 4;
 /// How long after a tick its checkpoints are limited to small groups.
@@ -37,6 +39,15 @@ impl SharedState {
 }
 
 impl Store {
+    /// Checkpoints without waiting for idleness, so that corruption of the last flush while the node is down
+    /// is not mistaken for a torn write.
+    pub fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
+        for segment in self.shared.needs_checkpoint.keys().copied().take(AT_SHUTDOWN).collect::<Vec<_>>() {
+            self.with_replica(segment, |replica, shared| replica.checkpoint(shared));
+        }
+        self.finish_step(out);
+    }
+
     /// Selects the replicas that are due and starts their checkpoints, unless some from the last tick are
     /// still queued.
     pub(super) fn checkpoint_idle(&mut self) {

@@ -183,6 +183,12 @@ impl Store {
         self.replicas.get(&segment).map(Replica::status)
     }
 
+    /// Whether an opened replica's extent covers every record that it acknowledged, intact or not.
+    #[must_use]
+    pub fn knows_end(&self, segment: SegmentId) -> bool {
+        self.replicas.get(&segment).is_some_and(Replica::knows_end)
+    }
+
     /// Segments whose replica was created here but has disappeared without a `Delete` request.
     pub fn missing_replicas(&self) -> impl Iterator<Item = SegmentId> {
         self.shared.markers.iter().copied().filter(|segment| !self.replicas.contains_key(segment))

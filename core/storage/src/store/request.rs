@@ -42,7 +42,8 @@ pub enum Request {
     },
     /// Reads durable batches, starting with the one that contains `from`. Intact data after a corrupt region
     /// is still readable. An offset inside the region fails with [`Error::Damaged`], which gives the offset
-    /// to resume at.
+    /// to resume at. At its end, a quarantined replica replies [`Error::EndOfData`] only if it acknowledged
+    /// nothing beyond it.
     Read {
         segment: SegmentId,
         /// First offset to read: `base <= from < end`.
@@ -73,6 +74,15 @@ pub enum Request {
     Rebuilt { segment: SegmentId },
     /// Durably takes the replica out of service.
     Quarantine { segment: SegmentId, reason: FailReason },
+    /// Durably overwrites a corrupt region of a quarantined replica, and replies with [`Reply::Inspected`].
+    /// Only the replica's own node sends this.
+    Patch {
+        segment: SegmentId,
+        /// The [`Damage::position`] that a read reported.
+        position: u64,
+        /// Contiguous batches from that damage's `offset`, up to its `resume_at` at most.
+        batches: Vec<Batch>,
+    },
     /// Checks every frame of the replica without modifying the log.
     Verify { segment: SegmentId },
     /// Deletes the replica. Also succeeds if there is none.
@@ -93,6 +103,7 @@ impl Request {
             | Self::Seal { segment, .. }
             | Self::Rebuilt { segment }
             | Self::Quarantine { segment, .. }
+            | Self::Patch { segment, .. }
             | Self::Verify { segment }
             | Self::Delete { segment }
             | Self::Inspect { segment } => *segment,
@@ -110,6 +121,7 @@ impl Request {
             | Self::Seal { .. }
             | Self::Rebuilt { .. }
             | Self::Quarantine { .. }
+            | Self::Patch { .. }
             | Self::Delete { .. } => true,
             Self::Read { .. } | Self::SeekTime { .. } | Self::Verify { .. } | Self::Inspect { .. } => false,
         }
@@ -191,8 +203,8 @@ pub enum State {
     /// A write failed. Appends are rejected until the next startup or, after `ENOSPC`, the next fence. The
     /// data within the extent is intact and can be read and sealed.
     Stopped(FailReason),
-    /// Durably out of service, because it is corrupt or was declared so. Its data is kept and is readable up
-    /// to the corruption, but its replies do not count and it cannot be sealed.
+    /// Durably out of service, because it is corrupt or was declared so. Its data is kept and is readable
+    /// around the corruption, but its replies do not count and it cannot be sealed.
     Quarantined(FailReason),
 }
 

@@ -38,7 +38,8 @@ pub struct BatchPage {
 /// Consecutive records from one append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// When the broker accepted the records, in Unix milliseconds. Never decreases within a range.
+    /// When the broker accepted the records, in Unix milliseconds. Within a range, it decreases only after
+    /// a clock was corrected.
     pub append_time: u64,
     /// Number of records, at least 1.
     pub count: u32,

@@ -18,13 +18,16 @@ pub struct Page {
     pub records: Vec<Bytes>,
     /// Where to resume; never null.
     pub next_cursor: Bytes,
-    /// Upper bound on the records skipped before `next_cursor` because no replica has them intact.
-    /// Normally 0. Expired records do not count. `fetch` and `subscribe` responses cannot carry this field;
-    /// see [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
+    /// Number of records skipped before `next_cursor` because no replica has them intact, or
+    /// [`LOST_UNKNOWN`](Self::LOST_UNKNOWN). Normally 0. Expired records do not count. `fetch` and `subscribe`
+    /// responses cannot carry this field; see [`LOSS_REPORTING`](crate::features::LOSS_REPORTING).
     pub lost: u64,
 }
 
 impl Page {
+    /// The value of [`lost`](Self::lost) if the end of a segment is gone, and with it the record count.
+    pub const LOST_UNKNOWN: u64 = u64::MAX;
+
     /// Total size of the records, in bytes.
     #[must_use]
     pub fn records_len(&self) -> usize {

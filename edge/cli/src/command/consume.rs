@@ -22,6 +22,8 @@ use crate::print;
 
 /// Long-poll timeout with `--follow`.
 const WAIT_MS: u32 = 5000;
+/// How long to retry without `--follow`: enough for an election, or to move to another broker.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Minimum time between commits while records keep arriving. Each commit is a durable write.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for leaving the consumer group on exit.
@@ -135,7 +137,7 @@ impl<'a> Reader<'a> {
             backoff: Backoff::new(options.seed),
             retry: RetryState::default(),
             retry_log: RetryLog::default(),
-            reconnect_timeout: if args.follow { options.reconnect_timeout } else { Duration::ZERO },
+            reconnect_timeout: if args.follow { options.reconnect_timeout } else { FAILOVER_TIMEOUT },
         }
     }
 
@@ -152,8 +154,12 @@ impl<'a> Reader<'a> {
 
     async fn read(&mut self, output: &mut Output<impl io::Write>) -> anyhow::Result<Outcome> {
         let (mut wait_ms, mut checked_topic) = (0, false);
-        if let Some(at_ms) = self.args.start_ms() {
-            self.cursor = Some(self.client.seek_time(&self.args.topic, at_ms).await?);
+        let start_ms = self.args.start_ms();
+        while let (Some(at_ms), None) = (start_ms, &self.cursor) {
+            match self.client.seek_time(&self.args.topic, at_ms).await {
+                Ok(cursor) => self.cursor = Some(cursor),
+                Err(error) => self.wait_before_retry(error).await?,
+            }
         }
         loop {
             let Some(max) = self.next_fetch_size(output.written()) else { return Ok(Outcome::Done) };
@@ -163,6 +169,10 @@ impl<'a> Reader<'a> {
             let advanced = self.args.member.is_none() && self.cursor.as_ref() != Some(&page.next_cursor);
             self.cursor = Some(page.next_cursor.clone());
             if page.count == 0 {
+                if page.lost > 0 {
+                    // Otherwise the group would lag behind a gap at the end of the topic.
+                    self.uncommitted = self.args.group.is_some().then_some(page.next_cursor);
+                }
                 output.flush()?;
                 self.commit().await?;
                 if !advanced && !std::mem::replace(&mut checked_topic, true) && output.written() == 0 {

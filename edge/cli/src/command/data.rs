@@ -1,4 +1,4 @@
-//! `malachi data`: inspects, verifies and exports the data directories of a stopped node.
+//! `malachi data`: inspects, verifies, exports and recovers the data directories of a stopped node.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use server::offline::{Cause, Depth, Gap, NodeData, SegmentReport, Topic};
+use server::offline::{Cause, Depth, Gap, NodeData, Recovery, SegmentReport, Topic};
 use types::Offset;
 
 use crate::failure::{self, Code};
@@ -26,6 +26,12 @@ pub(crate) enum Command {
     /// Preserves keys, values, headers, timestamps and the order of each key's records. If records are
     /// damaged or not on this node, it exports the rest, reports each gap and exits with status 1.
     Export(Export),
+    /// Force a new one-node cluster from a stopped node, after a lost majority or Raft log damage
+    ///
+    /// Keeps the topics, users and committed positions that this node knows, removes all other nodes, and
+    /// changes the cluster ID so that they cannot return. What only they held is lost. Run it on one node
+    /// only. The old Raft files are kept as a backup.
+    Recover(Recover),
 }
 
 /// The arguments of every `data` subcommand.
@@ -54,14 +60,30 @@ pub(crate) struct Export {
     source: Source,
 }
 
+/// Arguments of `data recover`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("mode").required(true))]
+pub(crate) struct Recover {
+    /// Show what is kept and what may be lost, without changing anything
+    #[arg(long, group = "mode")]
+    dry_run: bool,
+    /// Accept the loss and rewrite the Raft directory
+    #[arg(long, group = "mode")]
+    force: bool,
+    #[command(flatten)]
+    source: Source,
+}
+
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
-    let (Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. })) =
-        command;
+    let source = match command {
+        Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. }) => source,
+        Command::Recover(args) => return recover(args).map(|()| ExitCode::SUCCESS),
+    };
     let data = NodeData::open(&source.log_dir, &source.raft_dir)?;
     let topics = match command {
-        Command::Inspect(_) => read_all(&data, Depth::Unsealed)?,
-        Command::Verify(_) => read_all(&data, Depth::All)?,
         Command::Export(args) => vec![export(&data, args)?],
+        Command::Verify(_) => data.read_all(Depth::All)?,
+        _ => data.read_all(Depth::Unsealed)?,
     };
     let report = Report { data, topics };
     if source.json {
@@ -71,7 +93,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     }
     let gaps = report.segments().flat_map(|segment| &segment.gaps);
     match command {
-        Command::Inspect(_) => {}
+        Command::Inspect(_) | Command::Recover(_) => {}
         Command::Verify(_) => {
             let (gaps, problems) =
                 (gaps.filter(|gap| gap.cause != Cause::NotLocal).count(), report.problems().len());
@@ -93,9 +115,46 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
 
 type TopicReport = (Topic, Vec<SegmentReport>);
 
-fn read_all(data: &NodeData, depth: Depth) -> io::Result<Vec<TopicReport>> {
-    let read = |topic: Topic| data.read(&topic, depth, &mut |_| Ok(())).map(|segments| (topic, segments));
-    data.topics().into_iter().map(read).collect()
+fn recover(args: &Recover) -> anyhow::Result<()> {
+    let Source { log_dir, raft_dir, json } = &args.source;
+    let mut backup = if args.force { Recovery::resume(log_dir, raft_dir)? } else { None };
+    let mut report = json!({ "dry_run": args.dry_run, "resumed": backup.is_some() });
+    if backup.is_none() {
+        let plan = Recovery::plan(log_dir, raft_dir)?;
+        let risks = plan.risks.iter().map(|risk| json!({ "kind": risk.kind, "detail": risk.detail }));
+        report["plan"] = json!({
+            "topics": plan.topics,
+            "records": plan.records,
+            "users": plan.users,
+            "removed_nodes": plan.removed_nodes,
+            "corrections": plan.corrections,
+            "may_lose": risks.collect::<Value>(),
+        });
+        if !json {
+            print_plan(&plan)?;
+        }
+        if args.force {
+            backup = Some(plan.apply().context("recovery is incomplete; fix the cause and run it again")?);
+        }
+    }
+    report["backup"] = json!(backup);
+    Ok(match backup {
+        _ if *json => print::line(&report),
+        None => print::line(&"dry run: nothing was changed; use --force to recover"),
+        Some(name) => {
+            print::line(&format_args!("recovered; the backup is {}", raft_dir.join(name).display()))
+        }
+    }?)
+}
+
+fn print_plan(plan: &Recovery) -> io::Result<()> {
+    let Recovery { records, topics, users, .. } = plan;
+    let mut lines = vec![format!("keep: {records} record(s) in {} topic(s), {users} user(s)", topics.len())];
+    lines.extend(plan.removed_nodes.iter().map(|name| format!("remove: node {name}")));
+    lines.extend(plan.corrections.iter().map(|correction| format!("repair: {correction}")));
+    lines.extend(plan.risks.iter().map(|risk| format!("may lose ({}): {}", risk.kind, risk.detail)));
+    lines.extend(plan.risks.is_empty().then(|| "no loss found".to_owned()));
+    lines.iter().try_for_each(|line| print::line(&print::printable(line)))
 }
 
 fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
@@ -107,9 +166,10 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
     if contains_output(&args.source.log_dir) || contains_output(&args.source.raft_dir) {
         return Err(failure::usage("--output must be outside the data directories"));
     }
+    let file =
+        File::options().write(true).create_new(true).mode(0o600).open(&args.output).with_context(context)?;
     let write = || -> io::Result<_> {
-        let mut out =
-            BufWriter::new(File::options().write(true).create_new(true).mode(0o600).open(&args.output)?);
+        let mut out = BufWriter::new(file);
         let segments =
             data.read(&topic, Depth::All, &mut |record| writeln!(out, "{}", crate::json::encode(record)))?;
         // The operator may erase the source next.
@@ -117,7 +177,8 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
         File::open(&parent)?.sync_all()?;
         Ok(segments)
     };
-    let segments = write().with_context(context)?;
+    // A partial file would pass for a complete export.
+    let segments = write().inspect_err(|_| drop(std::fs::remove_file(&args.output))).with_context(context)?;
     Ok((topic, segments))
 }
 
@@ -200,7 +261,7 @@ impl Report {
                     end,
                     records.to_string(),
                 ]);
-                notes.extend(gaps.iter().map(|gap| format!("gap: {id}: {}", describe(gap))));
+                notes.extend(gaps.iter().map(|gap| format!("gap: {id}: {gap}")));
                 notes
                     .extend(torn_tail.then(|| format!("note: {id} ends in a torn write, which was skipped")));
             }
@@ -226,31 +287,12 @@ fn segment_json(segment: &SegmentReport) -> Value {
 fn gap_json(segment: &SegmentReport, gap: &Gap) -> Value {
     json!({
         "segment": segment.id.to_string(),
-        "cause": cause_name(gap.cause),
+        "cause": gap.cause.name(),
         "start": gap.start.map(|offset| offset.0),
         "end": gap.end.map(|offset| offset.0),
-        "records": record_count(gap),
+        "records": gap.records(),
         "bytes": gap.bytes,
     })
-}
-
-fn describe(gap: &Gap) -> String {
-    let [start, end] = [gap.start, gap.end].map(|offset| offset_or(offset, "?"));
-    let count = record_count(gap).map(|count| format!(", {count} record(s)")).unwrap_or_default();
-    let bytes = gap.bytes.as_ref().map(|bytes| format!(", bytes {bytes:?}")).unwrap_or_default();
-    format!("{}, offsets {start}..{end}{count}{bytes}", cause_name(gap.cause))
-}
-
-fn record_count(gap: &Gap) -> Option<u64> {
-    Some(gap.end?.since(gap.start?))
-}
-
-fn cause_name(cause: Cause) -> &'static str {
-    match cause {
-        Cause::Damaged => "damaged",
-        Cause::Missing => "missing",
-        Cause::NotLocal => "not_local",
-    }
 }
 
 fn offset_or(offset: Option<Offset>, unknown: &str) -> String {

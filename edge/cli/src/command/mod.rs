@@ -124,9 +124,9 @@ pub(crate) enum Command {
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Config(config::Command),
-    /// Inspect, verify and export the data directories of a stopped node
+    /// Inspect, verify, export or recover the data directories of a stopped node
     ///
-    /// These commands need no broker or quorum, and never modify the directories.
+    /// These commands need no broker or quorum. Only `recover --force` modifies the directories.
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Data(data::Command),

@@ -24,9 +24,8 @@ use crate::print;
 const LINGER: Duration = Duration::from_millis(5);
 /// Time between records with `--continuous`.
 const CONTINUOUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Size of a produce request without its records and topic name: envelope, sequence header, string prefix,
-/// flags, checksum and count.
-const OVERHEAD_BYTES: usize = 6 + 28 + 5 + 1 + 4 + 4;
+/// How long requests in flight may still complete after Ctrl-C.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(2);
 
 /// Arguments of `produce`.
 #[derive(Debug, clap::Args)]
@@ -106,7 +105,7 @@ impl Args {
             key: self.key(),
             batch_bytes: self.batch_bytes,
             frame_bytes: self.frame_bytes.or(broker_limit).unwrap_or(limits::FRAME_BYTES_DEFAULT),
-            overhead_bytes: OVERHEAD_BYTES + self.topic.len(),
+            overhead_bytes: Producer::REQUEST_OVERHEAD_BYTES + self.topic.len(),
         })
     }
 
@@ -154,19 +153,33 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut progress = print::Progress::start(chunks.is_some() && !args.json);
     let mut producer = client.producer(&args.topic, args.in_flight.into());
     producer.on_retry(RetryLog::hook());
-    let sent = match (chunks, &source) {
-        (Some(chunks), _) => {
-            let broker_limit = client.server_info().map(|server| server.frame_bytes_max as usize);
-            let batcher = args.batcher(broker_limit);
-            send_input(chunks, batcher, &mut producer, &mut progress, interrupt).await
-        }
-        (None, Source::Samples(count)) => send_samples(&args, *count, &mut producer, interrupt).await,
-        (None, Source::Input(_) | Source::Continuous) => Ok(Outcome::Done),
+    let mut stop = interrupt.clone();
+    let grace_expired = async {
+        stop.wait().await;
+        tokio::time::sleep(INTERRUPT_GRACE).await;
     };
-    // Flush even after a failure, so that the counts are exact.
-    let flushed = producer.flush().await.map_err(anyhow::Error::from);
-    let elapsed = progress.finish();
-    report(&args, &producer, sent.and_then(|end| flushed.map(|()| end)), elapsed)
+    let send_all = async {
+        let sent = match (chunks, &source) {
+            (Some(chunks), _) => {
+                let broker_limit = client.server_info().map(|server| server.frame_bytes_max as usize);
+                let batcher = args.batcher(broker_limit);
+                send_input(chunks, batcher, &mut producer, &mut progress, interrupt).await
+            }
+            (None, Source::Samples(count)) => send_samples(&args, *count, &mut producer, interrupt).await,
+            (None, Source::Input(_) | Source::Continuous) => Ok(Outcome::Done),
+        };
+        // Flush even after a failure, so that the counts are exact.
+        let flushed = producer.flush().await.map_err(anyhow::Error::from);
+        sent.and_then(|end| flushed.map(|()| end))
+    };
+    let end = tokio::select! {
+        end = send_all => end,
+        () = grace_expired => {
+            producer.abandon();
+            Ok(Outcome::Interrupted)
+        }
+    };
+    report(&args, &producer, end, progress.finish())
 }
 
 fn heading(args: &Args, source: &Source) -> std::io::Result<()> {
@@ -276,7 +289,7 @@ fn report(
     match end {
         Ok(Outcome::Done) => Ok(ExitCode::SUCCESS),
         Ok(Outcome::Interrupted) => {
-            print::note(&format_args!("Stopped. appended={}", counts.stored));
+            print::note(&format_args!("Stopped. appended={} unknown={}", counts.stored, counts.unknown));
             Ok(ExitCode::FAILURE)
         }
         Err(error) => {

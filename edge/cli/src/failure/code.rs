@@ -49,7 +49,7 @@ codes! {
         "Check the broker's log, then retry. If the broker requires TLS, use `--tls`.",
     /// A stopped node's data directories are damaged.
     DATA_DAMAGED = "data_damaged" =>
-        "Replace the node if its cluster still works. Otherwise save its records with `malachi data export`.",
+        "Replace the node if its cluster still works. Otherwise see `malachi data recover --dry-run`.",
     /// The broker's host name did not resolve.
     DNS_FAILED = "dns_failed" =>
         "Check `--host` (or `MALACHI_HOST`) and DNS. Give the port separately, with `--port`.",

@@ -73,11 +73,19 @@ pub(crate) fn on_connect(error: Error) -> anyhow::Error {
     Failure { outcome_unknown: false, ..Failure::from(&error) }.into()
 }
 
+/// Whether diagnostics on standard error are JSON lines.
+pub(crate) fn reports_json() -> bool {
+    Invocation::get().json
+}
+
 /// Prints an error: as text, or as one line of JSON with `--json`.
 pub(crate) fn report(error: &anyhow::Error) {
     let (invocation, failure) = (Invocation::get(), Failure::classify(error));
     let code = &failure.code;
-    let outcome_unknown = failure.outcome_unknown && invocation.writes;
+    // These leave the outcome open only for a produce, which other ranges may have stored in part.
+    let is_refusal = [Reason::Sealed, Reason::Migrating].map(Code::from).contains(code)
+        && !matches!(&*invocation.operation, "produce" | "loadtest");
+    let outcome_unknown = failure.outcome_unknown && invocation.writes && !is_refusal;
     let next_step = match &invocation.broker {
         Some(broker) if [Code::CONNECT_FAILED, Code::CONNECTION_LOST].contains(code) => {
             format!("Is the server running at {broker}? {}", code.next_step)

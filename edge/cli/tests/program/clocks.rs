@@ -2,12 +2,14 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::explain::wait_told;
 use crate::policies::malachi;
 use crate::process::node::{Node, runtime, start_cluster, three_nodes, wait_converged};
 use crate::process::{wait_for, write};
 
 const SKEW_WARNING: &str = "wall clock is skewed";
 const HOLD_WARNING: &str = "retention by age is held";
+const STEP_WARNING: &str = "time moved ahead";
 const HELD: &str = "malachi_retention_held";
 const EXPIRED: &str = "malachi_retention_segments_expired_total";
 
@@ -54,6 +56,10 @@ fn produce(node: &Node, value: &str) {
     run(node, &["produce", "t", "--file", file.to_str().unwrap()]);
 }
 
+fn wait_for_saved_time(node: &Node) {
+    wait_for("the time to be saved", || node.fixture.log_dir().join("malachi.clock-steps").exists());
+}
+
 fn total(nodes: &[Node], metric: &str) -> u64 {
     nodes.iter().map(|node| node.metric(metric).unwrap()).sum()
 }
@@ -85,11 +91,15 @@ fn single_node_holds_retention_while_its_clock_is_wrong() {
     let mut broker = node.start();
     broker.allow_log(SKEW_WARNING);
     broker.allow_log(HOLD_WARNING);
+    broker.allow_log(STEP_WARNING);
     run(node, &["topic", "create", "t"]);
     for (days, value) in [(-30, "behind"), (0, "right"), (30, "ahead"), (0, "corrected")] {
         set_clock(node, days);
         wait_for("the hold metric", || node.metric(HELD) == Some((days != 0).into()));
         produce(node, value);
+        if days > 0 {
+            wait_told(&node.fixture, "explain range t 0", &["the wall clock of", "held: "]);
+        }
         assert_sweeps_expire_nothing(&nodes);
     }
     assert!(broker.output().contains(SKEW_WARNING));
@@ -110,17 +120,61 @@ fn records_stamped_by_a_slow_boot_clock_survive_restarts() {
     run(node, &["topic", "create", "t"]);
     produce(node, "slow");
     write_clock(node, 0);
-    wait_for("the step to be recorded", || node.fixture.log_dir().join("malachi.clock-steps").exists());
+    wait_for_saved_time(node);
     produce(node, "corrected");
     for _ in 0..2 {
         broker.stop();
         broker = node.start();
+        // The log still has the lines of the first process.
+        broker.allow_log(SKEW_WARNING);
+        broker.allow_log(HOLD_WARNING);
+        broker.allow_log(STEP_WARNING);
         assert_sweeps_expire_nothing(&nodes);
         assert_eq!(run(node, &["consume", "t"]), "slow\ncorrected\n");
     }
     run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
     run(node, &["policy", "bind", "t", "short"]);
     wait_for("retention to work again", || total(&nodes, EXPIRED) >= 2);
+    broker.stop();
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn single_node_that_starts_ahead_keeps_its_records_and_recovers() {
+    let nodes = [with_fake_clock(Node::new("a"))];
+    let node = &nodes[0];
+    let broker = node.start();
+    run(node, &["topic", "create", "t"]);
+    produce(node, "fresh");
+    // This waits for the seal of the first segment.
+    produce(node, "fresher");
+    wait_for_saved_time(node);
+    broker.stop();
+
+    write_clock(node, 30);
+    let mut broker = node.start();
+    broker.allow_log(STEP_WARNING);
+    wait_for("the warning", || broker.output().contains(STEP_WARNING));
+    produce(node, "ahead");
+    assert_sweeps_expire_nothing(&nodes);
+    wait_told(&node.fixture, "explain range t 0", &["due to a clock jump"]);
+
+    write_clock(node, 0);
+    wait_told(&node.fixture, "explain range t 0", &["they age from"]);
+    produce(node, "corrected");
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    // A producer's estimate of the time, which can raise an append time, may be slightly ahead.
+    let mut from = String::new();
+    wait_for("a seek to the present to find nothing", || {
+        from = now().to_string();
+        run(node, &["consume", "t", "--from-time", &from]).is_empty()
+    });
+    produce(node, "new");
+    assert_eq!(run(node, &["consume", "t", "--from-time", &from]), "new\n");
+    assert_sweeps_expire_nothing(&nodes);
+    run(node, &["policy", "define", "short", "--max-age-ms", "0"]);
+    run(node, &["policy", "bind", "t", "short"]);
+    wait_for("every segment to expire", || total(&nodes, EXPIRED) >= 5);
     broker.stop();
 }
 

@@ -31,7 +31,7 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
             output.status.success() && stdout.contains("third") && !stdout.contains("econd"),
             "{output:?}"
         );
-        assert!(stderr.contains("warning: skipped up to 1 record(s) of t"), "{output:?}");
+        assert!(stderr.contains("warning: skipped 1 record(s) of t"), "{output:?}");
     }
 
     // A client that does not opt in through `hello` gets no loss count.
@@ -43,4 +43,17 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         panic!("no page")
     };
     assert_eq!((page.count(), page.lost), (3, 0));
+
+    // With the setting, it gets an error at the gap.
+    assert!(broker.stop().success());
+    let fixture = fixture.with("MALACHI_STOP_AT_DATA_LOSS", "true");
+    let mut broker = fixture.start();
+    ["corrupt", "no intact replica", "quarantined"].into_iter().for_each(|part| broker.allow_log(part));
+    for command in [&["consume", "t"][..], &["subscribe", "t", "--group", "h"]] {
+        let output = fixture.command(&[command, &["--port", &port]].concat()).output().unwrap();
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        assert!(stdout.contains("first") && !stdout.contains("third"), "{output:?}");
+        assert!(!output.status.success() && stderr.contains("data_loss"), "{output:?}");
+    }
+    crate::explain::wait_told(&fixture, "explain range t 0", &["data_loss"]);
 }

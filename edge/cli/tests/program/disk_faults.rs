@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::explain::wait_told;
 use crate::policies::malachi;
 use crate::process::ext4::Ext4;
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_converged};
@@ -64,7 +65,7 @@ fn connect(fixture: &Fixture) -> RawClient {
 }
 
 fn allow_disk_logs(broker: &mut Broker) {
-    for pattern in ["malachi_server::log_events", "data directory is unusable", "withdrawing"] {
+    for pattern in ["malachi_server::log_events", "data directory is unusable"] {
         broker.allow_log(pattern);
     }
 }
@@ -146,6 +147,7 @@ fn removed_segment_directory_stops_acknowledgements_into_it() {
             assert!(load.produce(&mut client, topics) >= topics - 1, "other topics are affected");
             broker.output().contains("was removed or renamed while in use")
         });
+        wait_told(&fixture, "explain range t0 0", &["stalled", "were removed", "restart"]);
         // The removal destroyed these records. Whatever is acknowledged from now on must survive.
         load.acked[0].clear();
         (0..3).for_each(|_| assert!(load.produce(&mut client, TOPICS) >= TOPICS - 1));
@@ -192,7 +194,20 @@ fn lost_data_directory_stops_all_acknowledgements() {
         let mut client = connect(&fixture);
         fault(&fixture.dir.path().join(volume)).unwrap();
         wait_reported(&fixture, &broker, volume, "gone");
+        wait_told(&fixture, "explain range t0 0", &["stalled", "is unusable (gone)"]);
+        wait_told(&fixture, "cluster status", &["is unusable (gone)"]);
         assert_eq!(load.produce(&mut client, TOPICS), 0);
+    }
+}
+
+/// Waits until `cluster status` and `explain` on a healthy node name the sick node's directory and `cause`.
+fn wait_withdrawn(healthy: &Node, sick: &Node, cause: &str) {
+    let fault = format!("{} is unusable ({cause})", sick.fixture.log_dir().display());
+    for command in [&["cluster", "status"][..], &["explain", "node", sick.name]] {
+        wait_for(&format!("{command:?} to report that {fault}"), || {
+            let output = malachi(&healthy.fixture, "admin", command).unwrap_or_default();
+            output.contains("has withdrawn") && output.contains(&fault)
+        });
     }
 }
 
@@ -219,7 +234,7 @@ fn dead_volume_is_reported_and_its_ranges_move() {
     for volume in ["log", "raft"] {
         wait_reported(&nodes[sick].fixture, brokers[sick].as_ref().unwrap(), volume, "failed");
     }
-    wait_for("the node to withdraw", || healthy.metric("malachi_peers_up") == Some(1));
+    wait_withdrawn(healthy, &nodes[sick], "failed");
     load.wait_writable(&healthy.fixture);
     load.assert_nothing_lost(&healthy.fixture);
 
@@ -241,7 +256,7 @@ fn frozen_volume_is_reported_and_its_node_returns_after_the_thaw() {
     load.produce(&mut connect(&healthy.fixture), TOPICS);
     create_topic(healthy, "metadata-write", &runtime());
     wait_reported(&nodes[sick].fixture, brokers[sick].as_ref().unwrap(), "log", "hung");
-    wait_for("the node to withdraw", || healthy.metric("malachi_peers_up") == Some(1));
+    wait_withdrawn(healthy, &nodes[sick], "hung");
     load.wait_writable(&healthy.fixture);
     drop(frozen);
     let node = &nodes[sick];

@@ -1,9 +1,9 @@
 //! Fault-injection drills with real clients and three brokers in separate network namespaces.
 //!
-//! `make test` injects each kind of fault once. `make drill-chaos` and `make drill-storage` continue with
-//! random faults until `DRILL_SECONDS` have passed.
+//! `make test` injects each kind of fault once. `make drill-chaos`, `make drill-storage` and
+//! `make drill-disks` continue with random faults until `DRILL_SECONDS` have passed.
 
-use crate::drill::{DrillConfig, chaos, storage};
+use crate::drill::{DrillConfig, chaos, disks, storage};
 
 #[test]
 #[ignore = "needs netns"]
@@ -15,4 +15,10 @@ fn nothing_acknowledged_is_lost_under_process_and_network_faults() {
 #[ignore = "needs netns, tmpfs"]
 fn nothing_acknowledged_is_lost_under_storage_faults() {
     storage::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs netns, ext4"]
+fn nothing_acknowledged_is_lost_under_power_cuts_and_disk_failures() {
+    disks::run(DrillConfig::from_env());
 }

@@ -1,7 +1,10 @@
 //! Tests that errors name the operation, its target, the broker, the cause and the next step.
 
+use std::io::{BufRead, BufReader, Read};
+use std::process::Command;
+
 use serde_json::{Value, json};
-use wire::{Reason, Request};
+use wire::{Reason, Request, features};
 
 use crate::shell::fake::{FakeBroker, ScriptAction};
 use crate::shell::{assert_ok, malachi, run, run_err, text};
@@ -117,4 +120,44 @@ fn a_burst_of_retries_prints_one_line() {
         text(&output.stderr),
         format!("Retry 1 of produce (topic \"t\") at {broker}: migrating: {cause}\n")
     );
+}
+
+#[test]
+fn sealed_range_leaves_only_a_produce_in_doubt() {
+    let fake = refusing(Reason::Sealed);
+    for (line, is_unknown) in
+        [("range split t 0", false), ("range merge t 1 2", false), ("produce t 1", true)]
+    {
+        let error = error_of(&fake, line);
+        assert!(error.contains("Error: sealed") && error.contains("Outcome:") == is_unknown, "{error}");
+    }
+}
+
+#[test]
+fn interrupt_ends_the_retries_on_a_full_cluster() {
+    let fake = FakeBroker::scripted(|request| match request {
+        Request::ProduceIdempotent(_) => ScriptAction::Refuse(Reason::StorageFull),
+        _ => ScriptAction::Serve,
+    });
+    let fake = fake.topic("t").features(features::BATCHES | features::IDEMPOTENCE);
+    let mut child = malachi(&fake, &["produce", "t", "3"]).spawn().unwrap();
+    let (mut stderr, mut output) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+    stderr.read_line(&mut output).unwrap();
+    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    stderr.read_to_string(&mut output).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(1));
+    assert!(output.contains("storage_full: The cluster is full"), "{output}");
+    assert!(output.ends_with("Stopped. appended=0 unknown=3\n"), "{output}");
+}
+
+/// A larger request would have no room for its sequence, and silently lose its idempotence.
+#[test]
+fn largest_record_leaves_room_for_the_sequence() {
+    let fake = FakeBroker::start().topic("t");
+    let empty = client::Record { key: None, value: "".into(), timestamp: 1, headers: Vec::new() };
+    let largest = 65_536 - client::Producer::REQUEST_OVERHEAD_BYTES - "t".len() - empty.encoded_len();
+    let fits = |len| {
+        run(&fake, &["produce", "t", "--frame-bytes", "65536"], Some(&vec![b'x'; len])).status.success()
+    };
+    assert_eq!([largest, largest + 1].map(fits), [true, false]);
 }

@@ -114,3 +114,15 @@ fn explain_and_segment_report_replica_health_and_stalls() {
         1
     );
 }
+
+/// Waits until the broker itself answers the command `line` with all of `parts`.
+#[track_caller]
+pub(crate) fn wait_told(fixture: &crate::process::Fixture, line: &str, parts: &[&str]) {
+    let args: Vec<&str> = line.split(' ').chain(["--no-direct-routing"]).collect();
+    let mut output = String::new();
+    let found = crate::process::wait_until(|| {
+        output = crate::policies::malachi(fixture, "admin", &args).unwrap_or_else(|error| error);
+        parts.iter().all(|part| output.contains(part))
+    });
+    assert!(found, "`{line}` does not say {parts:?}: {output}");
+}

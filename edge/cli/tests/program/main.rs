@@ -19,6 +19,8 @@ mod connections;
 #[cfg(feature = "server")]
 mod corruption;
 #[cfg(feature = "server")]
+mod dead_vnode;
+#[cfg(feature = "server")]
 mod disk_faults;
 #[cfg(feature = "server")]
 mod drill;
@@ -53,6 +55,7 @@ mod readiness;
 mod restart;
 #[cfg(feature = "server")]
 mod routes;
+mod scattered_damage;
 mod shell;
 #[cfg(feature = "server")]
 mod stderr;

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
-use crate::process::node::{Node, start_cluster, three_nodes};
-use crate::process::{Fixture, wait_for};
+use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
+use crate::process::{Broker, Fixture, wait_for};
 use crate::shell::{assert_ok, text};
 
 /// Runs a client command that must succeed.
@@ -212,4 +212,108 @@ fn one_node_of_a_lost_cluster_exports_and_can_borrow_a_replica() {
     assert_eq!(export(holders[0], &id, 1).1[0][0], "missing");
     fs::rename(other, own).unwrap();
     assert_eq!(export(holders[0], &id, 0).0, records(0..10));
+}
+
+fn force_recovery(fixture: &Fixture) -> Value {
+    serde_json::from_str(&online(fixture, "data recover --force --json")).unwrap()
+}
+
+/// Starts a broker that may log the loss that the test causes.
+fn spawn_tolerant(fixture: &Fixture) -> Broker {
+    let mut broker = fixture.spawn();
+    broker.allow_log(" WARN ");
+    broker.allow_log(" ERROR ");
+    broker
+}
+
+#[test]
+fn standalone_broker_recovers_from_a_damaged_raft_log() {
+    let fixture = Fixture::new();
+    let broker = fixture.start();
+    online(&fixture, "user create alice a-long-password --perms consume");
+    online(&fixture, "topic create orders");
+    produce(&fixture, &records(0..10), "none");
+    online(&fixture, "consume orders --group billing");
+    produce(&fixture, &records(10..20), "none");
+    let refused = fixture.command(&["data", "recover", "--force"]).output().unwrap();
+    assert!(text(&refused.stderr).contains("stop the broker"), "{refused:?}");
+    broker.kill();
+
+    let wal = || paths(&fixture.raft_dir(), ".wal").remove(0);
+    flip(&wal(), b"orders");
+    let (damaged_path, damaged) = (wal(), fs::read(wal()).unwrap());
+    let plan = &data(&fixture, &["recover", "--dry-run"], 0)["plan"];
+    assert_eq!((&plan["records"], &plan["may_lose"]), (&json!(20), &json!([])));
+    let backup = fixture.raft_dir().join(force_recovery(&fixture)["backup"].as_str().unwrap());
+    assert!(fs::read(backup.join(damaged_path.file_name().unwrap())).unwrap() == damaged);
+
+    // Now a snapshot is damaged, and the next recovery stops between the two directories.
+    flip(&paths(&fixture.raft_dir(), ".snap")[0], b"orders");
+    assert!(fixture.start_expecting_failure().1.contains("malachi data recover --dry-run"));
+    let identity = fixture.log_dir().join("malachi.cluster");
+    fs::remove_file(&identity).unwrap();
+    fs::create_dir(&identity).unwrap();
+    assert!(!fixture.command(&["data", "recover", "--force"]).output().unwrap().status.success());
+    fs::remove_dir(identity).unwrap();
+    assert!(fixture.start_expecting_failure().1.contains("was interrupted"));
+    assert_eq!(force_recovery(&fixture)["resumed"], true);
+    data(&fixture, &["verify"], 0);
+
+    let broker = fixture.start();
+    produce(&fixture, &records(20..30), "none");
+    assert_eq!(online(&fixture, "consume orders --group billing --json"), records(10..30));
+    assert!(online(&fixture, "user list").contains("alice"));
+    online(&fixture, "topic create nameless");
+    online(&fixture, "produce nameless --file input --format json");
+    broker.kill();
+
+    // Two damaged bytes lose the entry that created a topic. Its records stay exportable.
+    flip(&wal(), b"nameless");
+    flip(&wal(), b"ameless");
+    assert!(fixture.start_expecting_failure().1.contains("malachi data recover --dry-run"));
+    let report = force_recovery(&fixture);
+    let risks = report["plan"]["may_lose"].to_string();
+    assert!(risks.contains("of vnode 0 are lost") && risks.contains("10 record(s) can only be"), "{risks}");
+    let mut broker = fixture.start();
+    broker.allow_log("before-recovery-");
+    assert_eq!(online(&fixture, "consume orders --json"), records(0..30));
+    broker.kill();
+    let dir = format!("--log-dir=log/{}", report["backup"].as_str().unwrap());
+    assert_eq!(data(&fixture, &["inspect", &dir], 0)["records"], 10);
+}
+
+#[test]
+fn survivor_becomes_a_new_cluster_that_grows_and_refuses_former_members() {
+    let nodes = three_nodes();
+    let [a, b, c] = &nodes;
+    let brokers = nodes.each_ref().map(|node| spawn_tolerant(&node.fixture));
+    wait_ready(&[a, b, c]);
+    create_topic(a, "orders", &runtime());
+    produce(&a.fixture, &records(0..10), "none");
+    [b, c].iter().for_each(|node| drop(online(&node.fixture, "consume orders --no-direct-routing")));
+    drop(brokers);
+
+    // Only a majority is sure to have the records.
+    let plan = |node: &Node| data(&node.fixture, &["recover", "--dry-run"], 0)["plan"].take();
+    let survivor = [b, c].into_iter().find(|node| plan(node)["records"] == 10).unwrap();
+    assert_eq!(plan(survivor)["removed_nodes"].as_array().unwrap().len(), 2);
+    force_recovery(&survivor.fixture);
+    let recovered = spawn_tolerant(&survivor.fixture);
+    let _former = spawn_tolerant(&a.fixture);
+    wait_ready(&[survivor]);
+    recovered.wait_for_output("belongs to another cluster");
+    wait_for("the old segment to be sealed", || {
+        online(&survivor.fixture, "segment ls orders").contains("sealed")
+    });
+    produce(&survivor.fixture, &records(10..20), "none");
+    assert!(online(&survivor.fixture, "explain range orders 0").contains("progressing"));
+
+    let replacement = Node::new("a").with_seeds(&survivor.seed_entry());
+    let _replacement = spawn_tolerant(&replacement.fixture);
+    wait_ready(&[&replacement]);
+    // The exit status may report the possible gap after the old active segment.
+    let mut consume = replacement.fixture.command(&["consume", "orders", "--json"]);
+    let output = consume.env("MALACHI_PORT", replacement.fixture.port.to_string()).output().unwrap();
+    assert_eq!(text(&output.stdout), records(0..20), "{output:?}");
+    assert!(!a.is_ready());
 }

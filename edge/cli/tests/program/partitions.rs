@@ -1,22 +1,17 @@
 //! Tests a real three-node cluster under full, partial and one-way network partitions.
 
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::process::hosts::{Addressing, Hosts};
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
+use crate::process::raw::{self, RawClient};
 use crate::process::{Broker, wait_for};
 use tokio::runtime::Runtime;
+use wire::Reason;
 
 /// Timeout for requests that are expected to fail.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long availability is measured during a partition.
-const OBSERVATION_TIME: Duration = Duration::from_secs(8);
-/// A slower request counts as downtime. On a busy machine, the threshold rises to three times the slowest
-/// baseline request.
-const STALL_THRESHOLD: Duration = Duration::from_millis(500);
-/// How long latency is sampled before the partition.
-const BASELINE_TIME: Duration = Duration::from_secs(3);
 
 struct Cluster {
     brokers: [Option<Broker>; 3],
@@ -32,10 +27,15 @@ impl Cluster {
         let seeds = a.seed_entry();
         let nodes =
             [a, hosts.node(1, addressing).with_seeds(&seeds), hosts.node(2, addressing).with_seeds(&seeds)];
+        // The test is not on the peer network, which the nodes advertise to clients by default.
+        let nodes = nodes.map(|node| {
+            let address = node.fixture.address();
+            Node { fixture: node.fixture.with("MALACHI_ADVERTISED_ADDRESS", &address), ..node }
+        });
         let brokers = [&nodes[0], &nodes[1], &nodes[2]].map(|node| {
             let mut broker = node.start();
-            // Logged for a partitioned host.
-            broker.allow_log("peer connection refused");
+            // Which warnings a partition causes depends on timing. Errors still fail the test.
+            broker.allow_log(" WARN ");
             Some(broker)
         });
         let cluster = Self { brokers, nodes, runtime: runtime(), hosts };
@@ -55,10 +55,6 @@ impl Cluster {
             leader.is_some()
         });
         leader.unwrap()
-    }
-
-    fn term(&self) -> u64 {
-        self.all().map(|node| node.status(&self.runtime).term).into_iter().max().unwrap()
     }
 
     fn create(&self, index: usize, topic: &str) {
@@ -86,81 +82,72 @@ impl Cluster {
         })
     }
 
-    /// Creates topics round-robin on `nodes` for `OBSERVATION_TIME`. Returns the fraction of time without
-    /// stalls, a description of each stall and the created topics.
-    fn measure_availability(
-        &self,
-        nodes: &[usize],
-        name: &str,
-        threshold: Duration,
-    ) -> (f64, String, Vec<String>) {
-        let (began, mut stalled, mut created) = (Instant::now(), Duration::ZERO, Vec::new());
-        let mut stalls = String::new();
-        while began.elapsed() < OBSERVATION_TIME {
-            let topic = format!("{name}-{}", created.len());
-            let (node, sent_at) = (&self.nodes[nodes[created.len() % nodes.len()]], Instant::now());
-            let since = began.elapsed();
-            create_topic(node, &topic, &self.runtime);
-            let took = sent_at.elapsed();
-            if took > threshold {
-                stalled += took;
-                stalls += &format!(" {} after {since:.1?} for {took:.2?}", node.name);
-            }
-            created.push(topic);
-        }
-        (1.0 - stalled.as_secs_f64() / began.elapsed().as_secs_f64(), stalls, created)
-    }
-
-    /// The slowest topic creation without faults.
-    fn baseline_latency(&self, nodes: &[usize], name: &str) -> Duration {
-        let (began, mut slowest) = (Instant::now(), Duration::ZERO);
-        for number in 0.. {
-            if began.elapsed() > BASELINE_TIME {
-                break;
-            }
-            let sent_at = Instant::now();
-            self.create(nodes[number % nodes.len()], &format!("{name}-before-{number}"));
-            slowest = slowest.max(sent_at.elapsed());
-        }
-        slowest
-    }
-
-    /// Partitions `pair` using `cut`. Checks that the node outside the pair stays available, that the term
-    /// barely increases, and that all nodes converge after the partition heals.
-    fn assert_available_during(&self, pair: [usize; 2], name: &str, cut: impl FnOnce(&Hosts)) {
-        let (before, leader) = (self.term(), self.vnode_leader());
-        // Leadership can move before the cut. Only the third node reaches the leader wherever it is.
-        let serving: Vec<usize> = (0..3).filter(|index| !pair.contains(index)).collect();
-        let threshold = STALL_THRESHOLD.max(3 * self.baseline_latency(&serving, name));
-        cut(&self.hosts);
-        let (availability, stalls, created) = self.measure_availability(&serving, name, threshold);
-        let leaders = (self.nodes[leader].name, self.nodes[self.vnode_leader()].name);
-        let term_increase = self.term() - before;
-        assert!(
-            availability >= 0.95,
-            "{name}: availability {availability:.3}; stalls:{stalls}; leaders {leaders:?}, term \
-             increased by {term_increase}"
-        );
-        wait_for("both nodes to detect the partition", || {
-            pair.into_iter().all(|index| self.nodes[index].metric("malachi_peers_up") == Some(1))
+    /// Repeats a command that starts at the node until it succeeds, and returns its output.
+    fn run(&self, index: usize, line: &str) -> String {
+        let (node, mut text) = (&self.nodes[index], String::new());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
+        command.args(line.split(' ')).args(["--host", &node.fixture.host]).stdin(Stdio::null());
+        command.env_clear().env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
+        wait_for(&format!("`{line}` to succeed on {}", node.name), || {
+            let output = command.stderr(Stdio::inherit()).output().unwrap();
+            text = String::from_utf8(output.stdout).unwrap();
+            output.status.success()
         });
-        let topic = format!("{name}-after");
-        self.create(serving[0], &topic);
-        self.hosts.heal(pair[0], pair[1]);
-        self.wait_reconnected(pair[0]);
-        wait_converged(&self.all());
-        self.wait_for_topic_everywhere(&topic);
-        for node in self.all() {
-            let topics = node.topics(&self.runtime);
-            assert!(
-                created.iter().all(|topic| topics.contains(topic)),
-                "{} lacks some of {created:?}",
-                node.name
-            );
+        text
+    }
+
+    /// Produces as a client that knows one address. A retry may store the value twice.
+    fn produce(&self, index: usize, topic: &str, value: &str) {
+        let mut client = RawClient::logged_in(&self.nodes[index].fixture, "admin");
+        wait_for(&format!("{value} to be stored in {topic}"), || {
+            client.request(1, &raw::produce(topic, &[value]));
+            client.reply().ok
+        });
+    }
+
+    fn wait_explained(&self, index: usize, about: usize, word: &str) {
+        let line = format!("explain node {} --json --no-direct-routing", self.nodes[about].name);
+        wait_for(&format!("`{line}` to say {word}"), || {
+            self.run(index, &line).contains(&format!("\"{word}\""))
+        });
+    }
+
+    /// Breaks a link of the vnode leader with `cut`, and requires full service through every node.
+    fn assert_available_during(&self, cut: fn(&Hosts, usize, usize)) {
+        self.create(0, "t");
+        self.produce(0, "t", "before");
+        let leader = self.vnode_leader();
+        let [other, _] = others(leader);
+        cut(&self.hosts, leader, other);
+        wait_for("both nodes to use the relay", || {
+            [leader, other].map(|index| self.nodes[index].metric("malachi_peers_relayed")) == [Some(1); 2]
+        });
+        for index in 0..3 {
+            self.create(index, &format!("via-{index}"));
+            self.produce(index, "t", &format!("via-{index}"));
         }
-        // Pre-vote keeps a node that cannot reach the leader from deposing it.
-        let term_increase = self.term() - before;
-        assert!(term_increase <= 3, "the term grew by {term_increase}");
+        for index in 0..3 {
+            let output = self.run(index, "consume t --no-direct-routing");
+            assert!(
+                ["before", "via-0", "via-1", "via-2"].iter().all(|value| output.contains(value)),
+                "{output}"
+            );
+            wait_for("a group member to receive records", || {
+                self.produce(index, "t", "for-the-group");
+                !self
+                    .run(index, &format!("consume t --group g{index} --member m --no-direct-routing"))
+                    .is_empty()
+            });
+        }
+        self.wait_explained(leader, other, "alive");
+        [leader, other].into_iter().for_each(|index| self.wait_explained(index, index, "relayed"));
+        self.brokers[other].as_ref().unwrap().wait_for_output("reachable only through a relay");
+        self.hosts.heal(leader, other);
+        wait_for("the direct link to replace the relay", || {
+            self.all().map(|node| node.metric("malachi_peers_relayed")) == [Some(0); 3]
+        });
+        self.wait_reconnected(leader);
+        self.produce(other, "t", "after");
     }
 
     /// Waits until every node is connected to both of its peers.
@@ -230,26 +217,36 @@ fn isolated_leader_commits_nothing_and_catches_up() {
 #[test]
 #[ignore = "needs netns"]
 fn cluster_stays_available_during_a_partial_partition() {
-    let cluster = Cluster::start(Addressing::Ipv6);
-    // First partition the leader from a follower, then the two followers from each other.
-    let leader = cluster.vnode_leader();
-    let pair = [leader, others(leader)[0]];
-    cluster.assert_available_during(pair, "leader", |hosts| hosts.partition(pair[0], pair[1]));
-    let pair = others(cluster.vnode_leader());
-    cluster.assert_available_during(pair, "others", |hosts| hosts.partition(pair[0], pair[1]));
+    Cluster::start(Addressing::Ipv6).assert_available_during(Hosts::partition);
 }
 
 #[test]
 #[ignore = "needs netns"]
 fn cluster_stays_available_during_a_one_way_partition() {
+    Cluster::start(Addressing::Ipv4).assert_available_during(Hosts::partition_one_way);
+}
+
+#[test]
+#[ignore = "needs netns"]
+fn cut_off_primary_reports_no_end_and_its_clients_move() {
     let cluster = Cluster::start(Addressing::Ipv4);
-    // First drop packets from the leader to a follower, then from a follower to the leader.
-    let leader = cluster.vnode_leader();
-    let pair = [leader, others(leader)[0]];
-    cluster.assert_available_during(pair, "outbound", |hosts| hosts.partition_one_way(pair[0], pair[1]));
-    let leader = cluster.vnode_leader();
-    let pair = [leader, others(leader)[1]];
-    cluster.assert_available_during(pair, "inbound", |hosts| hosts.partition_one_way(pair[1], pair[0]));
+    cluster.create(0, "t");
+    cluster.create(0, "empty");
+    cluster.wait_for_topic_everywhere("empty");
+    // A segment that was placed while a node was suspected has too few replicas to fail over.
+    (0..9).for_each(|pair| cluster.wait_explained(pair / 3, pair % 3, "alive"));
+    cluster.produce(0, "t", "old");
+    let primary = (0..3).max_by_key(|index| cluster.nodes[*index].metric("malachi_open_segments")).unwrap();
+    let mut client = RawClient::logged_in(&cluster.nodes[primary].fixture, "admin");
+    others(primary).into_iter().for_each(|other| cluster.hosts.partition(primary, other));
+    for wait_ms in [0, 30_000] {
+        client.request(1, &raw::fetch("empty", wait_ms));
+        client.expect_error(1, Reason::Unavailable);
+    }
+    cluster.produce(others(primary)[0], "t", "new");
+    cluster.wait_explained(primary, primary, "cut_off");
+    let output = cluster.run(primary, "consume t");
+    assert!(output.contains("old") && output.contains("new"), "{output}");
 }
 
 #[test]

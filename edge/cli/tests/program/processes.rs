@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::{RaftMemberState, Record};
 use tokio::runtime::Runtime;
 
+use crate::explain::wait_told;
 use crate::process::node::{
     Node, create_topic, runtime, start_cluster, three_nodes, wait_converged, wait_for_topic, wait_ready,
 };
@@ -216,6 +217,10 @@ fn node_of_another_cluster_is_rejected_and_both_keep_serving() {
     wait_for("both sides to log the rejection", || {
         [&first, &second].iter().all(|broker| broker.output().contains("another_control_plane"))
     });
+    let foreign = format!("another cluster answers at 127.0.0.1:{}", a.peer_port);
+    wait_told(&b.fixture, "explain node b", &["stalled", &foreign]);
+    wait_told(&b.fixture, "cluster status", &[&foreign]);
+    first.wait_for_output("gained raft leadership");
     assert!(a.is_ready() && b.is_ready());
     assert_eq!((a.metric("malachi_nodes"), b.metric("malachi_nodes")), (Some(1), Some(1)));
 }

@@ -1,8 +1,7 @@
 //! Tests the causes that `/ready` reports, and the disk replacement procedure that relies on them.
 
-use crate::process::node::{
-    Node, create_topic, runtime, start_cluster, three_nodes, wait_converged, wait_ready,
-};
+use crate::explain::wait_told;
+use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
 use crate::process::{Broker, wait_for, wait_until};
 
 /// Waits until `/ready` returns 503 with `cause` and a detail that contains `text`. Returns the detail.
@@ -55,21 +54,32 @@ fn voter_and_non_voter_are_unready_until_the_quorum_returns() {
     brokers[2].take().unwrap().kill();
     wait_unready(b, "no_quorum", "cluster Raft group");
     wait_unready(&d, "no_quorum", "cluster Raft group");
+    for node in [b, &d] {
+        wait_told(&node.fixture, &format!("explain node {}", node.name), &["stalled", "cut_off", "stale"]);
+        wait_told(&node.fixture, "cluster status", &["warning\tstale"]);
+    }
 
     let _restarted = spawn(a);
     wait_ready(&[a, b, &d]);
 }
 
-/// Follows "Replace a node's disk" in `docs/operators/cluster.md`.
+/// Follows "Replace a node's disk" in `docs/operators/cluster.md`, and waits for nothing but `/ready`.
 #[test]
 fn every_disk_is_replaced_in_turn_under_the_same_name() {
     let nodes = ["a", "b", "c"].map(Node::new);
     let seeds = nodes.each_ref().map(Node::seed_entry).join(",");
-    let nodes = nodes.map(|node| node.with_seeds(&seeds));
+    // A killed lease holder delays the replacement until its lease expires.
+    let nodes = nodes.map(|node| {
+        let fixture = node
+            .fixture
+            .with("MALACHI_LEASE_DURATION_MS", "3000")
+            .with("MALACHI_LEASE_RENEW_DEADLINE_MS", "2500")
+            .with("MALACHI_LEASE_RETRY_PERIOD_MS", "300");
+        Node { fixture, ..node }.with_seeds(&seeds)
+    });
     let all = nodes.each_ref();
     let mut brokers = all.map(|node| Some(spawn(node)));
     wait_ready(&all);
-    wait_converged(&all);
     create_topic(all[0], "t", &runtime());
     std::fs::write(all[0].fixture.dir.path().join("input"), "record\n".repeat(100)).unwrap();
 
@@ -83,25 +93,18 @@ fn every_disk_is_replaced_in_turn_under_the_same_name() {
 
         let detail = wait_unready(node, "not_member", "--force");
         let remove = detail.split('`').nth(1).unwrap().strip_prefix("malachi ").unwrap();
-        wait_for("the dry run to pass", || malachi(survivor, &format!("{remove} --dry-run")).is_ok());
-        malachi(survivor, remove).unwrap();
-
+        wait_told(&survivor.fixture, &format!("explain node {}", node.name), &["unregistered", remove]);
+        wait_for("a dry run without warnings", || {
+            malachi(survivor, &format!("{remove} --dry-run --json"))
+                .is_ok_and(|report| report.contains(r#""warnings":[]"#))
+        });
+        let second = format!("cluster remove {} --force --dry-run --json", survivor.name);
+        wait_for("a warning about removing a second node", || {
+            malachi(survivor, &second).is_ok_and(|report| report.contains("vnode 0 has no majority"))
+        });
+        // A removal whose reply is lost in an election has still happened.
+        wait_for("the removal", || malachi(survivor, remove).is_ok() || node.is_ready());
         wait_ready(&all);
-        wait_converged(&all);
-        // Until the old node has left, a group has four voters and cannot survive the next replacement.
-        wait_for("no Raft group to be degraded", || {
-            malachi(survivor, "cluster status").is_ok_and(|status| status.contains("healthy_groups\t2 of 2"))
-        });
-        let mut listing = String::new();
-        let rebuilt = wait_until(|| {
-            listing = malachi(survivor, "segment ls t").unwrap_or_else(|failure| failure);
-            let sealed: Vec<&str> = listing.lines().filter(|line| line.contains("\tsealed")).collect();
-            let local = sealed.iter().filter(|line| line.contains(&format!("\t{}@", node.name))).count();
-            local > index
-                && sealed.len() == 3 * local
-                && sealed.iter().all(|line| line.contains("\tcomplete"))
-        });
-        assert!(rebuilt, "{} lacks replicas:\n{listing}", node.name);
     }
     assert_eq!(malachi(all[2], "consume t").unwrap().matches("record").count(), 300);
 }

@@ -2,9 +2,13 @@
 
 use std::io::Write;
 
+use client::{Client, Options, Reason, Record};
+
 use crate::drill::rig::Volume;
+use crate::explain::wait_told;
 use crate::policies::malachi;
 use crate::process::node::{create_topic, runtime, start_cluster, three_nodes};
+use crate::process::raw::{self, RawClient};
 use crate::process::{Broker, Fixture, wait_for};
 
 fn admin(fixture: &Fixture, line: &str) -> Result<String, String> {
@@ -26,7 +30,7 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
     let broker = start(&fixture);
     admin(&fixture, "produce kept 5 --create").unwrap();
     let load = "loadtest --topic large --duration 1 --connections 1 --record-size 500000";
-    wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage"));
+    wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage_full"));
     let mut filler = std::fs::File::create(fixture.log_dir().join("filler")).unwrap();
     let pages = std::iter::from_fn(|| filler.write_all(&[0; 4096]).ok()).count();
     assert!(pages > 256, "only {pages} pages were left");
@@ -36,6 +40,39 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
     assert_eq!(admin(&fixture, "consume kept").unwrap().lines().count(), 5);
     admin(&fixture, "topic delete large -y").unwrap();
     wait_for("writes to be accepted again", || admin(&fixture, "produce kept 1").is_ok());
+}
+
+#[test]
+#[ignore = "needs tmpfs"]
+fn producers_on_every_node_are_told_that_the_cluster_is_full() {
+    let (nodes, runtime) = (three_nodes(), runtime());
+    let _volumes = nodes.each_ref().map(|node| Volume::new(&node.fixture.log_dir(), 64));
+    let mut brokers = start_cluster(&nodes);
+    brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("malachi_server::log_events"));
+    create_topic(&nodes[0], "t", &runtime);
+    let fillers = nodes.each_ref().map(|node| node.fixture.log_dir().join("filler"));
+    assert!(fillers.iter().all(|path| std::fs::write(path, vec![0; 64 << 20]).is_err()));
+    let value = "x".repeat(100_000);
+    let records = [Record { key: None, value: value.clone().into(), timestamp: 1, headers: Vec::new() }];
+    let produce = |fixture: &Fixture| {
+        let options = Options::new(fixture.address(), "admin", "admin123");
+        let options = Options { direct_routing: false, idempotent: false, ..options };
+        runtime.block_on(async { Client::connect_with(options).await?.produce("t", &records).await })
+    };
+    for node in &nodes {
+        wait_for("storage_full", || {
+            produce(&node.fixture).is_err_and(|error| error.reason() == Some(Reason::StorageFull))
+        });
+        wait_told(&node.fixture, "explain range t 0", &["stalled", "the cluster is full"]);
+        wait_told(&node.fixture, "cluster status", &["no space on"]);
+    }
+    let mut older = RawClient::logged_in(&nodes[0].fixture, "admin");
+    wait_for("a client without the feature to get `storage`", || {
+        older.request(1, &raw::produce("t", &[&value]));
+        older.reply().payload.ends_with(b"storage")
+    });
+    fillers.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    nodes.iter().for_each(|node| wait_for("writes to resume", || produce(&node.fixture).is_ok()));
 }
 
 /// Retention alone must free the space.
@@ -49,7 +86,7 @@ fn on_a_full_volume_positions_are_committed_and_segments_expire() {
     let _broker = start(&fixture);
     admin(&fixture, "produce kept 5 --create").unwrap();
     let load = "loadtest --topic large --duration 1 --connections 1 --record-size 100000";
-    wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage"));
+    wait_for("the volume to be full", || admin(&fixture, load).unwrap().contains("storage_full"));
     let read = |line| admin(&fixture, line).unwrap().lines().count();
     assert_eq!((read("consume kept --group g --limit 2"), read("consume kept --group g")), (2, 3));
     admin(&fixture, "policy define brief --max-bytes 0").unwrap();

@@ -11,7 +11,6 @@
 use tokio::sync::{mpsc, oneshot};
 use types::record::Record;
 
-use super::client::{CHECKSUM_BYTES, PRODUCE_OVERHEAD_BYTES, SEQUENCE_BYTES};
 use super::producer::Receipts;
 use super::{Client, Producer};
 use crate::{Batch, Error};
@@ -65,8 +64,8 @@ enum Command {
 impl BufferedProducer {
     pub(super) fn start(client: &Client, topic: &str, options: BufferOptions) -> Self {
         let (commands, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let overhead = PRODUCE_OVERHEAD_BYTES + CHECKSUM_BYTES + SEQUENCE_BYTES;
-        let capacity = client.frame_bytes_max().saturating_sub(overhead + topic.len());
+        let capacity =
+            client.frame_bytes_max().saturating_sub(Producer::REQUEST_OVERHEAD_BYTES + topic.len());
         let task = Task {
             producer: client.producer(topic, options.in_flight_max),
             commands: receiver,

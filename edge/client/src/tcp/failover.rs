@@ -83,6 +83,8 @@ impl OutageDetector {
     pub(super) fn on_response(&mut self, response: &Response, now: Instant) {
         match response {
             Response::Error(reason) if is_outage(*reason) => self.failed_at = Some(now),
+            // A broker that cannot reach a group's coordinator, or whose disk has failed.
+            Response::Error(Reason::NotOwner | Reason::Storage) => self.failed_at = Some(now),
             // A broker gives these from its local state: routes, producer ids and stream confirmations.
             Response::Ok(Payload::Routes(_) | Payload::Producer { .. }) => {}
             Response::Ok(Payload::CompressedBatches(page)) if page.batches.is_empty() => {}
@@ -121,7 +123,9 @@ mod tests {
 
     #[test]
     fn moves_slow_down_while_no_broker_helps() {
-        assert_eq!(moves(|_| Response::Error(Reason::NoQuorum)), [3, 10, 23, 48, 79, 110]);
+        for reason in [Reason::NoQuorum, Reason::NotOwner, Reason::Storage] {
+            assert_eq!(moves(|_| Response::Error(reason)), [3, 10, 23, 48, 79, 110]);
+        }
     }
 
     #[test]

@@ -27,7 +27,7 @@ use wire::request::Produce;
 use wire::{Effect, Reason};
 
 use super::Client;
-use super::client::{into_payload, stored_count};
+use super::client::{CHECKSUM_BYTES, PRODUCE_OVERHEAD_BYTES, SEQUENCE_BYTES, into_payload, stored_count};
 use super::connection::{PendingResponse, Session};
 use super::progress::{Progress, ProgressTracker};
 use super::routes::{RouteTable, TopicRoutes};
@@ -124,6 +124,9 @@ impl ResponseState {
 }
 
 impl Producer {
+    /// The size of the largest kind of produce request, without its topic name and records.
+    pub const REQUEST_OVERHEAD_BYTES: usize = PRODUCE_OVERHEAD_BYTES + CHECKSUM_BYTES + SEQUENCE_BYTES;
+
     pub(super) fn new(client: Client, topic: &str, in_flight_max: usize) -> Self {
         let topic = Bytes::copy_from_slice(topic.as_bytes());
         let broker = BrokerConnection { client: client.clone(), session: client.session(), address: None };
@@ -153,6 +156,15 @@ impl Producer {
     #[must_use]
     pub fn progress(&self) -> Progress {
         self.tracker.progress
+    }
+
+    /// Gives up on all unfinished requests, counts their records as `unknown`, and makes further sends fail.
+    /// Call this after cancelling [`send`](Self::send) or [`flush`](Self::flush).
+    pub fn abandon(&mut self) {
+        self.in_flight.clear();
+        self.failed.get_or_insert(Error::Closed);
+        let progress = &mut self.tracker.progress;
+        progress.unknown = self.tracker.dispatched.saturating_sub(progress.stored + progress.refused);
     }
 
     /// Sends a batch, first waiting if the in-flight limit is reached.
@@ -201,6 +213,7 @@ impl Producer {
         let deadline = Instant::now() + self.client.options().delivery_timeout;
         for SubBatch { broker_index, range, batch: records, receipts } in sub_batches {
             let produce = records.into_produce(Some(self.topic.clone()));
+            self.tracker.dispatched += u64::from(produce.count);
             let mut delivery = Delivery {
                 produce,
                 batch_id,

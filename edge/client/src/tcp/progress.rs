@@ -23,6 +23,8 @@ pub struct Progress {
 #[derive(Debug, Default)]
 pub(super) struct ProgressTracker {
     pub(super) progress: Progress,
+    /// Records handed to a connection, whatever became of them.
+    pub(super) dispatched: u64,
     /// All batches from the oldest incomplete one onward.
     pending: VecDeque<PendingBatch>,
     /// Id of the batch at the front of `pending`.

@@ -227,7 +227,12 @@ impl Watchdog {
 
 fn requested_features(options: &Options) -> u64 {
     let discovery = if options.direct_routing { features::BROKER_DISCOVERY } else { 0 };
-    features::BATCHES | features::LOSS_REPORTING | features::CLUSTER_ID | features::KEEPALIVE | discovery
+    features::BATCHES
+        | features::LOSS_REPORTING
+        | features::CLUSTER_ID
+        | features::KEEPALIVE
+        | features::STORAGE_FULL
+        | discovery
 }
 
 fn string(text: &str) -> wire::Str {

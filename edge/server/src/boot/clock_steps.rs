@@ -1,92 +1,118 @@
-//! Reads and writes `malachi.clock-steps`, which keeps clock corrections from ageing segments after a restart.
+//! Reads and writes `malachi.clock-steps`, which keeps the clock's [`History`] across restarts.
 //!
-//! A node whose clock was a month slow has stamped fresh segments a month in the past. The running process
-//! discounts that month, and this file makes its successors do the same. It exists only after a clock step.
+//! Without it, a node could not tell that it started a month later than it stopped, nor that its predecessor
+//! stamped fresh segments with a clock that was a month slow.
 
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use broker::cluster_clock::{AgeDiscount, Reading, TOLERANCE_MS};
+use broker::cluster_clock::{History, Step, TOLERANCE_MS};
 use types::WallTime;
 
 use super::{FatalError, atomic_file};
 
 const FILE_NAME: &str = "malachi.clock-steps";
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How far the saved time may fall behind.
+const SAVE_INTERVAL_MS: u64 = 60_000;
 
-/// The age discount across process restarts.
+/// The saved history of the cluster time.
 #[derive(Debug, Default)]
 pub(crate) struct ClockSteps {
-    /// The discount of earlier processes.
-    inherited: AgeDiscount,
-    /// This process's discount when its time was last confirmed.
-    confirmed: AgeDiscount,
-    saved: AgeDiscount,
-    /// Feeds the writer thread, because the core must not wait for an fsync.
-    writer: Option<SyncSender<AgeDiscount>>,
+    saved: History,
+    /// Feeds the writer thread, because the core must not wait for an fsync. The flag marks a step.
+    writer: Option<SyncSender<(History, bool)>>,
 }
 
 impl ClockSteps {
     /// Loads the file, if any. `now` is the wall clock at startup.
     pub(crate) fn open(log_dir: &Path, now: WallTime) -> Result<Self, FatalError> {
         let path = log_dir.join(FILE_NAME);
-        let refuse = |reason: &dyn std::fmt::Display| {
-            let hint = "restore it, or delete it and accept that segments may expire early";
-            FatalError::UnsafeData(format!("{}: {reason}; {hint}", path.display()))
+        let saved = match atomic_file::read(&path) {
+            Ok(None) => Some(History::default()),
+            Ok(Some(bytes)) => decode(&bytes, now),
+            Err(_) => None,
         };
-        let saved = match atomic_file::read(&path).map_err(|error| refuse(&error))? {
-            Some(bytes) => decode(&bytes).ok_or_else(|| refuse(&"is corrupt"))?,
-            None => AgeDiscount::default(),
-        };
+        let saved = saved.unwrap_or_else(|| {
+            tracing::warn!(path = %path.display(), "clock history is unreadable; segments age from now");
+            History { steps: vec![Step { to: now, by_ms: now.0 }], last: WallTime(0), highest: now }
+        });
         let (writer, updates) = sync_channel(1);
         let dir = log_dir.to_owned();
         std::thread::Builder::new()
             .name("clock-steps".to_owned())
-            .spawn(move || updates.iter().for_each(|discount| write(&dir, discount)))
+            .spawn(move || updates.iter().for_each(|(history, is_step)| write(&dir, &history, is_step)))
             .map_err(|error| FatalError::General(format!("cannot start a thread: {error}")))?;
-        // A restart accepts the jump that the previous process was still disputing.
-        let was_disputed = saved.stepped_to == AgeDiscount::HOLD.stepped_to;
-        let inherited = if was_disputed { AgeDiscount { stepped_to: now, ..saved } } else { saved };
-        Ok(Self { inherited, confirmed: AgeDiscount::default(), saved, writer: Some(writer) })
+        Ok(Self { saved, writer: Some(writer) })
     }
 
-    /// Adds the discount of earlier processes to this one's.
-    pub(crate) fn total(&self, discount: AgeDiscount) -> AgeDiscount {
-        combine(self.inherited, discount)
+    pub(crate) fn saved(&self) -> &History {
+        &self.saved
     }
 
-    /// Saves the discount that a process would need if it started now, if that has changed.
-    pub(crate) fn record(&mut self, reading: Reading) {
-        let mut disputed = AgeDiscount::default();
-        if reading.discount != AgeDiscount::HOLD {
-            self.confirmed = reading.discount;
-        } else if let Ok(ahead_ms @ TOLERANCE_MS..) = u64::try_from(reading.skew_ms) {
-            disputed = AgeDiscount { step_ms: ahead_ms + TOLERANCE_MS, ..AgeDiscount::HOLD };
-        }
-        let needed = self.total(combine(self.confirmed, disputed));
-        let has_changed = needed.stepped_to != self.saved.stepped_to
-            || needed.step_ms.abs_diff(self.saved.step_ms) > TOLERANCE_MS;
-        if has_changed && self.writer.as_ref().is_some_and(|writer| writer.try_send(needed).is_ok()) {
-            self.saved = needed;
+    /// Saves `history` if it has changed enough.
+    pub(crate) fn record(&mut self, history: &History) {
+        let lead_ms = |history: &History| history.highest.0.saturating_sub(history.last.0);
+        let is_step = history.steps != self.saved.steps
+            || lead_ms(history) > lead_ms(&self.saved).saturating_add(TOLERANCE_MS);
+        if (is_step || history.last.0.abs_diff(self.saved.last.0) >= SAVE_INTERVAL_MS)
+            && self.writer.as_ref().is_some_and(|writer| writer.try_send((history.clone(), is_step)).is_ok())
+        {
+            self.saved.clone_from(history);
         }
     }
 }
 
-/// A discount that covers both steps.
-fn combine(a: AgeDiscount, b: AgeDiscount) -> AgeDiscount {
-    AgeDiscount { stepped_to: a.stepped_to.max(b.stepped_to), step_ms: a.step_ms.saturating_add(b.step_ms) }
+fn encode(history: &History) -> String {
+    let steps = history.steps.iter().map(|step| format!("{} {}\n", step.to.0, step.by_ms));
+    let body = format!("{} {}\n{}", history.last.0, history.highest.0, steps.collect::<String>());
+    format!("{}\n{body}", crc32fast::hash(body.as_bytes()))
 }
 
-fn decode(bytes: &[u8]) -> Option<AgeDiscount> {
-    let (stepped_to, step_ms) = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split_once(' ')?;
-    Some(AgeDiscount { stepped_to: WallTime(stepped_to.parse().ok()?), step_ms: step_ms.parse().ok()? })
+fn decode(bytes: &[u8], now: WallTime) -> Option<History> {
+    let pair = |line: &str| -> Option<(WallTime, u64)> {
+        let (first, second) = line.split_once(' ')?;
+        Some((WallTime(first.parse().ok()?), second.parse().ok()?))
+    };
+    let (head, body) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+    if body.is_empty() {
+        // Earlier releases saved one step, which had no end while it was disputed.
+        let (to, by_ms) = pair(head)?;
+        return Some(History { steps: vec![Step { to: to.min(now), by_ms }], ..History::default() });
+    }
+    let mut pairs = body.lines().map(pair);
+    let (last, highest) = pairs.next()??;
+    let steps = pairs.map(|pair| pair.map(|(to, by_ms)| Step { to, by_ms })).collect::<Option<_>>()?;
+    let is_intact = head.parse() == Ok(crc32fast::hash(body.as_bytes()));
+    is_intact.then_some(History { steps, last, highest: WallTime(highest) })
 }
 
-fn write(dir: &Path, discount: AgeDiscount) {
-    let line = format!("{} {}\n", discount.stepped_to.0, discount.step_ms);
-    while let Err(error) = atomic_file::replace(dir, FILE_NAME, line.as_bytes()) {
+fn write(dir: &Path, history: &History, is_step: bool) {
+    // An outdated time only delays expiry, so that failure can wait for the next save.
+    while let Err(error) = atomic_file::replace(dir, FILE_NAME, encode(history).as_bytes())
+        && is_step
+    {
         tracing::warn!(%error, "failed to record a clock step");
         std::thread::sleep(WRITE_RETRY_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_formats_load_and_damage_is_detected() {
+        let (now, steps) = (WallTime(90), vec![Step { to: WallTime(70), by_ms: 20 }]);
+        assert_eq!(decode(b"70 20\n", now), Some(History { steps: steps.clone(), ..History::default() }));
+        let history = History { steps, last: WallTime(80), highest: WallTime(85) };
+        let bytes = encode(&history).into_bytes();
+        assert_eq!(decode(&bytes, now), Some(history));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert_eq!((decode(&damaged, now), decode(&bytes[..at], now)), (None, None));
+        }
     }
 }

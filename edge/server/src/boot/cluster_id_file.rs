@@ -22,19 +22,19 @@ use types::ControlPlaneId;
 
 use super::{FatalError, atomic_file};
 
-pub(super) const FILE: &str = "malachi.cluster";
+pub(crate) const FILE: &str = "malachi.cluster";
 const HEADER: &str = "malachi cluster ";
 const VERSION: u32 = 1;
 
 /// Generates a random identity for a cluster that this node bootstraps.
-pub(super) fn generate() -> Result<ClusterIdentity, FatalError> {
+pub(crate) fn generate() -> Result<ClusterIdentity, FatalError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
         .map_err(|error| FatalError::General(format!("cannot generate random bytes: {error}")))?;
     Ok(ClusterIdentity::founded(ControlPlaneId(u128::from_be_bytes(bytes))))
 }
 
-fn encode(identity: ClusterIdentity) -> String {
+pub(crate) fn encode(identity: ClusterIdentity) -> String {
     let ClusterIdentity { control_plane, founded, initialized } = identity;
     let origin = if founded { "formed" } else { "joined" };
     let stage = if initialized { "settled" } else { "begun" };
@@ -64,7 +64,7 @@ fn decode(text: &str) -> Option<ClusterIdentity> {
     lines.next().is_none().then_some(ClusterIdentity { control_plane, founded, initialized })
 }
 
-fn read(dir: &Path) -> Result<Option<ClusterIdentity>, FatalError> {
+pub(crate) fn read(dir: &Path) -> Result<Option<ClusterIdentity>, FatalError> {
     let path = dir.join(FILE);
     let refuse = |reason: String| Err(FatalError::UnsafeData(format!("{} {reason}", path.display())));
     let bytes = match atomic_file::read(&path) {

@@ -13,8 +13,9 @@
 mod adoption;
 mod atomic_file;
 pub(crate) mod clock_steps;
-mod cluster_id_file;
+pub(crate) mod cluster_id_file;
 pub(crate) mod incarnation;
+pub(crate) mod joining;
 pub(crate) mod restart_on_free_space;
 
 use std::io::ErrorKind;
@@ -31,7 +32,7 @@ use crate::config::{Config, Storage};
 use crate::disk;
 use crate::driver::{Disks, Queues};
 
-const MARKER: &str = "malachi.format";
+pub(crate) const MARKER: &str = "malachi.format";
 /// File name suffixes of the Raft log.
 const RAFT_SUFFIXES: [&str; 2] = [".wal", ".snap"];
 /// The on-disk format version of this build.
@@ -75,6 +76,10 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     let storage = &config.storage;
     let Storage { log_dir, raft_dir, .. } = storage;
     let to_fatal = |error: std::io::Error| FatalError::General(error.to_string());
+    let check_recovery = || {
+        crate::offline::check_finished(raft_dir).map_err(|error| FatalError::UnsafeData(error.to_string()))
+    };
+    check_recovery()?;
     // Check first: opening creates missing directories, and a refused startup must not.
     let should_adopt =
         || Ok::<_, FatalError>(storage.adopt_orphaned_log_dir && adoption::is_needed(log_dir, raft_dir)?);
@@ -98,6 +103,7 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     // page cache before each append.
     let options = disk::Options { direct_io: false, ..disk::Options::default() };
     let mut raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
+    check_recovery()?;
     if should_adopt()? {
         adoption::adopt(log_dir, raft_dir)?;
     }
@@ -131,7 +137,10 @@ pub(crate) fn persist_cluster_identity(
     let cluster_identity = match found {
         bootstrap::Discovery::Create => cluster_id_file::generate()?,
         bootstrap::Discovery::ResumeCreate(identity) => identity,
-        bootstrap::Discovery::Join(control_plane) => ClusterIdentity::joined(control_plane),
+        bootstrap::Discovery::Join(control_plane) => {
+            joining::create(&storage.raft_dir)?;
+            ClusterIdentity::joined(control_plane)
+        }
     };
     cluster_id_file::persist(&storage.log_dir, &storage.raft_dir, cluster_identity)?;
     Ok(cluster_identity)

@@ -7,7 +7,7 @@ use types::{ControlPlaneId, NodeId};
 
 use super::{FatalSender, discovery};
 use crate::driver::PeerInput;
-use crate::peer::PeerEvent;
+use crate::peer::{PeerEvent, is_foreign_cluster};
 
 /// Maximum number of events sent to the core in one batch.
 const BATCH_MAX: usize = 64;
@@ -66,7 +66,7 @@ impl AdmittedPeers {
             | PeerEvent::Response { node, .. }
             | PeerEvent::Failed { node, .. } => self.nodes.contains(node),
             PeerEvent::Cancelled { .. } => true,
-            PeerEvent::Refused { .. } => false,
+            PeerEvent::Refused { cause, .. } => is_foreign_cluster(cause),
         };
         is_accepted.then_some(event)
     }

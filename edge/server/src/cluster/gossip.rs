@@ -176,7 +176,6 @@ impl GossipLoop {
             let wake = self.wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(60));
             tokio::select! {
                 received = socket.recv_from(&mut buffer) => match received {
-                    Ok(_) if self.peers.is_withdrawn() => {}
                     Ok((count, _)) => self.step(Event::Packet(Bytes::copy_from_slice(&buffer[..count]))).await,
                     // Typically ICMP port unreachable. Probe timeouts detect the dead peer.
                     Err(error) => tracing::debug!(%error, "failed to receive membership packet"),
@@ -230,8 +229,6 @@ impl GossipLoop {
     /// Performs an action and returns its completion event, if it has one.
     async fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
-            // Peers rebuild a node's replicas only after gossip has declared it dead.
-            Action::Send { .. } if self.peers.is_withdrawn() => {}
             Action::Send { to, bytes } => self.sender.send(&to, bytes).await,
             Action::WakeAt(at) => self.wake_at = Some(self.clock.to_tokio(at)),
             Action::Changed(view) => {

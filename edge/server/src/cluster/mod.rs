@@ -18,7 +18,6 @@ mod discovery;
 mod forward;
 mod gossip;
 mod router;
-mod withdrawal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +122,7 @@ impl Cluster {
             control_plane: known.map(|known| known.control_plane),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
-            features: 0,
+            features: peer::message::Heartbeat::FEATURE | PeerIdentity::RELAYS,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),
@@ -135,7 +134,6 @@ impl Cluster {
         let seeds: Vec<String> = config.cluster.seeds.iter().map(|seed| seed.address.clone()).collect();
         peers.dial(seeds.iter().map(|address| Target { address: address.clone(), node: None }).collect());
         let (stop, _) = watch::channel(false);
-        tokio::spawn(withdrawal::run(data_dirs.disks.health(), peers.clone(), stop.subscribe()));
         let (registered_nodes, _) = watch::channel(Vec::new());
         Ok(Self {
             peers,

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use broker::{CallId, Event, PeerEvent as CorePeerEvent, RpcId};
-use peer::Message;
+use peer::message::Heartbeat;
+use peer::{Message, PeerIdentity};
 use tokio::sync::watch;
 use types::NodeId;
 
 use super::FatalSender;
 use crate::driver::PeerInput;
-use crate::peer::{Caller, Command, PeerEvent, Peers, Target};
+use crate::peer::{Caller, Command, PeerEvent, Peers, Target, is_foreign_cluster};
 
 /// Routes messages between the core and other nodes.
 #[derive(Debug)]
@@ -160,6 +161,14 @@ impl PeerRouter {
         }
     }
 
+    /// The number of peers that are connected through a relay.
+    pub(crate) fn relayed_count(&self) -> usize {
+        match &self.transport {
+            Transport::Peers(peers) => peers.relayed_count(),
+            Transport::Standalone(_) => 0,
+        }
+    }
+
     /// Whether any RPC failures are waiting to be reported to the core.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
@@ -175,12 +184,32 @@ impl PeerRouter {
     pub(crate) fn translate(&mut self, from: PeerInput, out: &mut Vec<Event>) {
         match from {
             PeerInput::Events(events) => {
-                out.extend(events.into_iter().filter_map(|event| self.translate_event(event)))
+                for event in events {
+                    let older = match &event {
+                        PeerEvent::Up { node, peer } if peer.identity.features & Heartbeat::FEATURE == 0 => {
+                            Some(*node)
+                        }
+                        _ => None,
+                    };
+                    if let PeerEvent::Up { node, peer } = &event {
+                        out.push(Event::PeerRelayed(
+                            *node,
+                            peer.identity.features & PeerIdentity::RELAYED != 0,
+                        ));
+                    }
+                    out.extend(self.translate_event(event));
+                    out.extend(older.map(Event::PeerWithoutHeartbeats));
+                }
             }
             PeerInput::StatusChanged { node, incarnation, status } => {
                 out.push(Event::Peer(node, CorePeerEvent::StatusChanged { incarnation, status }));
             }
         }
+    }
+
+    /// Whether this node dials `address`, as opposed to having been dialed from it.
+    fn is_listed(&self, address: &str) -> bool {
+        targets(&self.seeds, &self.registered_nodes.borrow()).iter().any(|target| target.address == address)
     }
 
     /// Converts a connection event. Returns `None` if the core does not need it.
@@ -205,6 +234,11 @@ impl PeerRouter {
             PeerEvent::Cancelled { caller } => {
                 self.calls.cancel(caller);
                 return None;
+            }
+            PeerEvent::Refused { address, cause }
+                if is_foreign_cluster(&cause) && self.is_listed(&address) =>
+            {
+                Event::ForeignCluster(address)
             }
             PeerEvent::Refused { .. } => return None,
         })

@@ -183,6 +183,7 @@ const STORAGE: &[Setting] = &[
     active("GROUP_COMMIT_MAX_INFLIGHT", FROM_1, "", "Unacknowledged records above which produce requests fail with `overloaded` (or `storage`, if another node may have stored part of the request). Set it well above the largest batch, because a batch over the limit is accepted only when nothing else is in flight. If unset, only bytes and requests are limited."),
     ignored("REPLICATION_GROUP_COMMIT", OptIn, "false", "Enables group commit for replicated appends. This broker always uses it."),
     active("REPLICATION_GROUP_COMMIT_INTERVAL_MS", FROM_1, "", "Overrides `MALACHI_GROUP_COMMIT_INTERVAL_MS` when the replication factor is above 1."),
+    active("STOP_AT_DATA_LOSS", Bool, "false", "Fails reads with `data_loss` at records that no replica has intact, instead of skipping and reporting them. Use it if some clients cannot receive that report. Set it on every node."),
     active("SCRUB_ENABLED", OptOut, "true", "Verifies sealed segments in the background. If disabled, a segment is verified only after a failed read."),
     active("SCRUB_INTERVAL_MS", FROM_1, "60000", "Interval between scrub passes, in ms."),
     active("SCRUB_SEGMENTS_PER_TICK", FROM_1, "1", "Segments verified per scrub pass."),

@@ -30,6 +30,7 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             unresolved_age_ms_max: values.optional_number("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS"),
             skips_max: values.count("RETENTION_SKIP_LEDGER_MAX"),
             skip_log_interval: values.millis("RETENTION_SKIP_LOG_WINDOW_MS"),
+            stop_at_loss: values.flag("STOP_AT_DATA_LOSS"),
         },
         orphan_sweep: OrphanSweepConfig {
             interval: values.millis("RETENTION_ORPHAN_SWEEP_INTERVAL_MS"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use broker::cluster_clock::{AgeDiscount, ClusterClock, PROBE_INTERVAL, Reading, TOLERANCE_MS};
+use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL, Reading, Step, TOLERANCE_MS};
 use broker::{Actions, Event, Node, PeerEvent};
 use peer::Message;
 use types::{Instant, NodeId, WallTime};
@@ -32,12 +32,16 @@ pub(super) struct ClockSync {
     skew_warning_due: Instant,
     /// `None` unless retention is held.
     hold_warning_due: Option<Instant>,
-    logged_step: AgeDiscount,
+    logged_step: Option<Step>,
+    /// The last confirmed time less the monotonic clock, which changes only in a step.
+    logged_origin: Option<u64>,
 }
 
 impl ClockSync {
     pub(super) fn new(steps: ClockSteps) -> Self {
-        Self { steps, ..Self::default() }
+        let (clock, logged_step) =
+            (ClusterClock::new(steps.saved().clone()), steps.saved().steps.last().copied());
+        Self { clock, steps, logged_step, ..Self::default() }
     }
 
     pub(super) fn set_local_clocks(&mut self, now: Instant, wall: WallTime) {
@@ -48,12 +52,10 @@ impl ClockSync {
     pub(super) fn update_node(&mut self, node: &mut Node, actions: &mut Actions) {
         let reading = self.clock.read(self.now, self.wall);
         node.step(self.now, Event::WallClock(reading.time), actions);
-        if reading.discount != self.reading.discount {
-            node.step(self.now, Event::AgeDiscount(self.steps.total(reading.discount)), actions);
+        if let Some(status) = self.clock.take_status() {
+            node.step(self.now, Event::Clock(status), actions);
         }
-        if self.is_serving {
-            self.steps.record(reading);
-        }
+        self.steps.record(self.clock.history());
         self.reading = reading;
     }
 
@@ -111,23 +113,32 @@ impl ClockSync {
             router.send(*node, Message::ClockProbe(self.now));
         }
         metrics.clock_skew.set(self.reading.skew_ms as f64 / 1000.0);
-        metrics.retention_held.set((self.reading.discount == AgeDiscount::HOLD).into());
+        metrics.retention_held.set((!self.reading.is_confirmed).into());
         if self.is_serving {
             self.log();
         }
     }
 
     fn log(&mut self) {
-        let Reading { skew_ms, discount, .. } = self.reading;
-        let (retention_held, next) = (discount == AgeDiscount::HOLD, self.now.plus(WARNING_INTERVAL));
+        let Reading { skew_ms, is_confirmed, .. } = self.reading;
+        let (retention_held, next) = (!is_confirmed, self.now.plus(WARNING_INTERVAL));
         if skew_ms.unsigned_abs() > TOLERANCE_MS && self.now >= self.skew_warning_due {
             self.skew_warning_due = next;
             tracing::warn!(skew_ms, retention_held, "wall clock is skewed; using the cluster time instead");
         }
         if !retention_held {
             self.hold_warning_due = None;
-            if std::mem::replace(&mut self.logged_step, discount) != discount {
-                tracing::info!(time_ms = discount.stepped_to.0, "cluster time stepped");
+            let step = self.clock.history().steps.last().copied();
+            let logged = std::mem::replace(&mut self.logged_step, step);
+            // A step back shortens earlier steps, which is no news.
+            if let Some(step) = step.filter(|step| logged.is_none_or(|logged| step.to > logged.to)) {
+                tracing::warn!(step_ms = step.by_ms, "time moved ahead; retention does not count the step");
+            }
+            let elapsed_ms = self.now.0 / 1000;
+            let origin = self.reading.time.0.saturating_sub(elapsed_ms);
+            if self.logged_origin.replace(origin).is_some_and(|before| before.abs_diff(origin) > TOLERANCE_MS)
+            {
+                tracing::info!(time_ms = self.reading.time.0, "cluster time stepped");
             }
         } else if self.now >= *self.hold_warning_due.get_or_insert(next) {
             self.hold_warning_due = Some(next);

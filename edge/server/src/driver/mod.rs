@@ -10,6 +10,7 @@
 
 mod clock_sync;
 mod event_batch;
+mod leadership;
 mod reporter;
 
 use std::collections::HashMap;
@@ -33,6 +34,7 @@ use crate::clock::Clock;
 use crate::cluster::PeerRouter;
 use crate::core_client::ClientEvent;
 use crate::disk::RealDisk;
+use crate::disk::health::{Cause, VolumeHealth};
 use crate::identity::{Auth, GeneratedPassword};
 use crate::inbox::Sender;
 use crate::log_events::{self, EventLogger};
@@ -205,7 +207,7 @@ pub(crate) struct Disks {
 
 impl Disks {
     /// The health of the log directory and of the Raft directory.
-    pub(crate) fn health(&self) -> [crate::disk::health::VolumeHealth; 2] {
+    pub(crate) fn health(&self) -> [VolumeHealth; 2] {
         [self.log.health(), self.raft.health()]
     }
 }
@@ -248,7 +250,8 @@ pub(crate) fn start(
     let (peers_tx, peers) = queues.peers;
     let (state_tx, state) = watch::channel(State::Recovering);
     let driver = Driver {
-        reporter: Reporter::new(deps.readiness.clone()),
+        reporter: Reporter::new(deps.readiness.clone(), deps.raft_dir.as_deref()),
+        volumes: disks.health().map(|health| (health, None)),
         node,
         disks,
         deps,
@@ -297,6 +300,8 @@ struct Driver {
     actions: Actions,
     logger: EventLogger,
     reporter: Reporter,
+    /// The monitor of each data directory, and the problem that the node last received from it.
+    volumes: [(VolumeHealth, Option<String>); 2],
     /// Log-disk jobs buffered until the end of the current batch.
     log_jobs: Vec<Job>,
     connections: HashMap<ConnectionId, Client>,
@@ -348,6 +353,7 @@ impl Driver {
             }
             self.begin_batch();
             if timer_fired || self.wake_at.is_some_and(|at| at <= self.now) {
+                self.report_volumes();
                 self.step_all([Event::Timer]);
             }
             if !completed.is_empty() {
@@ -417,16 +423,31 @@ impl Driver {
         client_inputs.extend(remaining);
     }
 
+    /// Passes changes in the results of the test writes to the node.
+    fn report_volumes(&mut self) {
+        for (volume, (health, reported)) in [Volume::Log, Volume::Raft].into_iter().zip(&mut self.volumes) {
+            let problem = health.problem();
+            if problem != *reported {
+                reported.clone_from(&problem);
+                self.node.step(self.now, Event::VolumeTested(volume, problem), &mut self.actions);
+            }
+        }
+    }
+
     fn stats(&self) -> CoreStats {
         let (requests_waiting, completions_waiting) = self.queue_depths;
         CoreStats {
             gauges: self.node.gauges(),
             lags: self.node.group_lags(),
+            peers_relayed: self.deps.peer_router.relayed_count(),
             requests_waiting,
             completions_waiting,
             log: self.disks.log.counters(),
             raft: self.disks.raft.counters(),
-            unusable: self.disks.health().map(|health| health.cause()),
+            unusable: [Volume::Log, Volume::Raft].map(|volume| {
+                let (health, _) = &self.volumes[volume as usize];
+                health.cause().or(self.node.is_volume_hung(volume).then_some(Cause::Hung))
+            }),
         }
     }
 

@@ -4,13 +4,16 @@
 //! heartbeats, so the reporter asks the leader for a read index, which only a quorum can confirm.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use broker::{Event, Node, PeerEvent, Registration, RpcId};
+use broker::{Event, JoinCheck, Node, PeerEvent, Registration, RpcId};
 use peer::Message;
 use peer::message::ReadIndexReply;
 use types::NodeId;
 
+use super::leadership::LeadershipLog;
+use crate::boot::joining;
 use crate::cluster::PeerRouter;
 use crate::readiness::{CoreReport, Readiness};
 
@@ -32,10 +35,19 @@ pub(super) struct Reporter {
     leaders: BTreeSet<NodeId>,
     /// Where the search for a leader continues in the list of peers.
     search_from: usize,
+    leadership: LeadershipLog,
+    joining: Option<Joining>,
+}
+
+/// The state of a new node that has not caught up yet.
+struct Joining {
+    check: JoinCheck,
+    due: Instant,
+    marker: PathBuf,
 }
 
 impl Reporter {
-    pub(super) fn new(readiness: Readiness) -> Self {
+    pub(super) fn new(readiness: Readiness, raft_dir: Option<&Path>) -> Self {
         let now = Instant::now();
         Self {
             readiness,
@@ -45,6 +57,12 @@ impl Reporter {
             next_rpc: PROBE_RPC_BASE,
             leaders: BTreeSet::new(),
             search_from: 0,
+            leadership: LeadershipLog::default(),
+            joining: raft_dir.and_then(joining::find).map(|marker| Joining {
+                check: JoinCheck::default(),
+                due: now,
+                marker,
+            }),
         }
     }
 
@@ -65,6 +83,9 @@ impl Reporter {
             self.report_at = now + REPORT_INTERVAL;
         }
         self.readiness.publish_other_brokers(node.other_brokers());
+        self.readiness.publish_storage(node);
+        self.leadership.tick(node, now);
+        self.check_join(node, router, now);
         self.readiness.publish(CoreReport {
             at: now,
             quorum_at: self.quorum_at,
@@ -72,6 +93,21 @@ impl Reporter {
             raft_log_failed,
             has_peers: node.registered_peers().next().is_some(),
         });
+    }
+
+    fn check_join(&mut self, node: &Node, router: &mut PeerRouter, now: Instant) {
+        let Some(state) = self.joining.as_mut().filter(|state| state.due <= now) else { return };
+        state.due = now + JoinCheck::INTERVAL;
+        let mut queries = Vec::new();
+        let waiting_for = state.check.poll(node, &mut queries);
+        for (target, query) in queries {
+            router.request(target, RpcId(self.next_rpc), query, PROBE_TIMEOUT);
+            self.next_rpc += 1;
+        }
+        if let Some(state) = self.joining.take_if(|_| waiting_for.is_none()) {
+            joining::remove(state.marker);
+        }
+        self.readiness.publish_catching_up(waiting_for);
     }
 
     fn probe(&mut self, node: &Node, router: &mut PeerRouter, now: Instant) {
@@ -99,6 +135,8 @@ impl Reporter {
                     self.leaders.insert(*from);
                 } else if let Message::ReadIndexReply(ReadIndexReply::NotLeader { hint }) = message {
                     self.leaders.extend(*hint);
+                } else if let Some(state) = &mut self.joining {
+                    state.check.on_reply(message);
                 }
                 true
             }

@@ -85,14 +85,15 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
             to,
             offsets,
             lost,
+            lost_unknown,
             origin,
             suppressed: Some(suppressed),
             ..
         } => {
             let group = group.as_deref().map(truncate);
-            if *lost > 0 {
+            if *lost > 0 || *lost_unknown {
                 return tracing::warn!(
-                    topic, group, %range, offset = %to, offsets = lost, suppressed,
+                    topic, group, %range, offset = %to, records = (!lost_unknown).then_some(*lost), suppressed,
                     "consumer skipped records that have no intact replica"
                 );
             }

@@ -156,8 +156,8 @@ impl MaintenanceSeries {
                 self.splits_refused.with_label_values(&[limit.label()]).inc()
             }
             LogEvent::AutoSplitRefused { .. } => self.splits_refused.with_label_values(&["metadata"]).inc(),
-            LogEvent::Skipped { group, offsets, lost, origin, exact, .. } => {
-                if *lost > 0 {
+            LogEvent::Skipped { group, offsets, lost, lost_unknown, origin, exact, .. } => {
+                if *lost > 0 || *lost_unknown {
                     self.lost_skips.inc();
                     self.lost_offsets_skipped.inc_by(*lost);
                 }

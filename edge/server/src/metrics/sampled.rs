@@ -26,6 +26,7 @@ pub(crate) struct CoreStats {
     pub(crate) requests_waiting: usize,
     /// Length of the core's disk completion queue.
     pub(crate) completions_waiting: usize,
+    pub(crate) peers_relayed: usize,
     pub(crate) log: Snapshot,
     pub(crate) raft: Snapshot,
     /// What is wrong with the log directory and with the Raft directory.
@@ -256,6 +257,7 @@ mod tests {
             unusable: [None; 2],
             gauges,
             lags: Arc::default(),
+            peers_relayed: 0,
             requests_waiting: 9,
             completions_waiting: 0,
             log,

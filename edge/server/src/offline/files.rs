@@ -14,14 +14,31 @@ const BLOCK_BYTES: u64 = 4096;
 /// Limit for a file that is loaded in full. The largest valid one is a snapshot.
 const LOAD_BYTES_MAX: u64 = 2 * types::limits::RAFT_SNAPSHOT_BYTES_MAX as u64;
 
-/// Takes a shared lock, which excludes a broker. A copy without a usable lock file needs none.
+/// Takes a shared lock, which excludes a broker.
 pub(super) fn lock(dir: &Path) -> io::Result<Option<File>> {
-    let Ok(file) = File::open(dir.join(crate::disk::root::LOCK_NAME)) else { return Ok(None) };
-    if rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
-        let message = format!("the data directory {} is in use; stop the broker first", dir.display());
-        return Err(io::Error::new(ErrorKind::ResourceBusy, message));
+    flock(dir, FlockOperation::NonBlockingLockShared)
+}
+
+/// Takes locks that exclude the other offline tools too.
+pub(super) fn lock_exclusively(dirs: [&Path; 2]) -> io::Result<[Option<File>; 2]> {
+    let [log, raft] = dirs.map(|dir| flock(dir, FlockOperation::NonBlockingLockExclusive));
+    Ok([log?, raft?])
+}
+
+/// A copy without a lock file needs no lock, and a failing disk must stay readable without one.
+fn flock(dir: &Path, operation: FlockOperation) -> io::Result<Option<File>> {
+    let refuse =
+        |kind, reason| Err(io::Error::new(kind, format!("the data directory {} {reason}", dir.display())));
+    match File::open(dir.join(crate::disk::root::LOCK_NAME)) {
+        Ok(file) if rustix::fs::flock(&file, operation) == Err(Errno::WOULDBLOCK) => {
+            refuse(ErrorKind::ResourceBusy, "is in use; stop the broker first")
+        }
+        // A broker may be running, and every file would look damaged.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            refuse(error.kind(), "cannot be locked; run this as the broker's user")
+        }
+        file => Ok(file.ok()),
     }
-    Ok(Some(file))
 }
 
 pub(super) fn list(dir: &Path) -> io::Result<Vec<String>> {

@@ -1,8 +1,10 @@
-//! Reads the data directories of a stopped node, for `malachi data`. Nothing here opens a file for writing.
+//! Reads the data directories of a stopped node, for `malachi data`. Only `install` modifies them.
 //!
 //! Only the log directory is required. The Raft directory adds topic names and sealed lengths.
 
 mod files;
+mod install;
+mod recover;
 mod topic;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,8 @@ use storage::salvage::Journal;
 use storage::segment::layout;
 use types::{NodeId, SegmentId, TopicId};
 
+pub(crate) use install::check_finished;
+pub use recover::{Recovery, Risk};
 pub use topic::{Cause, Depth, Gap, SegmentReport};
 
 use crate::boot;
@@ -48,7 +52,11 @@ pub struct Topic {
 impl NodeData {
     /// Fails if a broker is running, or if `log_dir` cannot be listed or is not a log directory.
     pub fn open(log_dir: &Path, raft_dir: &Path) -> io::Result<Self> {
-        let _locks = [files::lock(log_dir)?, files::lock(raft_dir)?];
+        Self::load(log_dir, raft_dir, [files::lock(log_dir)?, files::lock(raft_dir)?])
+    }
+
+    fn load(log_dir: &Path, raft_dir: &Path, _locks: [Option<File>; 2]) -> io::Result<Self> {
+        check_finished(raft_dir)?;
         let entries: BTreeSet<String> = files::list(log_dir)?.into_iter().collect();
         let mut problems = Vec::new();
         let journal = Journal::parse(|path| files::load(log_dir.join(path.to_string()), &mut problems));
@@ -60,6 +68,9 @@ impl NodeData {
             let marker = boot::read_marker(dir).ok().flatten();
             if marker.is_none() {
                 problems.push(format!("{} has no malachi.format that this build can read", dir.display()));
+            }
+            if boot::cluster_id_file::read(dir).is_err() {
+                problems.push(format!("{} has a malachi.cluster that this build cannot read", dir.display()));
             }
             marker
         });
@@ -74,9 +85,22 @@ impl NodeData {
             files::list(raft_dir).map_err(|error| problems.push(error.to_string())).unwrap_or_default();
         let catalog =
             Catalog::new(SalvagedLog::parse(names, |name| files::load(raft_dir.join(name), &mut problems)));
+        problems.extend_from_slice(&catalog.corrections);
         problems.extend_from_slice(&catalog.problems);
+        // In a cluster, a node's metadata may lag behind its replicas without any fault.
+        if node.is_some_and(|node| catalog.peers_of(node).is_empty()) {
+            let newer =
+                entries.iter().filter_map(|name| layout::parse_dir(name)).find(|id| catalog.predates(*id));
+            problems.extend(newer.map(|id| format!("the Raft log is outdated or incomplete: it lacks {id}")));
+        }
         let log_dir = log_dir.to_owned();
         Ok(Self { node, problems, log_dir, entries, catalog, journal, journal_unreadable, _locks })
+    }
+
+    /// Reports on every topic.
+    pub fn read_all(&self, depth: Depth) -> io::Result<Vec<(Topic, Vec<SegmentReport>)>> {
+        let read = |topic: Topic| self.read(&topic, depth, &mut |_| Ok(())).map(|segments| (topic, segments));
+        self.topics().into_iter().map(read).collect()
     }
 
     /// All topics, sorted by name and then id.

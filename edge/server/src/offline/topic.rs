@@ -3,9 +3,10 @@
 //! Segments are read in id order. A range's number is higher than its parents', so this keeps each key's
 //! order across splits and merges, even without metadata.
 
-use std::io;
 use std::ops::Range;
+use std::{fmt, io};
 
+use broker::metadata::recovery::LocalReplica;
 use broker::metadata::salvage::Segment;
 use storage::format::batch::Batch;
 use storage::format::meta::Meta;
@@ -49,6 +50,35 @@ pub struct Gap {
     pub bytes: Option<Range<u64>>,
 }
 
+impl Cause {
+    /// A stable identifier for scripts.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Damaged => "damaged",
+            Self::Missing => "missing",
+            Self::NotLocal => "not_local",
+        }
+    }
+}
+
+impl Gap {
+    /// The number of records, if both bounds are known.
+    #[must_use]
+    pub fn records(&self) -> Option<u64> {
+        Some(self.end?.since(self.start?))
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [start, end] = [self.start, self.end].map(|at| at.map_or("?".to_owned(), |at| at.to_string()));
+        let count = self.records().map(|count| format!(", {count} record(s)")).unwrap_or_default();
+        let bytes = self.bytes.as_ref().map(|bytes| format!(", bytes {bytes:?}")).unwrap_or_default();
+        write!(out, "{}, offsets {start}..{end}{count}{bytes}", self.cause.name())
+    }
+}
+
 /// What a node has of one segment.
 #[derive(Debug)]
 pub struct SegmentReport {
@@ -66,6 +96,8 @@ pub struct SegmentReport {
     /// Gaps in this segment, and between it and the next.
     pub gaps: Vec<Gap>,
     pub problems: Vec<String>,
+    /// The replica up to its last readable batch, if it has one.
+    pub(super) local: Option<LocalReplica>,
 }
 
 impl SegmentReport {
@@ -149,6 +181,7 @@ impl NodeData {
             torn_tail: false,
             may_lag: sealed_end.is_none() && listed.is_some_and(|listed| listed.replicas.len() > 1),
             gaps: Vec::new(),
+            local: None,
             problems,
         };
         Some(Plan { report, replica, listed, successor_start: None })
@@ -186,11 +219,18 @@ impl NodeData {
         let limit =
             plan.listed.and_then(Segment::next_start).or(plan.successor_start).unwrap_or(Offset(u64::MAX));
         let report = &mut plan.report;
-        if let Some(end) = replica.meta.and_then(local_seal).filter(|_| depth == Depth::Unsealed) {
-            report.records = end.min(limit).since(replica.base);
+        let (base, mut position) = (replica.base, 0);
+        let mut log = self.open_log(replica.segment, base);
+        // `copy.meta` cannot speak for a log that is missing or truncated.
+        if let Some(Meta { sealed_at: Some(_), durable_end: end, durable_position: bytes, .. }) = replica.meta
+            && depth == Depth::Unsealed
+            && log.len >= bytes
+            && end <= limit
+        {
+            report.records = end.since(base);
+            report.local = (end > base).then_some(LocalReplica { base, end, bytes, sample_key: None });
             return Ok(Some(end));
         }
-        let mut log = self.open_log(replica.segment, replica.base);
         let mut items = Salvage::new(replica, &self.journal, log.len, |at, buffer| log.read(at, buffer));
         let mut reached = Some(replica.base);
         while let Some(start) = reached.filter(|offset| *offset < limit)
@@ -200,14 +240,20 @@ impl NodeData {
                 Item::Batch(batch) => {
                     let end = batch.header.end_offset().min(limit);
                     reached = Some(end);
+                    position += batch.header.frame_len();
                     let Some(records) = decode(&batch) else {
                         report.add_gap(Cause::Damaged, Some(start), reached);
                         continue;
                     };
                     records.iter().take(end.since(start) as usize).try_for_each(&mut *sink)?;
                     report.records += end.since(start);
+                    // Copy the key, so that it does not keep the read buffer in memory.
+                    let key = || records.iter().find_map(|record| Some(record.key.as_ref()?.to_vec().into()));
+                    let sample_key = report.local.take().and_then(|local| local.sample_key).or_else(key);
+                    report.local = Some(LocalReplica { base, end, bytes: position, sample_key });
                 }
                 Item::Gap { end, bytes, .. } => {
+                    position = bytes.end;
                     reached = end.or(report.sealed_end.filter(|end| *end > start)).map(|end| end.min(limit));
                     report.gaps.push(Gap {
                         cause: Cause::Damaged,

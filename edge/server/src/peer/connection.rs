@@ -9,14 +9,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peer::{CallId, Error, Link, Peer, Received, Refusal, Rope, SendError, WindowPermit};
+use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, Rope, SendError, WindowPermit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep_until, timeout, timeout_at};
 use types::NodeId;
 
 use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
-use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, stopped};
+use super::{Caller, CloseCause, CloseRequest, Command, Failure, PeerEvent, Shared, relay, stopped};
 use crate::tcp::conn_limits::ConnectionSlot;
 use crate::telemetry::truncate;
 
@@ -112,7 +112,7 @@ pub(super) async fn run(
         last_received: LastReceived::default(),
         shared,
     };
-    let cause = connection.drive(&mut transport, &mut stop).await;
+    let cause = connection.serve(&mut transport, &mut stop).await;
     connection.deregister(&cause).await;
     let Connection { node, is_registered: was_registered, mut link, done, .. } = connection;
     drop(done);
@@ -121,11 +121,38 @@ pub(super) async fn run(
     Closed { node, was_registered, cause }
 }
 
-async fn close_gracefully(link: &mut Link, transport: &mut Box<dyn Transport>) -> std::io::Result<()> {
+/// Runs the handshake. An acceptor's proof is left in the link, unsent.
+pub(super) async fn authenticate(
+    link: &mut Link,
+    transport: &mut Box<dyn Transport>,
+    shared: &Shared,
+) -> Result<Peer, CloseCause> {
+    let deadline = shared.clock.to_tokio(link.next_wake());
+    let exchange = async {
+        loop {
+            flush(link, transport).await?;
+            link.incoming().reserve(types::limits::PEER_HANDSHAKE_BYTES_MAX);
+            if transport.read_buf(link.incoming()).await? == 0 {
+                return Err(CloseCause::Transport("the peer closed the connection".to_owned()));
+            }
+            if let Some(Received::Up(peer)) = link.receive(shared.clock.now())? {
+                return Ok(peer);
+            }
+        }
+    };
+    timeout_at(deadline, exchange).await.map_err(|_| Error::HandshakeTimeout)?
+}
+
+/// Writes all of the link's output.
+pub(super) async fn flush(link: &mut Link, transport: &mut Box<dyn Transport>) -> std::io::Result<()> {
     while !link.outgoing().is_empty() {
         transport.write_buf(link.outgoing()).await?;
     }
-    transport.flush().await?;
+    transport.flush().await
+}
+
+async fn close_gracefully(link: &mut Link, transport: &mut Box<dyn Transport>) -> std::io::Result<()> {
+    flush(link, transport).await?;
     transport.shutdown().await?;
     let mut sink = [0; 1024];
     while transport.read(&mut sink).await? > 0 {}
@@ -133,6 +160,37 @@ async fn close_gracefully(link: &mut Link, transport: &mut Box<dyn Transport>) -
 }
 
 impl Connection {
+    /// Authenticates the peer, then runs the connection or the tunnel that the peer asks for.
+    async fn serve(
+        &mut self,
+        transport: &mut Box<dyn Transport>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> CloseCause {
+        let authenticated = tokio::select! {
+            result = authenticate(&mut self.link, transport, &self.shared) => result,
+            () = stopped(stop) => {
+                Err(self.link.refuse(Refusal::Closing, "this node is shutting down".to_owned()).into())
+            }
+        };
+        let peer = match authenticated {
+            Ok(peer) => peer,
+            Err(cause) => return cause,
+        };
+        self.handshake_slot = None;
+        if self.dialled_by.is_none() && peer.identity.features & PeerIdentity::WANTS_TUNNEL != 0 {
+            return tokio::select! {
+                result = relay::serve(&peer.identity, &mut self.link, transport, &self.shared) => {
+                    result.map_or_else(Into::into, |()| CloseCause::Transport("the tunnel closed".to_owned()))
+                }
+                () = stopped(stop) => CloseCause::ShuttingDown,
+            };
+        }
+        match self.on_authenticated(peer) {
+            Ok(()) => self.drive(transport, stop).await,
+            Err(cause) => cause,
+        }
+    }
+
     async fn drive(
         &mut self,
         transport: &mut Box<dyn Transport>,
@@ -222,7 +280,7 @@ impl Connection {
 
     fn on_received(&mut self, received: Received) -> Result<(), CloseCause> {
         let (event, window_permit) = match received {
-            Received::Up(peer) => return self.on_authenticated(peer),
+            Received::Up(_) => unreachable!("a link authenticates once"),
             Received::OneWay { message, permit } => {
                 (PeerEvent::Message { node: self.peer_id(), message }, Some(permit))
             }
@@ -254,19 +312,22 @@ impl Connection {
     }
 
     /// Tries to register this as the active connection to the newly authenticated peer.
-    fn on_authenticated(&mut self, peer: Peer) -> Result<(), CloseCause> {
+    fn on_authenticated(&mut self, mut peer: Peer) -> Result<(), CloseCause> {
         let node = peer.identity.node;
+        let is_relayed =
+            (peer.identity.features | self.link.advertised_features()) & PeerIdentity::RELAYED != 0;
         let entry = Entry {
             connection: self.number,
             incarnation: peer.identity.incarnation,
             address: peer.identity.address.clone(),
             dialled_by: self.dialled_by.unwrap_or(node),
+            is_relayed,
+            relays: peer.identity.features & PeerIdentity::RELAYS != 0,
             commands: self.commands.0.clone(),
             close: self.close.0.clone(),
             done: self.done.1.clone(),
             last_received: self.last_received.clone(),
         };
-        self.handshake_slot = None;
         self.node = Some(node);
         self.node_name = self.shared.resolve_name(node, Some(&peer.identity.name));
         match self.shared.table.register(node, entry, self.shared.clock.now()) {
@@ -277,6 +338,11 @@ impl Connection {
                     %node, node_name = self.node_name, build = truncate(&peer.identity.build),
                     "peer connected"
                 );
+                if is_relayed {
+                    // Only the dialer announces the bit, but both ends report the relay.
+                    peer.identity.features |= PeerIdentity::RELAYED;
+                    tracing::info!(%node, node_name = self.node_name, "peer is reachable only through a relay");
+                }
                 self.pending.push_back((PeerEvent::Up { node, peer }, None));
                 // The node got its cluster id during this handshake, so `reconnect_all` missed this
                 // connection.

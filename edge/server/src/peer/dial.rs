@@ -1,7 +1,7 @@
 //! Outbound peer connections.
 //!
 //! Each target has a task that resolves the name on every attempt, tries each address and backs off after a
-//! failure. The task is idle while the node last seen at that address is connected, in either direction.
+//! failure. The task is idle while the node last seen at that address has a direct connection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use types::{Instant, limits};
 
 use super::backoff::Backoff;
 use super::connection::{self, Transport};
-use super::{CloseCause, Shared, Target, log_panic, stopped};
+use super::{CloseCause, Shared, Target, log_panic, relay, stopped};
 use crate::tcp::socket;
 
 /// Connect timeout per resolved address.
@@ -45,6 +45,12 @@ pub(super) async fn supervise(
         for target in current {
             dialers.entry(target.clone()).or_insert_with(|| {
                 let (cancel_tx, cancelled) = watch::channel(false);
+                tasks.spawn(relay::dial_loop(
+                    target.clone(),
+                    Arc::clone(&shared),
+                    cancelled.clone(),
+                    stop.clone(),
+                ));
                 tasks.spawn(dial_loop(target, Arc::clone(&shared), cancelled, stop.clone()));
                 cancel_tx
             });
@@ -73,9 +79,9 @@ async fn dial_loop(
     loop {
         let attempt = async {
             if let Some(node) = known_node {
-                shared.table.wait_disconnected(node).await;
+                shared.table.wait_not_direct(node).await;
             }
-            open(&target, &shared).await
+            start_link(connect(&target.address).await?, &target, 0, &shared).await
         };
         let opened = tokio::select! {
             opened = attempt => opened,
@@ -159,7 +165,7 @@ fn report_failure(
 }
 
 /// Whether either side refused the connection because the cluster ids differ.
-fn is_foreign_cluster(cause: &CloseCause) -> bool {
+pub(crate) fn is_foreign_cluster(cause: &CloseCause) -> bool {
     matches!(
         cause,
         CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal))
@@ -200,9 +206,13 @@ fn is_permanent_refusal(cause: &CloseCause) -> bool {
     }
 }
 
-async fn open(target: &Target, shared: &Shared) -> io::Result<(Link, Box<dyn Transport>)> {
-    let stream = connect(&target.address).await?;
-    socket::configure(&stream);
+/// Runs the TLS handshake and creates a link whose hello has the additional bits in `features`.
+pub(super) async fn start_link(
+    stream: impl Transport + 'static,
+    target: &Target,
+    features: u64,
+    shared: &Shared,
+) -> io::Result<(Link, Box<dyn Transport>)> {
     let (transport, binding): (Box<dyn Transport>, _) = match &shared.tls {
         None => (Box::new(stream), Bytes::new()),
         Some(tls) => {
@@ -211,17 +221,22 @@ async fn open(target: &Target, shared: &Shared) -> io::Result<(Link, Box<dyn Tra
             (Box::new(stream), binding)
         }
     };
-    let link = Link::dial(shared.setup(binding)?, target.node, shared.clock.now());
+    let mut setup = shared.setup(binding)?;
+    setup.identity.features |= features;
+    let link = Link::dial(setup, target.node, shared.clock.now());
     Ok((link, transport))
 }
 
 /// Resolves `address` and connects to the first result that accepts.
-async fn connect(address: &str) -> io::Result<TcpStream> {
+pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let addresses = timeout(DNS_TIMEOUT, lookup_host(address)).await??;
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for address in addresses.take(ADDRESSES_MAX) {
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Ok(stream)) => {
+                socket::configure(&stream);
+                return Ok(stream);
+            }
             Ok(Err(error)) => last_error = error,
             Err(elapsed) => last_error = elapsed.into(),
         }

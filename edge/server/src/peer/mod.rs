@@ -12,10 +12,11 @@ mod backoff;
 mod connection;
 mod dial;
 mod listen;
+mod relay;
 mod table;
 mod tls;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -23,20 +24,18 @@ use bytes::Bytes;
 use peer::message::Category;
 use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, SendError, Setup, Trust};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use types::{ControlPlaneId, Instant, NodeId};
 
 use crate::clock::Clock;
 use crate::log_events::names::{Id, NameCache};
+pub(crate) use dial::is_foreign_cluster;
 use table::ConnectionTable;
 pub use tls::{Tls, TlsError, TlsFiles};
 
 /// Minimum interval between log lines about rejected inbound connections.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Why a withdrawn node has no connections.
-const WITHDRAWN: &str = "this node has withdrawn because a data directory is unusable";
 
 /// Settings for peer connections.
 #[derive(Clone, Debug)]
@@ -201,8 +200,9 @@ struct Shared {
     table: ConnectionTable,
     events: mpsc::Sender<PeerEvent>,
     connections: AtomicU64,
-    /// While set, no handshake starts in either direction.
-    is_withdrawn: AtomicBool,
+    targets: watch::Receiver<Vec<Target>>,
+    /// Limits the connections that this node relays.
+    tunnels: Semaphore,
     /// When a rejected inbound connection was last logged.
     last_refusal_log: Mutex<Option<Instant>>,
     /// Node names from handshakes, gossip and the metadata.
@@ -215,9 +215,6 @@ impl Shared {
     }
 
     fn setup(&self, channel_binding: Bytes) -> std::io::Result<Setup> {
-        if self.is_withdrawn.load(Ordering::Relaxed) {
-            return Err(std::io::Error::other(WITHDRAWN));
-        }
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(|error| std::io::Error::other(error.to_string()))?;
         Ok(Setup { identity: self.claim(), trust: self.trust.clone(), channel_binding, nonce })
@@ -225,6 +222,11 @@ impl Shared {
 
     fn claim(&self) -> PeerIdentity {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The registered address of `node`.
+    fn member(&self, node: NodeId) -> Option<Target> {
+        self.targets.borrow().iter().find(|target| target.node == Some(node)).cloned()
     }
 
     fn next_connection(&self) -> u64 {
@@ -287,6 +289,7 @@ impl Peers {
         let Settings { claim, trust, tls, queue_max } = settings;
         assert!(claim.is_valid(), "the node's claim was validated with the configuration");
         assert!(trust != Trust::Certificate || tls.is_some(), "certificate authentication requires TLS");
+        let (targets, stop) = (watch::Sender::new(Vec::new()), watch::Sender::new(false));
         let shared = Arc::new(Shared {
             claim: Mutex::new(claim),
             trust,
@@ -296,11 +299,11 @@ impl Peers {
             table: ConnectionTable::new(),
             events,
             connections: AtomicU64::new(1),
-            is_withdrawn: AtomicBool::new(false),
+            targets: targets.subscribe(),
+            tunnels: Semaphore::new(relay::TUNNELS_MAX),
             last_refusal_log: Mutex::new(None),
             names: Mutex::default(),
         });
-        let (targets, stop) = (watch::Sender::new(Vec::new()), watch::Sender::new(false));
         let mut tasks = JoinSet::new();
         tasks.spawn(listen::serve(listener, Arc::clone(&shared), stop.subscribe()));
         tasks.spawn(dial::supervise(Arc::clone(&shared), targets.subscribe(), stop.subscribe()));
@@ -333,6 +336,11 @@ impl Peers {
         self.shared.table.send(node, commands)
     }
 
+    /// The number of peers that are connected through a relay.
+    pub(crate) fn relayed_count(&self) -> usize {
+        self.shared.table.relayed_count()
+    }
+
     /// Sets the cluster id announced in future handshakes.
     pub fn set_cluster_id(&self, control_plane: ControlPlaneId) {
         self.shared.claim.lock().unwrap_or_else(PoisonError::into_inner).control_plane = Some(control_plane);
@@ -341,18 +349,6 @@ impl Peers {
     /// Closes all connections so that they reconnect with this node's updated claim.
     pub fn reconnect_all(&self) {
         self.shared.table.close_all(Refusal::Closing, "reconnecting with a cluster id");
-    }
-
-    /// With `true`, closes all established connections and prevents new handshakes until called with `false`.
-    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
-        self.shared.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
-        if is_withdrawn {
-            self.shared.table.close_all(Refusal::Closing, WITHDRAWN);
-        }
-    }
-
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        self.shared.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Closes all connections gracefully.

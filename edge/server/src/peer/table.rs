@@ -2,7 +2,8 @@
 //!
 //! If two nodes dial each other, the connection dialed by the smaller node id wins, so both sides agree
 //! without negotiating. If one side dials twice, the newer connection wins, because a node dials only after
-//! losing the old one. A connection from an older incarnation is refused.
+//! losing the old one. A connection from an older incarnation is refused. A direct connection always beats a
+//! relayed one.
 //!
 //! A restarted node must wait for its previous connection to close, which takes at most the peer timeout. If
 //! that connection keeps receiving data, two processes are running on clones of one data directory. The newer
@@ -32,6 +33,9 @@ pub(super) struct Entry {
     /// The peer's advertised address.
     pub(super) address: String,
     pub(super) dialled_by: NodeId,
+    pub(super) is_relayed: bool,
+    /// Whether the peer offers to relay connections.
+    pub(super) relays: bool,
     pub(super) commands: CommandSender,
     pub(super) close: mpsc::Sender<CloseRequest>,
     /// Closes once the connection has delivered its final events.
@@ -230,10 +234,36 @@ impl ConnectionTable {
         sent
     }
 
+    pub(super) fn is_direct(&self, node: NodeId) -> bool {
+        self.entries().get(&node).is_some_and(|entry| !entry.is_relayed)
+    }
+
+    pub(super) fn relayed_count(&self) -> usize {
+        self.entries().values().filter(|entry| entry.is_relayed).count()
+    }
+
+    /// The peers to ask for a tunnel to `node`. Empty if it is connected.
+    pub(super) fn relays_to(&self, node: NodeId) -> Vec<NodeId> {
+        let entries = self.entries();
+        if entries.contains_key(&node) {
+            return Vec::new();
+        }
+        entries.iter().filter(|(_, entry)| entry.relays && !entry.is_relayed).map(|(id, _)| *id).collect()
+    }
+
     /// Waits until there is no connection to `node`.
     pub(super) async fn wait_disconnected(&self, node: NodeId) {
+        self.wait_while(|| self.entries().contains_key(&node)).await;
+    }
+
+    /// Waits until there is no direct connection to `node`.
+    pub(super) async fn wait_not_direct(&self, node: NodeId) {
+        self.wait_while(|| self.is_direct(node)).await;
+    }
+
+    async fn wait_while(&self, condition: impl Fn() -> bool) {
         let mut changes = self.changes.subscribe();
-        while self.entries().contains_key(&node) {
+        while condition() {
             // Cannot fail: the table owns the sender.
             drop(changes.changed().await);
         }
@@ -251,7 +281,7 @@ fn arbitrate(old: Option<&Entry>, new: &Entry) -> Decision {
     if new.incarnation < old.incarnation {
         return Decision::Refuse(Refusal::Superseded);
     }
-    if new.dialled_by <= old.dialled_by {
+    if (new.is_relayed, new.dialled_by) <= (old.is_relayed, old.dialled_by) {
         Decision::Replace(Refusal::AlreadyConnected)
     } else {
         Decision::Refuse(Refusal::AlreadyConnected)
@@ -271,7 +301,18 @@ mod tests {
         let last_received = LastReceived::default();
         let address = String::new();
         (
-            Entry { connection, incarnation, address, dialled_by, commands, close, done, last_received },
+            Entry {
+                connection,
+                incarnation,
+                address,
+                dialled_by,
+                is_relayed: false,
+                relays: true,
+                commands,
+                close,
+                done,
+                last_received,
+            },
             close_rx,
         )
     }

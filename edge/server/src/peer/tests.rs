@@ -16,11 +16,11 @@ use super::*;
 /// How long a test waits for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn secret(text: &str) -> Trust {
+pub(super) fn secret(text: &str) -> Trust {
     Trust::Secret(Secret::new(text.as_bytes()).unwrap())
 }
 
-fn settings(node: u128) -> Settings {
+pub(super) fn settings(node: u128) -> Settings {
     let claim = PeerIdentity {
         control_plane: Some(ControlPlaneId(1)),
         node: NodeId(node),
@@ -33,15 +33,15 @@ fn settings(node: u128) -> Settings {
     Settings { claim, trust: secret("a secret of the cluster"), tls: None, queue_max: 1024 }
 }
 
-struct Node {
-    peers: Peers,
+pub(super) struct Node {
+    pub(super) peers: Peers,
     tasks: PeerTasks,
     events: mpsc::Receiver<PeerEvent>,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
 }
 
 impl Node {
-    async fn start(settings: Settings) -> Self {
+    pub(super) async fn start(settings: Settings) -> Self {
         Self::start_at(settings, "127.0.0.1:0").await
     }
 
@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Returns the next event, skipping failed connection attempts.
-    async fn next(&mut self) -> PeerEvent {
+    pub(super) async fn next(&mut self) -> PeerEvent {
         loop {
             match self.event().await {
                 PeerEvent::Refused { .. } => {}
@@ -114,11 +114,11 @@ fn raft(vnode: u64, message: impl Into<Bytes>) -> Message {
     Message::Raft(vec![RaftGroupMessage { vnode: VnodeId(vnode), message: message.into() }])
 }
 
-fn bulk_chunk(bytes: usize) -> Message {
+pub(super) fn bulk_chunk(bytes: usize) -> Message {
     Message::RaftBulk(RaftGroupMessage { vnode: VnodeId(1), message: vec![7; bytes].into() })
 }
 
-fn send(peers: &Peers, node: NodeId, command: Command) -> Result<(), EnqueueError> {
+pub(super) fn send(peers: &Peers, node: NodeId, command: Command) -> Result<(), EnqueueError> {
     peers.send(node, vec![command]).map_err(|(error, _)| error)
 }
 
@@ -432,7 +432,7 @@ async fn ipv6_addresses_are_dialed() {
 }
 
 /// Creates a CA and a node certificate for `localhost`.
-fn test_ca() -> (tempfile::TempDir, Tls) {
+pub(super) fn test_ca() -> (tempfile::TempDir, Tls) {
     let dir = tempfile::tempdir().unwrap();
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();

@@ -15,6 +15,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+use super::connection::Transport;
 use crate::tls::files::{self, CertifiedKey};
 
 /// TLS exporter label for the channel binding.
@@ -116,11 +117,11 @@ impl Tls {
     }
 
     /// Runs the client handshake. The peer's certificate must cover `host`, a DNS name or IP address.
-    pub(super) async fn connect(
+    pub(super) async fn connect<T: Transport>(
         &self,
         host: &str,
-        stream: TcpStream,
-    ) -> io::Result<(client::TlsStream<TcpStream>, Bytes)> {
+        stream: T,
+    ) -> io::Result<(client::TlsStream<T>, Bytes)> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let binding = stream.get_ref().1.export_keying_material([0; BINDING_BYTES], LABEL, None);

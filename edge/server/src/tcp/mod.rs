@@ -110,7 +110,9 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
                     tasks.spawn(crate::panics::isolated(connection));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept failed");
+                    if shared.readiness.record_accept_failure(std::time::Instant::now()) {
+                        tracing::warn!(%error, "accept failed");
+                    }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },

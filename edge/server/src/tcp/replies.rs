@@ -35,6 +35,13 @@ impl Connection<'_> {
             // A client without this feature would reject the extra field as trailing bytes.
             fetched.lost = 0;
         }
+        if let ClientEvent::Reply { reply: Reply::Failed(reason @ Reason::StorageFull), .. } =
+            &mut client_event
+            && self.features & wire::features::STORAGE_FULL == 0
+        {
+            // An older client would not retry an error that it does not know.
+            *reason = Reason::Storage;
+        }
         match client_event {
             ClientEvent::Reply { number, reply } => self.on_reply(number, reply),
             ClientEvent::Push { stream, fetched } => self.on_push(stream, fetched),

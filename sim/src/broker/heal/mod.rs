@@ -148,7 +148,9 @@ impl World {
                     return Ok(false);
                 }
                 // The node retries the failed operation after a backoff.
-                Response::Error(Reason::Storage | Reason::Overloaded) if attempts < ATTEMPTS_MAX => {
+                Response::Error(Reason::Storage | Reason::StorageFull | Reason::Overloaded)
+                    if attempts < ATTEMPTS_MAX =>
+                {
                     self.advance(ATTEMPT_PAUSE)?;
                 }
                 other => {

@@ -173,10 +173,18 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
             let allowed = match reason {
                 Reason::NoSuchTopic => deleted || world.is_in_flight(index, TopicOp::Delete),
                 Reason::Unroutable | Reason::Sealed => sealed || world.is_in_flight(index, TopicOp::Seal),
-                Reason::Storage if !world.is_expected_failure(Reason::Storage) => {
+                Reason::Storage | Reason::StorageFull if !world.is_expected_failure(Reason::Storage) => {
                     let blocked = op.batch.and_then(|batch| is_blocked(world, index, batch, &op.routes));
                     inv_52::check(&world.calls[id], blocked != Some(false))?;
                     blocked.is_some()
+                }
+                // A blocked segment directory fails with "no space".
+                Reason::StorageFull
+                    if op
+                        .batch
+                        .is_some_and(|batch| is_blocked(world, index, batch, &op.routes).is_some()) =>
+                {
+                    true
                 }
                 other => world.is_expected_failure(*other),
             };

@@ -8,7 +8,7 @@ use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
 use types::{Compression, NodeId, Offset, RangeId, RangeSeq, TopicName};
 
-use super::model::Progress;
+use super::model::{Progress, RecordId, record_label};
 use super::{RequestKind, bytes};
 use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure, inv_25};
@@ -25,6 +25,8 @@ pub(super) struct Reader {
     pub(super) pinned_node: Option<NodeId>,
     /// Describes unread records that the node's metadata showed when the fetch was sent.
     known_backlog: Option<String>,
+    /// A record that was required, and unread, when the fetch was sent.
+    unread: Option<RecordId>,
     pub(super) last_reply: String,
 }
 
@@ -37,6 +39,7 @@ impl Reader {
             in_flight: false,
             pinned_node: None,
             known_backlog: None,
+            unread: None,
             last_reply: String::new(),
         }
     }
@@ -60,7 +63,7 @@ impl World {
         // A node that was drained may be removed at any time.
         let pinned_node = reader.pinned_node.filter(|pinned_node| self.nodes.contains_key(pinned_node));
         let Some(id) = pinned_node.or_else(|| self.random_serving_node()) else { return Ok(()) };
-        if self.nodes.get(&id).is_none_or(|node| node.process.is_none()) {
+        if self.nodes.get(&id).is_none_or(|node| node.process.is_none() || node.paused_until > self.now) {
             return Ok(());
         }
         self.fetch_next(id, index)
@@ -76,6 +79,8 @@ impl World {
         let reader = &mut self.records.readers[index];
         reader.in_flight = true;
         reader.known_backlog = known_backlog;
+        reader.unread =
+            self.records.model.required(reader.topic).difference(&reader.progress.seen).next().copied();
         let fetch = Fetch {
             topic: Some(bytes(&self.records.topics[reader.topic])),
             cursor: reader.cursor.clone(),
@@ -108,6 +113,12 @@ impl World {
             Reply::Fetched(fetched) => {
                 let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
                 inv_25::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
+                let unread =
+                    reader.unread.filter(|id| fetched.count == 0 && !self.records.model.is_dropped(*id));
+                if let Some(record) = unread.map(record_label) {
+                    let detail = format!("node {id} told reader {index} that the topic ends before {record}");
+                    return Err(Violation::new("FALSE-END", detail));
+                }
                 self.consume_page(index, fetched)
             }
             Reply::Failed(reason @ (wire::Reason::InternalError | wire::Reason::PermissionDenied)) => {

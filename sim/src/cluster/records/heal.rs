@@ -46,6 +46,27 @@ impl World {
         self.heal_groups()?;
         let factor = self.records.settings.map_or(1, |settings| settings.replication_factor);
         self.wait_for(|world| world.replication_blocker(factor))?;
+        if self.run_sick_node()? {
+            self.check_nodes_accept_writes()?;
+            self.wait_for(|world| Ok(world.find_unread()))?;
+            self.wait_for(|world| world.replication_blocker(factor))?;
+        }
+        if self.run_lasting_partition()? {
+            self.check_nodes_accept_writes()?;
+            self.wait_for(|world| Ok(world.find_unread()))?;
+            self.wait_for(|world| world.replication_blocker(factor))?;
+        }
+        if self.run_scattered_damage()? {
+            self.check_nodes_accept_writes()?;
+            self.wait_for(|world| Ok(world.find_unread()))?;
+            self.wait_for(|world| Ok(world.find_unreported_loss()))?;
+            self.wait_for(|world| world.replication_blocker(factor))?;
+        }
+        if self.run_clock_jump()? {
+            self.check_nodes_accept_writes()?;
+            self.wait_for(|world| Ok(world.find_unread()))?;
+            self.wait_for(|world| Ok(world.find_unreported_loss()))?;
+        }
         self.records.is_closed = true;
         self.wait_for(|world| {
             let request = world.records.pending.values().next();

@@ -13,6 +13,7 @@ use metadata::vnode::Vnode;
 use rand::Rng;
 use types::{Offset, RangeId, SegmentId};
 
+use super::clock_jumps::Clocks;
 use super::consume::Reader;
 use super::damage::ReplicaDamage;
 use super::durable_image;
@@ -24,6 +25,8 @@ use crate::invariants::Violation;
 pub(in crate::cluster) struct Loss {
     /// The retention limit per range, in runs where records expire.
     bytes_max: Option<u64>,
+    /// Set in runs where records expire by age instead, and clocks jump.
+    pub(in crate::cluster) clocks: Option<Clocks>,
     /// Whether this run damages every replica of some segments.
     pub(in crate::cluster) destroys_segments: bool,
     /// The end offset and records of each sealed segment.
@@ -40,7 +43,8 @@ pub(in crate::cluster) struct Loss {
 impl Loss {
     pub(super) fn new(seed: u64) -> Self {
         let bytes_max = [None, Some(0), None, Some(3000), Some(20_000)][(seed % 5) as usize];
-        Self { bytes_max, destroys_segments: bytes_max.is_none(), ..Self::default() }
+        let clocks = (seed % 5 >= 3 && seed.is_multiple_of(2)).then(Clocks::default);
+        Self { bytes_max, clocks, destroys_segments: bytes_max.is_none(), ..Self::default() }
     }
 
     pub(in crate::cluster) fn is_enabled(&self) -> bool {
@@ -51,6 +55,9 @@ impl Loss {
         if self.bytes_max.is_some() {
             config.retention.bytes_max = self.bytes_max;
             config.retention.interval = Duration::from_secs(2);
+        }
+        if self.clocks.is_some() {
+            Clocks::configure(config);
         }
     }
 

@@ -10,18 +10,23 @@
 //! - The checks read no broker memory except the metadata state, which is verified separately.
 
 mod audit;
+mod clock_jumps;
 mod consume;
 mod damage;
+mod dead_vnode;
 pub(super) mod durable_image;
 pub mod fault_sweep;
 mod groups;
 mod heal;
 mod idempotent;
+mod lasting_partition;
 mod loss;
 mod model;
 mod produce;
+mod scattered_damage;
 pub mod scenarios;
 mod segment_history;
+mod sick_node;
 pub(super) mod targeted_faults;
 
 use std::collections::{BTreeMap, BTreeSet};

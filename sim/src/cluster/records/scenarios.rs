@@ -140,7 +140,10 @@ pub fn lagging_and_deleted_replicas(seed: u64, options: Options) -> Result<Summa
 pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = three_node_world(seed, options);
     run_scenario("lagging-and-corrupt-replicas", &mut world, |world| {
-        let (segment, [primary, corrupt]) = world.setup_lagging_follower()?;
+        // A truncated log ends at its idle checkpoint, which is then also the lagging follower's end.
+        let is_truncated = seed.is_multiple_of(3);
+        let idle_us = if is_truncated { 3_000_000 } else { 0 };
+        let (segment, [primary, corrupt]) = world.setup_lagging_follower(idle_us)?;
         world.stop_process(corrupt, true);
         let prefix = format!("{}/", layout::dir(segment).as_str());
         let image = durable_image::replica(&world.nodes[&corrupt], segment)?;
@@ -149,7 +152,14 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Result<Summa
         let at: u64 = leading_batches.map(|batch| batch.payload.len() as u64 + HEADER).sum();
         for (path, _) in disk.list(Layer::Durable) {
             if path.strip_prefix(&prefix).is_some_and(layout::is_log) {
-                disk.corrupt(&path, at - 8, &[4]);
+                // Recovery finds the true end behind a flipped bit, but not in the other two cases.
+                if is_truncated {
+                    disk.truncate_file(&path, HEADER as usize);
+                } else if seed % 3 == 1 {
+                    disk.corrupt(&path, at - 8, &[4]);
+                } else {
+                    disk.remove_all(&path);
+                }
             }
         }
         world.records.damaged.insert((corrupt, segment));
@@ -304,8 +314,9 @@ pub fn repair_on_full_volume(seed: u64, options: Options) -> Result<Summary, Fai
 impl World {
     /// Partitions one follower from the primary and writes more records. Returns the segment, its primary and
     /// the in-sync follower.
-    fn setup_lagging_follower(&mut self) -> Result<(SegmentId, [NodeId; 2]), Violation> {
+    fn setup_lagging_follower(&mut self, idle_us: u64) -> Result<(SegmentId, [NodeId; 2]), Violation> {
         let (segment, [primary, other, lagging]) = self.setup_segment()?;
+        self.run_until(self.now + idle_us)?;
         for (from, to) in [(primary, lagging), (lagging, primary)] {
             self.network.links.cut.insert((from, to));
         }
@@ -315,7 +326,7 @@ impl World {
 
     /// Makes one follower lag, then stops the other and deletes its replica directory.
     fn setup_lagging_and_deleted(&mut self) -> Result<(SegmentId, [NodeId; 2]), Violation> {
-        let (segment, [primary, deleted]) = self.setup_lagging_follower()?;
+        let (segment, [primary, deleted]) = self.setup_lagging_follower(0)?;
         self.stop_process(deleted, true);
         self.node(deleted).disks[0].remove_all(layout::dir(segment).as_str());
         self.records.damaged.insert((deleted, segment));

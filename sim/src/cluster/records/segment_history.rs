@@ -134,6 +134,9 @@ impl World {
             }
         }
         for (segment, record_ids) in self.records.loss.take_expired(state) {
+            if !record_ids.is_empty() {
+                self.check_expiry_time(segment)?;
+            }
             self.mark_dropped(segment, record_ids);
         }
         for change in changes {

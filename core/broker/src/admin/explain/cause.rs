@@ -10,6 +10,7 @@ use wire::response::{Explanation, Verdict};
 
 /// Longer texts are truncated.
 const TEXT_BYTES_MAX: usize = 2_048;
+const NAMED_MAX: usize = 8;
 
 /// Why a range, group or node is or is not making progress.
 #[derive(Clone, Debug)]
@@ -47,6 +48,22 @@ impl Cause {
         Self { verdict: Verdict::Stalled, ..Self::progressing(code, text, next_step) }
     }
 
+    /// Replaces the next step.
+    pub(super) fn with_next_step(self, next_step: String) -> Self {
+        Self { next_step, ..self }
+    }
+
+    /// Reports `outer` instead, if set, and keeps this cause's code as the fact `local_state`.
+    pub(super) fn outranked_by(self, outer: Option<Self>, facts: &mut Vec<(&'static str, String)>) -> Self {
+        let Some(outer) = outer else { return self };
+        facts.push(("local_state", self.code.to_owned()));
+        Self { since: outer.since.or(self.since), ..outer }
+    }
+
+    pub(super) fn is_progressing(&self) -> bool {
+        self.verdict == Verdict::Progressing
+    }
+
     /// Sets how long the condition has lasted.
     pub(crate) fn since(self, since: Option<Duration>) -> Self {
         Self { since, ..self }
@@ -70,6 +87,13 @@ impl Cause {
         };
         facts.into_iter().fold(explanation, |explanation, (name, value)| with_fact(explanation, name, value))
     }
+}
+
+/// Lists the first few names and counts the rest.
+pub(crate) fn join_names(names: &[String]) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let listed = names[..names.len() - more].join(", ");
+    if more == 0 { listed } else { format!("{listed} and {more} more") }
 }
 
 /// Appends one fact.

@@ -66,8 +66,9 @@ impl Node {
         };
         let all_idle = members.iter().all(is_idle);
         let idle_for = members.iter().map(|member| member.idle).min();
-        let cause = if self.topic_leader(key.topic).is_none() {
-            self.cause_of_metadata_wait(key.topic, "committing", "committing positions")
+        let cause = if let Some(cause) = self.cause_of_no_coordinator(key).or_else(|| self.cause_of_gap(key))
+        {
+            cause
         } else if let Some(left) = self.rebalance_delay_remaining(key) {
             let text = format!(
                 "{local_name} has just become the group's coordinator and is waiting for members to rejoin"
@@ -91,6 +92,9 @@ impl Node {
                 text,
                 "start a consumer, or query the broker that its consumers are connected to",
             )
+        } else if let Some(range) = self.range_with_unreachable_primary(key) {
+            let text = format!("the primary of range {} is unreachable, so the lag is unknown", range.seq.0);
+            Cause::waiting("unreadable", text, "run `malachi explain range` on that range")
         } else if lag.records == 0 {
             Cause::progressing(
                 "caught_up",
@@ -137,7 +141,34 @@ impl Node {
         } else {
             Cause::progressing("reading", "the members are reading and committing", "no action needed")
         };
-        cause.into_explanation(self.ctx.config.node, facts)
+        self.conclude(cause, facts)
+    }
+
+    /// Unreadable records between the group's committed positions and the ends of their ranges.
+    fn cause_of_gap(&self, key: &GroupKey) -> Option<Cause> {
+        let positions = self.ctx.meta.state_for(key.topic).positions(key.topic, &key.group);
+        positions.iter().find_map(|position| {
+            self.cause_of_stopped_reads(RangeId { topic: key.topic, seq: position.range }, position.next)
+        })
+    }
+
+    /// Only a coordinator with a quorum knows the members and can commit.
+    fn cause_of_no_coordinator(&self, key: &GroupKey) -> Option<Cause> {
+        let leaderless = || Some(self.leaderless_cause(self.leaderless_vnode(key.topic)?));
+        self.vnode_quorum_cause(key.topic).or_else(leaderless).or_else(|| {
+            let vnode = self.ctx.meta.owner_of(key.topic).filter(|vnode| !self.ctx.meta.leads(*vnode))?;
+            let local = self.node_name(self.ctx.config.node);
+            let text =
+                format!("{local} has no report from the group's coordinator, the leader of vnode {vnode}");
+            let next = format!("retry, or ask one of {}", self.node_names(self.ctx.meta.placement(vnode)));
+            Some(Cause::waiting("coordinator_unreachable", text, next))
+        })
+    }
+
+    /// A range whose end this node cannot learn, so that a lag of zero proves nothing.
+    fn range_with_unreachable_primary(&self, key: &GroupKey) -> Option<RangeId> {
+        let mut ranges = self.ctx.meta.state_for(key.topic).ranges_of(key.topic).map(|(id, _)| id);
+        ranges.find(|id| self.active_primary(*id).is_some_and(|node| !self.ctx.liveness.is_up(node)))
     }
 
     /// Describes a member's assignment and activity.

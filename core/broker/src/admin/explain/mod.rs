@@ -9,11 +9,15 @@
 //! - The number of concurrent requests is bounded.
 
 mod cause;
+mod clock;
+mod gaps;
 mod group;
 mod node;
 mod raft_status;
 mod range;
+mod range_facts;
 mod replicas;
+mod view;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peer::Message;
 use peer::message::{Forward, ForwardReply};
-use types::{GroupName, NodeId, RangeId, RangeSeq, VnodeId};
+use types::{GroupName, Instant, NodeId, RangeId, RangeSeq, VnodeId};
 use wire::Reason;
 use wire::request::Subject;
 use wire::response::{Explanation, GroupLag, RaftGroupReport};
@@ -33,7 +37,7 @@ use crate::groups::lag::LagRequester;
 use crate::metadata::lookup::PrimaryLocation;
 use crate::node::Node;
 
-pub(crate) use cause::Cause;
+pub(crate) use cause::{Cause, join_names};
 pub(crate) use raft_status::PartialReply;
 use raft_status::RaftStatusQueries;
 pub(crate) use replicas::ReplicaSlot;
@@ -49,6 +53,10 @@ pub(crate) struct Diagnostics {
     forwarded: BTreeMap<RpcId, ForwardedExplain>,
     raft_queries: RaftStatusQueries,
     next: u64,
+    /// Listed addresses that led to another cluster, and when each report expires.
+    foreign_until: BTreeMap<String, Instant>,
+    /// Peers whose latest connection runs through a third node.
+    relayed: Vec<NodeId>,
 }
 
 /// An explain request forwarded to another node.
@@ -82,7 +90,12 @@ enum Responder {
 impl Node {
     /// Handles an explain request. Returns `None` if the reply is deferred.
     pub(crate) fn explain(&mut self, id: RequestId, subject: &Subject) -> Result<Option<Reply>, Reason> {
-        match self.explain_responder(subject)? {
+        if let Some(explanation) = self.explain_unknown_topic(subject) {
+            return Ok(Some(Reply::Explained(Box::new(explanation))));
+        }
+        // A stale view cannot show that the subject does not exist.
+        let responder = self.explain_responder(subject);
+        match responder.map_err(|reason| if self.is_view_stale() { Reason::Unavailable } else { reason })? {
             Responder::Local => {
                 if let Subject::Group { topic, group } = subject {
                     let key = self.resolve_explained_group(topic.as_ref(), group.as_ref())?;
@@ -111,7 +124,8 @@ impl Node {
             return self.handle_raft_status_query(node, call, &groups);
         }
         let subject = Subject::from_bytes(forward.body).ok().filter(|_| self.is_serving());
-        if let Some(Subject::Group { topic, group }) = &subject
+        if let Some(asked @ Subject::Group { topic, group }) = &subject
+            && self.explain_unknown_topic(asked).is_none()
             && let Ok(key) = self.resolve_explained_group(topic.as_ref(), group.as_ref())
             && self.measure_lag(key, LagRequester::ExplainForPeer(node, call), None).is_ok()
         {
@@ -209,6 +223,9 @@ impl Node {
     }
 
     fn explain_locally(&mut self, subject: &Subject) -> Result<Explanation, Reason> {
+        if let Some(explanation) = self.explain_unknown_topic(subject) {
+            return Ok(explanation);
+        }
         match subject {
             Subject::Range { topic, range } => {
                 let id = self.resolve_explained_range(topic.as_ref(), *range)?;
@@ -268,6 +285,12 @@ impl Node {
             return Ok(Some(Reply::Explained(Box::new(explanation))));
         };
         let range = self.resolve_explained_range(topic.as_ref(), *range)?;
+        // The vnode leader answered for a primary that it reaches and this node does not.
+        if explanation.cause == range::PRIMARY_NOT_RESPONDING
+            && let Some(primary) = self.active_primary(range).filter(|node| !self.ctx.liveness.is_up(*node))
+        {
+            explanation = self.conclude(self.link_down_cause(primary), self.facts_of_range(range));
+        }
         if let Some((waiting, sent)) = self.forwarders.queue_depths(range) {
             let local_name = self.node_name(self.ctx.config.node);
             let text =

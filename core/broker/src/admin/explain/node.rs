@@ -7,7 +7,8 @@ use storage::store::{State as ReplicaState, Status};
 use types::NodeId;
 use wire::response::Explanation;
 
-use super::cause::Cause;
+use super::cause::{Cause, join_names};
+use crate::Registration;
 use crate::metadata::group_name;
 use crate::node::Node;
 use crate::runtime::liveness::Health;
@@ -35,9 +36,6 @@ struct RaftReplicaIssues {
     learners: Vec<String>,
 }
 
-/// Maximum number of groups listed by name. The rest are counted.
-const NAMED_MAX: usize = 8;
-
 impl Node {
     /// Explains `node` as seen from this node, or returns `None` if it is not in the cluster. Linear in the
     /// total number of segments.
@@ -61,14 +59,23 @@ impl Node {
         }
         facts.push(("replicas", replicas.to_string()));
         facts.push(("primary_segments", primary.to_string()));
+        facts.push(("segments_at_risk", self.segments_at_risk(node).to_string()));
         let usage = self.node_usage(node);
         facts.push(("vnodes", usage.vnode_count.to_string()));
         let is_eligible = self.ctx.eligible_nodes().contains(&node);
-        facts.push(("accepts_new_segments", if is_eligible { "yes" } else { "no" }.to_owned()));
+        facts.push((
+            "accepts_new_segments",
+            if is_eligible && !self.is_full(node) && self.fault_of(node).is_none() && !self.is_view_stale() {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_owned(),
+        ));
         let failures = (node == local).then(|| self.local_failures(&mut facts));
         let remaining = (u64::from(usage.vnode_count), replicas);
         let cause = self.cause_of_node(node, entry.state, health, remaining, is_eligible, failures);
-        Some(cause.into_explanation(local, facts))
+        Some(self.conclude(cause, facts))
     }
 
     fn cause_of_node(
@@ -80,37 +87,14 @@ impl Node {
         is_eligible: bool,
         failures: Option<LocalFailures>,
     ) -> Cause {
-        let dead = self.ctx.liveness.dead_since(node).map(|since| self.ctx.now.since(since));
-        match health {
-            Health::Dead => {
-                let text = format!("the node has been declared dead and holds {replicas} replicas");
-                let after = self.ctx.config.replace_after.as_secs();
-                let next = format!(
-                    "restart the node if possible; its active segments fail over automatically, and its \
-                     data is re-replicated after {after} s"
-                );
-                return Cause::stalled("dead", text, next).since(dead);
-            }
-            Health::Suspect => {
-                let text = "the node is not responding but has not been declared dead";
-                return Cause::waiting(
-                    "suspect",
-                    text,
-                    "within seconds it will either respond or be declared dead",
-                );
-            }
-            Health::Unknown => {
-                let text = format!(
-                    "the node has not been seen since {} started",
-                    self.node_name(self.ctx.config.node)
-                );
-                return Cause::stalled(
-                    "never_seen",
-                    text,
-                    "start the node, or check the network between the two nodes",
-                );
-            }
-            Health::Alive => {}
+        if let Some(cause) = self.sickness(node) {
+            return cause;
+        }
+        if node != self.ctx.config.node {
+            return self.cause_of_silent_peer(node, health, replicas);
+        }
+        if let Some(cause) = self.cluster_quorum_cause() {
+            return cause;
         }
         if state == NodeState::Draining {
             if vnodes == 0 && replicas == 0 {
@@ -165,7 +149,8 @@ impl Node {
             return Cause::waiting(
                 "replicas_failed",
                 text,
-                "check the node's disk; the replicas are rebuilt automatically from intact ones",
+                "check the node's disk; a replica is rebuilt only if other nodes have its records, which \
+                 `malachi segment verify TOPIC` shows",
             );
         }
         if state == NodeState::Joining {
@@ -180,6 +165,9 @@ impl Node {
             let next = "it is promoted once it has caught up; `malachi ring` shows its progress";
             return Cause::waiting("catching_up", text, next);
         }
+        if let Some(cause) = self.foreign_cluster_cause(node).or_else(|| self.clock_cause()) {
+            return cause;
+        }
         if !is_eligible {
             let text = "replicas on this node recently failed or were slow, so new segments prefer other nodes \
                  for one minute";
@@ -189,7 +177,74 @@ impl Node {
                 "check the node's disk; it receives new segments again after that minute",
             );
         }
-        Cause::progressing("alive", "the node is healthy", "no action needed")
+        if let Some(relayed) = self.describe_relayed() {
+            return Cause::progressing(
+                "alive",
+                relayed,
+                "repair the direct link; service continues meanwhile",
+            );
+        }
+        let unreachable = self.unreachable_nodes();
+        if unreachable.is_empty() {
+            return Cause::progressing("alive", "the node is healthy", "no action needed");
+        }
+        let text = format!("the node works, but does not reach {}", self.node_names(unreachable));
+        Cause::progressing("alive", text, "run `malachi explain node` on the nodes that it does not reach")
+    }
+
+    /// Explains a peer that did not answer for itself.
+    fn cause_of_silent_peer(&self, node: NodeId, health: Health, replicas: u64) -> Cause {
+        if self.ctx.liveness.is_up(node) {
+            let text = "the node is connected but did not report its state; it may be starting or frozen";
+            return Cause::waiting(
+                "not_responding",
+                text,
+                "retry; if this persists, check its `/ready` and its log",
+            );
+        }
+        let remove = format!("if its disk is gone, run `malachi cluster remove {node} --force`");
+        if self.registration() == (Registration::NameTaken { by: node }) {
+            let text = "the answering node has this node's name but not its data, so the cluster refuses it";
+            return Cause::stalled("not_a_member", text, remove);
+        }
+        if let Some(cause) = self.foreign_cluster_cause(node).or_else(|| self.cut_off_cause()) {
+            return cause;
+        }
+        let cause = match health {
+            Health::Alive => self.link_down_cause(node),
+            Health::Suspect => Cause::waiting(
+                "suspect",
+                "the node is not responding but has not been declared dead",
+                "within seconds it will either respond or be declared dead",
+            ),
+            Health::Dead => self.cause_of_dead(node, replicas),
+            Health::Unknown => Cause::stalled(
+                "never_seen",
+                format!("the node has not been seen since {} started", self.node_name(self.ctx.config.node)),
+                "start the node, or check the network between the two nodes",
+            ),
+        };
+        let Some(new) = self.ctx.liveness.unregistered().next() else { return cause };
+        cause.with_next_step(format!(
+            "the unregistered node {new} may be waiting for this node's name; restart this node with its \
+             data, or {remove}"
+        ))
+    }
+
+    fn cause_of_dead(&self, node: NodeId, replicas: u64) -> Cause {
+        let text = format!("the node has been declared dead and holds {replicas} replicas");
+        let with_space = self.reachable_active_nodes().filter(|node| !self.is_full(*node)).count();
+        let next = if with_space < self.ctx.config.segment_replicas {
+            "restart or replace the node; too few nodes with space remain to restore its replicas".to_owned()
+        } else {
+            format!(
+                "restart the node if possible; after {} s, its segments are re-replicated if they have \
+                 another replica and their vnode has a quorum",
+                self.ctx.config.replace_after.as_secs()
+            )
+        };
+        let since = self.ctx.liveness.dead_since(node).map(|since| self.ctx.now.since(since));
+        Cause::stalled("dead", text, next).since(since)
     }
 
     fn raft_replica_issues(&self) -> RaftReplicaIssues {
@@ -242,12 +297,19 @@ impl Node {
         facts.push(("segments_under_replicated", self.repair.under_replicated().to_string()));
         facts.push(("segments_repairing", self.repair.repairing().to_string()));
         facts.push(("vnodes_led", self.ctx.meta.led_groups().count().to_string()));
+        let vnodes =
+            self.ctx.meta.cluster().topology().into_iter().flat_map(|topology| topology.placements.keys());
+        let lost = Self::raft_group_names(
+            vnodes.copied().filter(|vnode| self.lost_majority_cause(*vnode).is_some()),
+        );
+        facts.extend(
+            (!lost.is_empty()).then(|| ("no_quorum", format!("no majority is reachable for {lost}"))),
+        );
+        let mut faults = Vec::new();
+        for (node, _) in self.ctx.meta.cluster().nodes().filter(|(node, _)| self.ctx.liveness.is_up(*node)) {
+            faults.extend(self.fault_of(node).map(|fault| format!("{}: {fault}", self.node_name(node))));
+        }
+        facts.extend((!faults.is_empty()).then(|| ("disk_fault", join_names(&faults))));
         failures
     }
-}
-
-fn join_names(groups: &[String]) -> String {
-    let more = groups.len().saturating_sub(NAMED_MAX);
-    let names = groups[..groups.len() - more].join(", ");
-    if more == 0 { names } else { format!("{names} and {more} more") }
 }

@@ -144,7 +144,7 @@ impl Node {
     }
 
     /// Connected peers that lead, belong to, or are assigned to any of `groups`.
-    fn raft_status_sources(&self, groups: &[VnodeId]) -> BTreeSet<NodeId> {
+    pub(crate) fn raft_status_sources(&self, groups: &[VnodeId]) -> BTreeSet<NodeId> {
         let meta = &self.ctx.meta;
         let mut nodes = BTreeSet::new();
         for group in groups {
@@ -185,7 +185,9 @@ impl Node {
         let (local, commit) = (self.ctx.config.node, group.commit().0);
         let others = group.peers().map(|peer| {
             let node = peer.member.node;
-            let status = if !peer.is_active && !self.ctx.liveness.is_up(node) {
+            let status = if self.health.heartbeat(node).is_some_and(|heartbeat| heartbeat.raft_log_failed) {
+                RaftMemberState::Stopped
+            } else if !peer.is_active && !self.ctx.liveness.is_up(node) {
                 RaftMemberState::Unreachable
             } else if is_lagging(group, &peer) {
                 RaftMemberState::CatchingUp

@@ -10,28 +10,27 @@ use std::time::Duration;
 use metadata::vnode::RangeState;
 use replication::primary::FollowerActivity;
 use storage::store::{State as ReplicaState, Status};
-use types::{NodeId, Offset, RangeId, SegmentId, TopicId, quorum};
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::response::Explanation;
 
 use super::cause::Cause;
+use super::range_facts::describe_limit;
 use super::replicas::describe_failure;
 use crate::api::maintenance_config::SplitLimit;
 use crate::maintenance::auto_split::SplitStatus;
 use crate::maintenance::repair::SealProgress;
 use crate::metadata::lookup::PrimaryLocation;
 use crate::node::Node;
+use crate::replica::disk_health::FREE_SPACE;
 use crate::write::range_writer::{InFlightAppend, OpenSegment, WriterState};
 use crate::write::replication::ReplicaSet;
 use crate::write::sealer::{SealStep, Sealer};
 
+pub(super) const PRIMARY_NOT_RESPONDING: &str = "primary_not_responding";
 /// An append in flight for less than this is considered normal.
 const SLOW_APPEND_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of related ranges listed.
 const NAMED_MAX: usize = 16;
-/// Maximum number of lost, and of damaged, offset ranges listed.
-const LOSSES_MAX: usize = 16;
-
-type Facts = Vec<(&'static str, String)>;
 
 /// A segment's replica count, the number needed to seal it, and the replicas unreachable from this node.
 struct SealQuorum {
@@ -43,8 +42,27 @@ struct SealQuorum {
 impl Node {
     /// Explains a range from local state.
     pub(super) fn explain_range(&self, id: RangeId) -> Explanation {
-        let facts = self.facts_of_range(id);
-        self.cause_of_range(id).into_explanation(self.ctx.config.node, facts)
+        let mut facts = self.facts_of_range(id);
+        let cause = self.cause_of_range(id).outranked_by(self.cause_beyond_range(id), &mut facts);
+        // A problem with writes is the more urgent one.
+        let reads = self.cause_of_stopped_reads(id, types::Offset::ZERO).filter(|_| cause.is_progressing());
+        let cause = cause.outranked_by(reads, &mut facts);
+        self.conclude(cause, facts)
+    }
+
+    /// A fault of the disks or the metadata, which the range's own state shows late or only as a symptom.
+    fn cause_beyond_range(&self, id: RangeId) -> Option<Cause> {
+        let is_active = self.ctx.meta.state_for(id.topic).range(id)?.state == RangeState::Active;
+        let primary = self.active_primary(id).or_else(|| is_active.then(|| self.preferred_primary(id)))?;
+        let sick = self.sickness(primary).filter(|_| self.ctx.liveness.is_up(primary));
+        sick.or_else(|| self.vnode_quorum_cause(id.topic)).or_else(|| {
+            let full = self.is_cluster_full().then(|| self.node_names(self.full_nodes()))?;
+            Some(Cause::stalled("full", format!("the cluster is full: no space on {full}"), FREE_SPACE))
+        })
+    }
+
+    pub(super) fn active_primary(&self, id: RangeId) -> Option<NodeId> {
+        self.ctx.meta.state_for(id.topic).active_segment(id)?.1.replicas.first().copied()
     }
 
     fn cause_of_range(&self, id: RangeId) -> Cause {
@@ -123,14 +141,20 @@ impl Node {
     fn cause_of_idle(&self, id: RangeId) -> Cause {
         match self.primary_of(id) {
             PrimaryLocation::Unavailable => self.cause_of_blocked(id),
-            PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.topic_leader(id.topic).is_none() => {
+            PrimaryLocation::Local | PrimaryLocation::Remote(_)
+                if self.leaderless_vnode(id.topic).is_some() =>
+            {
                 self.cause_of_metadata_wait(id.topic, "registering", "registering the next segment")
             }
-            PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.ctx.eligible_nodes().is_empty() => {
-                let text =
-                    "no node can accept a new segment: all are unreachable, draining or recently failed";
-                let next = "restart a node, undrain one or free disk space; see `malachi explain node`";
-                self.local_disk_cause().unwrap_or_else(|| Cause::stalled("no_eligible_node", text, next))
+            PrimaryLocation::Local | PrimaryLocation::Remote(_)
+                if self.reachable_active_nodes().count() < self.ctx.replicas_min() =>
+            {
+                let text = "too few nodes can accept a new segment: the others are unreachable or draining";
+                Cause::stalled(
+                    "no_eligible_node",
+                    text,
+                    "restart or undrain a node; see `malachi cluster status`",
+                )
             }
             PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.ctx.lacks_domains(id.topic) => {
                 let text = "the eligible nodes span fewer failure domains than the placement policy requires";
@@ -157,13 +181,16 @@ impl Node {
         if self.ctx.liveness.is_up(primary) {
             let text = format!("the primary {name} is connected but did not report the range's state");
             return Cause::waiting(
-                "primary_not_responding",
+                PRIMARY_NOT_RESPONDING,
                 text,
                 "retry; if this persists, run `malachi explain node` on the primary",
             );
         }
         let since = self.ctx.liveness.dead_since(primary).map(|since| self.ctx.now.since(since));
-        let reason = format!("the primary {name} is unreachable");
+        let reason = match self.fault_of(primary) {
+            Some(fault) => format!("the primary {name} has withdrawn ({fault})"),
+            None => format!("the primary {name} is unreachable"),
+        };
         let cause = if self.repair.seal_progress(segment).is_some() {
             self.cause_of_failover(segment, &reason)
         } else {
@@ -182,9 +209,8 @@ impl Node {
                     self.node_name(leader)
                 )
             }
-            None => {
-                "the range's vnode has no known leader, and failover starts once one is elected".to_owned()
-            }
+            None => "the leader of the range's vnode, which this node does not know, has to seal the segment"
+                .to_owned(),
         };
         let SealQuorum { total, needed, unreachable } = self.seal_quorum_of(segment);
         if total - unreachable.len() >= needed {
@@ -195,7 +221,11 @@ impl Node {
             "{reason}: sealing the segment requires {needed} of {total} replicas; unreachable: \
              {unreachable}"
         );
-        Cause::stalled("too_few_replicas", text, format!("bring back a node with an intact replica; {next}"))
+        Cause::stalled(
+            "too_few_replicas",
+            text,
+            format!("restart or reconnect the unreachable nodes; then {next}"),
+        )
     }
 
     fn seal_quorum_of(&self, segment: SegmentId) -> SealQuorum {
@@ -234,33 +264,22 @@ impl Node {
         self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.meta.leader(vnode))
     }
 
-    pub(super) fn cause_of_metadata_wait(
-        &self,
-        topic: TopicId,
-        code: &'static str,
-        operation: &str,
-    ) -> Cause {
-        match self.topic_leader(topic) {
-            Some(leader) => {
-                let text = format!(
-                    "{operation} is waiting for a metadata commit by the vnode leader {}",
-                    self.node_name(leader)
-                );
-                Cause::waiting(
-                    code,
-                    text,
-                    "it completes once a majority of the vnode's members have stored the entry",
-                )
-            }
-            None => {
-                let text = format!("{operation} is blocked because the topic's vnode has no known leader");
-                Cause::stalled(
-                    "no_metadata_leader",
-                    text,
-                    "make sure that a majority of the vnode's members are up; see `malachi ring`",
-                )
-            }
+    fn cause_of_metadata_wait(&self, topic: TopicId, code: &'static str, operation: &str) -> Cause {
+        if let Some(vnode) = self.leaderless_vnode(topic) {
+            return self.leaderless_cause(vnode);
         }
+        let text = format!("{operation} is waiting for a metadata commit by the vnode leader");
+        Cause::waiting(
+            code,
+            text,
+            "it completes once a majority of the vnode's members have stored the entry",
+        )
+    }
+
+    /// The topic's vnode, if its local replica has no leader. A node without a replica may simply not know it.
+    pub(super) fn leaderless_vnode(&self, topic: TopicId) -> Option<VnodeId> {
+        let meta = &self.ctx.meta;
+        meta.owner_of(topic).filter(|vnode| meta.group(*vnode).is_some() && meta.leader(*vnode).is_none())
     }
 
     fn cause_of_failed_create(&self, segment: SegmentId, due: bool) -> Cause {
@@ -313,6 +332,13 @@ impl Node {
         };
         if let Some(append) = oldest {
             return self.cause_of_no_quorum(append, replica_set);
+        }
+        let SealQuorum { total, unreachable, .. } = self.seal_quorum_of(open.segment);
+        let needed = quorum::ack_count(total.max(1));
+        if total - unreachable.len() < needed {
+            let unreachable = self.node_names(unreachable);
+            let text = format!("an append requires {needed} of {total} replicas; unreachable: {unreachable}");
+            return Cause::stalled("no_quorum", text, "restart or reconnect the unreachable nodes");
         }
         let lagging: Vec<NodeId> = out_of_sync_followers(replica_set);
         if lagging.is_empty() {
@@ -446,7 +472,9 @@ impl Node {
             SealStep::Backoff => self.local_disk_cause().unwrap_or_else(|| {
                 let text =
                     format!("sealing the segment on {local_name} has failed {} times", seal.failures());
-                let next = format!("check the disk on {local_name}; the seal is retried within seconds");
+                let next = format!(
+                    "the seal is retried; if it keeps failing, check the disk and restart {local_name}"
+                );
                 Cause::stalled("seal_failing", text, next)
             }),
             SealStep::Delegated { .. } => self
@@ -491,10 +519,12 @@ impl Node {
                      were usable in {attempts} attempts{unreachable_note}"
                 );
                 let ms = at.since(self.ctx.now).as_millis();
-                let next = format!(
-                    "bring back a node with an intact replica, or free disk space on one; next retry in \
-                     {ms} ms"
-                );
+                let action = if unreachable_note.is_empty() {
+                    "every replica is reachable, so check the disks with `malachi explain node`"
+                } else {
+                    "restart or reconnect the unreachable nodes"
+                };
+                let next = format!("{action}; next retry in {ms} ms");
                 // If every node is reachable, the disks are at fault, and the others may share the local
                 // disk's problem.
                 self.local_disk_cause()
@@ -523,108 +553,9 @@ impl Node {
             "the segment's only replica, on {}, has failed: {reason}",
             self.node_name(self.ctx.config.node)
         );
-        let next = "repair the disk; with no other replica, writes are refused, but records before the damage \
-             remain readable";
+        let next = "see the node's log, repair the disk and restart the node; writes then resume, and \
+                    records that no file holds are reported as lost";
         Cause::stalled("only_replica_failed", text, next)
-    }
-
-    fn facts_of_range(&self, id: RangeId) -> Facts {
-        let vnode = self.ctx.meta.state_for(id.topic);
-        let mut facts: Facts = Vec::new();
-        let active = vnode.active_segment(id);
-        if let Some((segment, entry)) = active {
-            facts.push(("segment", segment.seq.0.to_string()));
-            facts.push(("replicas", self.node_names(entry.replicas.iter().copied())));
-        }
-        if let Some(owner) = self.ctx.meta.owner_of(id.topic) {
-            let leader =
-                self.topic_leader(id.topic).map_or_else(|| "unknown".to_owned(), |node| self.node_name(node));
-            facts.push(("vnode", format!("{owner}, led by {leader}")));
-        }
-        let lossy = vnode.segments_of(id).filter(|(_, entry)| entry.lost() > 0);
-        for (segment, entry) in lossy.take(LOSSES_MAX) {
-            let (from, to) = (entry.end().unwrap_or_default(), entry.next_start().unwrap_or_default());
-            let seq = segment.seq.0;
-            let detail = format!("offsets {from} to {to}, after segment {seq}: not on any surviving replica");
-            facts.push(("lost", detail));
-        }
-        for (segment, from, to) in self.corrupt_spans(id).take(LOSSES_MAX) {
-            let seq = segment.seq.0;
-            facts.push(("damaged", format!("offsets {from} to {to}, in segment {seq}: no intact replica")));
-        }
-        if let Some((segment, replicas)) = vnode.prepared_segment(id) {
-            let nodes = self.node_names(replicas.iter().copied());
-            facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
-        }
-        let Some(range) = self.ranges.get(&id) else { return facts };
-        facts.push(("state", state_name(&range.state).to_owned()));
-        #[expect(clippy::wildcard_enum_match_arm, reason = "these facts are optional detail")]
-        match &range.state {
-            WriterState::Open(open) => {
-                facts.push(("committed_end", open.committed_end.0.to_string()));
-                facts.push(("appended_end", open.appended_end.0.to_string()));
-                facts.push(("in_flight", open.in_flight.len().to_string()));
-            }
-            WriterState::Sealing(seal) => {
-                facts.push(("seal_cause", format!("{:?}", seal.cause).to_lowercase()));
-                facts.push(("in_flight", seal.in_flight.len().to_string()));
-            }
-            _ => {}
-        }
-        facts.push(("queued_appends", range.waiting.len().to_string()));
-        if let Some((rate, status)) = self.auto_split_status(id) {
-            facts.push(("write_rate", format!("{} records/s, {} bytes/s", rate.records, rate.bytes)));
-            facts.push(("split", describe_split_status(status, self.ctx.config.auto_split.split_after)));
-        }
-        if let Some(replica_set) = range.replica_set.as_deref() {
-            for (follower, node) in replica_set.replicas().iter().enumerate().skip(1) {
-                let state =
-                    replica_set.primary.follower_activity(follower).map_or("unknown", describe_follower);
-                let matched = replica_set
-                    .primary
-                    .matched(follower)
-                    .map_or_else(|| "unknown".to_owned(), |end| end.0.to_string());
-                facts.push(("follower", format!("{}: {state}, end offset {matched}", self.node_name(*node))));
-            }
-        }
-        facts
-    }
-}
-
-fn describe_limit(limit: SplitLimit) -> &'static str {
-    match limit {
-        SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
-        SplitLimit::SingleSlot => "the range covers a single hash slot",
-        SplitLimit::Topic => "the topic has reached its auto split range limit",
-        SplitLimit::Cluster => "the cluster has reached its auto split range limit",
-        SplitLimit::History => "the topic has used half of its lifetime range limit",
-    }
-}
-
-fn describe_split_status(status: SplitStatus, after: Duration) -> String {
-    let percent = |thousandths: u64| format!("{}.{} %", thousandths / 10, thousandths % 10);
-    match status {
-        SplitStatus::Off { by_policy: true } => {
-            "disabled: auto_split is off in the topic's policy".to_owned()
-        }
-        SplitStatus::Off { by_policy: false } => "disabled: MALACHI_AUTO_SPLIT is off".to_owned(),
-        SplitStatus::Below(usage) => {
-            format!("not needed: at {} of the split threshold", percent(usage))
-        }
-        SplitStatus::Above(usage) => {
-            format!(
-                "at {} of the split threshold; splits if sustained for {} s",
-                percent(usage),
-                after.as_secs()
-            )
-        }
-        SplitStatus::Limited(usage, limit) => {
-            format!(
-                "at {} of the split threshold, but cannot be split: {}",
-                percent(usage),
-                describe_limit(limit)
-            )
-        }
     }
 }
 
@@ -645,38 +576,4 @@ fn out_of_sync_followers(replica_set: &ReplicaSet) -> Vec<NodeId> {
     };
     let replicas = replica_set.replicas().iter().enumerate().skip(1);
     replicas.filter(|(follower, _)| !is_in_sync(*follower)).map(|(_, node)| *node).collect()
-}
-
-fn describe_follower(activity: FollowerActivity) -> &'static str {
-    match activity {
-        FollowerActivity::Creating => "creating replica",
-        FollowerActivity::Inspecting => "probing",
-        FollowerActivity::Replicating => "in sync",
-        FollowerActivity::Rebuilding => "rebuilding, not counted for quorum",
-        FollowerActivity::Backoff => "unreachable",
-        FollowerActivity::Failed => "replica failed",
-        FollowerActivity::Superseded => "fenced for sealing",
-    }
-}
-
-fn state_name(state: &WriterState) -> &'static str {
-    match state {
-        WriterState::Idle => "idle",
-        WriterState::Blocked => "blocked",
-        WriterState::Registering => "registering",
-        WriterState::CreateFailed { .. } => "create_failed",
-        WriterState::Creating { .. } => "creating",
-        WriterState::Open(_) => "open",
-        WriterState::Stale { .. } => "stale",
-        WriterState::Sealing(seal) => match seal.step {
-            SealStep::Draining { .. } => "draining",
-            SealStep::Fencing => "fencing",
-            SealStep::Sealing => "sealing",
-            SealStep::Verifying => "verifying",
-            SealStep::Committing(_) => "committing_seal",
-            SealStep::Backoff => "seal_failing",
-            SealStep::Delegated { .. } => "failing_over",
-        },
-        WriterState::Stopped => "stopped",
-    }
 }

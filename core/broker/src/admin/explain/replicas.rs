@@ -343,6 +343,6 @@ pub(super) fn describe_failure(reason: FailReason) -> &'static str {
         FailReason::Enospc => "the volume was full",
         FailReason::Eio => "disk I/O error",
         FailReason::Erofs => "the volume is read-only",
-        FailReason::Other => "corrupt or quarantined",
+        FailReason::Other => "its files are corrupt or were removed",
     }
 }

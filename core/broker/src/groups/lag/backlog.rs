@@ -19,6 +19,7 @@ use types::cursor::SpanPosition;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
 
 use crate::read::positions;
+use crate::write::data_loss::Gaps;
 
 /// A key span and its first unread offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +38,19 @@ pub(crate) struct RangeBacklog {
     pub(super) partial: Range<Offset>,
     /// Offsets that are unread for all keys, from the end of `partial` to the last known end.
     pub(super) full: Range<Offset>,
+    /// Offsets of `partial` and of `full` that lie in gaps, and so hold no records.
+    gaps: (u64, u64),
 }
 
 impl RangeBacklog {
     /// An upper bound on the number of unread records.
     pub(super) fn upper_bound(&self) -> u64 {
-        self.partial.end.since(self.partial.start) + self.full.end.since(self.full.start)
+        self.partial.end.since(self.partial.start) - self.gaps.0 + self.full_records()
+    }
+
+    /// The number of records that are unread for all keys.
+    pub(super) fn full_records(&self) -> u64 {
+        self.full.end.since(self.full.start) - self.gaps.1
     }
 
     /// Whether the upper bound is the exact count.
@@ -68,7 +76,7 @@ impl RangeBacklog {
         } else {
             stored.end
         };
-        Self { range, starts, partial: partial_start..full_start, full: full_start..stored.end }
+        Self { range, starts, partial: partial_start..full_start, full: full_start..stored.end, gaps: (0, 0) }
     }
 }
 
@@ -107,7 +115,9 @@ pub(crate) fn backlog(
     let range_backlog = |(seq, starts)| {
         let id = RangeId { topic, seq };
         let range = vnode.range(id)?;
-        Some(RangeBacklog::new(seq, range.span, starts, stored(id)))
+        let backlog = RangeBacklog::new(seq, range.span, starts, stored(id));
+        let gaps = |offsets: &Range<Offset>| Gaps::between(vnode, id, offsets.clone()).offsets();
+        Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), ..backlog })
     };
     starts.into_iter().filter_map(range_backlog).collect()
 }

@@ -99,7 +99,7 @@ impl RangeRow {
 
     fn records(&self) -> u64 {
         let left = self.backlog.partial.end.since(self.scanned_to.min(self.backlog.partial.end));
-        self.counted + left + self.backlog.full.end.since(self.backlog.full.start)
+        (self.counted + left + self.backlog.full_records()).min(self.backlog.upper_bound())
     }
 
     fn is_exact(&self) -> bool {

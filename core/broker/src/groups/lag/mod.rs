@@ -71,6 +71,11 @@ impl LagTracker {
         self.append_times.insert((range, offset), time);
     }
 
+    #[cfg(test)]
+    pub(crate) fn cached_append_times(&self) -> usize {
+        self.append_times.len()
+    }
+
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
         self.append_times.retain(|(range, _), _| range.topic != topic);
         self.commit_rates.retain(|key| key.topic != topic);

@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::replica::ReplicaResponse;
 
 /// Maximum size of one read. A single batch may exceed it.
-const READ_BYTES: usize = 512 * 1024;
+pub(super) const READ_BYTES: usize = 512 * 1024;
 /// Maximum number of appends in flight.
 const APPENDS_MAX: usize = 16;
 /// How many times the target may report an unexpected end before the backfill fails.
@@ -165,7 +165,6 @@ impl Node {
     }
 
     pub(super) fn on_backfill_read(&mut self, id: u64, reply: ReplicaResponse) {
-        let now = self.ctx.now;
         let Some(backfill) = self.repair.backfills.get_mut(&id) else { return };
         let batches = match reply {
             ReplicaResponse::Store(Reply::Read(batches)) => batches,
@@ -188,11 +187,16 @@ impl Node {
             return self.finish_backfill(id, BackfillResult::SourceFailed);
         }
         if backfill.is_bulk() {
-            let rate = self.ctx.config.repair_bytes_per_second.max(1);
-            let pause = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
-            self.repair.throttled_until = self.repair.throttled_until.max(now).plus(pause);
+            self.throttle_repair(bytes);
         }
         self.send_backfill_appends(id);
+    }
+
+    /// Counts a read against the repair rate limit.
+    pub(super) fn throttle_repair(&mut self, bytes: u64) {
+        let rate = self.ctx.config.repair_bytes_per_second.max(1);
+        let pause = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
+        self.repair.throttled_until = self.repair.throttled_until.max(self.ctx.now).plus(pause);
     }
 
     pub(super) fn on_backfill_appended(&mut self, id: u64, end: Offset, reply: ReplicaResponse) {

@@ -194,7 +194,9 @@ impl Node {
         let Some(job) = self.repair.seals.get_mut(&segment).filter(|job| job.number == number) else {
             return;
         };
+        let mut is_rebuilding = false;
         if let ReplicaResponse::Store(store::Reply::Fenced(extent)) = &reply {
+            is_rebuilding = extent.rebuilding;
             job.last_append = job.last_append.max(extent.last_append.unwrap_or_default());
         }
         let reply = if is_removed { FenceReply::Unreadable } else { to_sealing_reply(reply) };
@@ -203,6 +205,35 @@ impl Node {
             let extent = (status.end, status.bytes);
             job.shortest = Some(job.shortest.map_or(extent, |shortest| shortest.min(extent)));
         }
+        if let (FenceReply::Fenced(status @ ReplicaStatus { health: Health::Damaged, .. }), false) =
+            (reply, is_rebuilding)
+        {
+            let purpose = RequestPurpose::EndCheck { segment, job: number, round, node, status };
+            let request = store::Request::Read { segment, from: status.end, bytes_max: 1 };
+            return self.send_repair_request(node, purpose, false, request);
+        }
+        let actions = job.sealing.on_reply(round, node, reply);
+        self.run_seal_actions(segment, actions);
+    }
+
+    /// Only a corrupt replica that knows its true end reports the end of data there. Older builds never do.
+    pub(super) fn on_failover_end_checked(
+        &mut self,
+        (segment, number): (SegmentId, u64),
+        round: u32,
+        (node, status): (NodeId, ReplicaStatus),
+        reply: &ReplicaResponse,
+    ) {
+        let Some(job) = self.repair.seals.get_mut(&segment).filter(|job| job.number == number) else {
+            return;
+        };
+        let reply = match reply {
+            ReplicaResponse::Store(store::Reply::Failed(store::Error::EndOfData { .. })) => {
+                FenceReply::CorruptWithin(status)
+            }
+            ReplicaResponse::Store(_) => FenceReply::Fenced(status),
+            ReplicaResponse::Unreachable | ReplicaResponse::NoReply => FenceReply::NoReply,
+        };
         let actions = job.sealing.on_reply(round, node, reply);
         self.run_seal_actions(segment, actions);
     }

@@ -2,8 +2,8 @@
 //! segments.
 //!
 //! This module schedules the work, limits its concurrency and routes replies. `failover` seals a segment,
-//! `sealed_segment` repairs one, and `backfill` copies records between replicas. The protocol decisions are
-//! in `core/replication`.
+//! `sealed_segment` repairs one, `backfill` copies records between replicas, and `patch` replaces single
+//! corrupt batches. The protocol decisions are in `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -18,6 +18,7 @@ mod failover;
 mod log_event;
 mod log_throttle;
 mod pass;
+mod patch;
 mod quorum;
 mod scan;
 mod sealed_segment;
@@ -25,6 +26,7 @@ mod sealed_segment;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use replication::status::ReplicaStatus;
 use storage::store;
 use types::{Instant, NodeId, Offset, SegmentId, VnodeId};
 
@@ -68,6 +70,9 @@ pub(crate) struct RepairManager {
     /// Replica moves to emptier nodes, planned by the last pass.
     moves: BTreeMap<SegmentId, placement::balance::Move>,
     backfills: BTreeMap<u64, backfill::Backfill>,
+    patches: patch::Patches,
+    /// When to seal the open segments in which a read has found corruption.
+    quarantine_check_at: Option<Instant>,
     /// In-flight replica requests.
     requests: BTreeMap<u64, RequestPurpose>,
     next_id: u64,
@@ -94,6 +99,10 @@ pub(crate) struct RepairManager {
 enum RequestPurpose {
     /// Fences or creates a replica during failover.
     Fence { segment: SegmentId, job: u64, round: u32, node: NodeId },
+    /// Reads at the end of a fenced, corrupt replica, to learn whether that is its true end.
+    EndCheck { segment: SegmentId, job: u64, round: u32, node: NodeId, status: ReplicaStatus },
+    /// One step of patching the local replica.
+    Patch { segment: SegmentId },
     /// Inspects a replica at the start of a repair.
     Probe { segment: SegmentId, job: u64, node: NodeId },
     /// Verifies a remaining replica before another is removed.
@@ -157,6 +166,10 @@ impl Node {
             RequestPurpose::Fence { segment, job, round, node } => {
                 self.on_failover_fence_reply((segment, job), round, node, reply)
             }
+            RequestPurpose::EndCheck { segment, job, round, node, status } => {
+                self.on_failover_end_checked((segment, job), round, (node, status), &reply)
+            }
+            RequestPurpose::Patch { segment } => self.on_patch_reply(segment, reply),
             RequestPurpose::Probe { segment, job, node } => {
                 self.on_repair_probe_reply((segment, job), node, reply)
             }
@@ -215,6 +228,10 @@ impl Node {
         self.repair.serving_since.get_or_insert(now);
         self.tick_failover_seals();
         self.resume_throttled_backfills();
+        self.resume_throttled_patches();
+        if self.repair.quarantine_check_at.take().is_some() {
+            self.seal_quarantined_segments();
+        }
         if self.repair.failover_check_at.is_some_and(|at| at <= now) {
             let lost_at = self.repair.disconnected.values().map(|since| since.plus(FAILOVER_DELAY));
             self.repair.failover_check_at = lost_at.filter(|at| *at > now).min();
@@ -230,15 +247,21 @@ impl Node {
     pub(crate) fn next_repair_deadline(&self) -> Option<Instant> {
         let repairs = &self.repair;
         // A single node has nothing to repair from.
-        let pass = self.has_other_nodes().then_some(repairs.pass_at);
-        let throttle = repairs
-            .backfills
-            .values()
-            .any(backfill::Backfill::is_throttled)
-            .then_some(repairs.throttled_until);
+        let had_peers = self.has_other_nodes() || self.ctx.meta.cluster().has_removed_nodes();
+        let pass = had_peers.then_some(repairs.pass_at);
+        let is_throttled = repairs.patches.is_throttled()
+            || repairs.backfills.values().any(backfill::Backfill::is_throttled);
+        let throttle = is_throttled.then_some(repairs.throttled_until);
         let scan = repairs.scan.as_ref().map(scan::Scan::due);
-        Instant::earliest([self.next_failover_deadline(), pass, scan, throttle, repairs.failover_check_at])
-            .filter(|_| self.is_serving())
+        Instant::earliest([
+            self.next_failover_deadline(),
+            pass,
+            scan,
+            throttle,
+            repairs.quarantine_check_at,
+            repairs.failover_check_at,
+        ])
+        .filter(|_| self.is_serving())
     }
 
     /// Whether the cluster has other nodes. A removed node counts while it is connected, because it may have

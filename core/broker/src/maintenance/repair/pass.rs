@@ -55,18 +55,23 @@ impl Node {
         let repairs = &self.repair;
         match repairs.disconnected.get(&node) {
             Some(since) => has_elapsed(Some(*since), FAILOVER_DELAY),
+            None if self.ctx.meta.cluster().is_node_removed(node) => true,
             None => has_elapsed(repairs.serving_since, STARTUP_FAILOVER_DELAY),
         }
     }
 
     pub(super) fn start_repair_pass(&mut self) {
         if !self.has_other_nodes() {
+            // The last node of a cluster still has to seal what the removed ones left open.
+            if self.ctx.meta.cluster().has_removed_nodes() {
+                self.fail_over_lost_primaries();
+            }
             return;
         }
         self.fail_over_lost_primaries();
         self.roll_segments_on_draining_nodes();
         self.quarantine_scrub_failures();
-        self.fail_over_quarantined_segments();
+        self.seal_quarantined_segments();
         self.prune_repair_state();
         if self.repair.scan.is_none() {
             self.schedule_rechecks();
@@ -117,19 +122,33 @@ impl Node {
         }
     }
 
-    /// Fails over open segments whose local primary replica is quarantined, without waiting for an append to
-    /// fail.
-    fn fail_over_quarantined_segments(&mut self) {
-        let is_quarantined = |segment| match self.ctx.local_replica(segment) {
+    /// Whether the range's open segment has a quarantined local replica.
+    fn is_open_and_quarantined(&self, range: &RangeWriter) -> bool {
+        let WriterState::Open(open) = &range.state else { return false };
+        match self.ctx.local_replica(open.segment) {
             Some(store::Status::Present(extent)) => matches!(extent.state, store::State::Quarantined(_)),
             Some(_) | None => false,
-        };
-        let is_due = |(_, range): &(&RangeId, &RangeWriter)| {
-            range.replica_set.is_some()
-                && matches!(&range.state, WriterState::Open(open) if is_quarantined(open.segment))
-        };
-        for id in self.ranges.iter().filter(is_due).map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.abandon_segment(id);
+        }
+    }
+
+    /// Called after a failed read. Readers get past corruption only once its segment is sealed.
+    pub(crate) fn schedule_seal_if_quarantined(&mut self, segment: SegmentId) {
+        if self.ranges.get(&segment.range).is_some_and(|range| self.is_open_and_quarantined(range)) {
+            self.repair.quarantine_check_at = Some(self.ctx.now);
+        }
+    }
+
+    /// Seals open segments whose local primary replica is quarantined, without waiting for an append to fail.
+    pub(super) fn seal_quarantined_segments(&mut self) {
+        let due = self.ranges.iter().filter(|(_, range)| self.is_open_and_quarantined(range));
+        for (id, is_replicated) in
+            due.map(|(id, range)| (*id, range.replica_set.is_some())).collect::<Vec<_>>()
+        {
+            if is_replicated {
+                self.abandon_segment(id);
+            } else {
+                self.roll_active_segment(id, SealCause::Failure);
+            }
         }
     }
 
@@ -158,7 +177,8 @@ impl Node {
     }
 
     /// Seals this primary's segments that have a replica on a draining or removed node, so that their
-    /// successors are placed elsewhere.
+    /// successors are placed elsewhere. The same goes for segments with too few replicas for a cluster that has
+    /// grown: their acknowledgements would keep depending on one disk.
     fn roll_segments_on_draining_nodes(&mut self) {
         let local = self.ctx.config.node;
         let view = self.node_view();
@@ -166,6 +186,9 @@ impl Node {
         if self.ctx.meta.cluster().node(local).is_none() && !self.ctx.is_decommissioning() {
             return;
         }
+        let replicas_min = self.ctx.replicas_min();
+        let is_too_small =
+            |segment: &Segment| segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min;
         let must_roll = |id: SegmentId, segment: &Segment| {
             // Include the prepared successor. It is dropped only when this segment is sealed, which may never
             // happen on an idle range.
@@ -177,7 +200,8 @@ impl Node {
                 .map_or(&[][..], |(_, next)| next);
             segment.is_active()
                 && segment.replicas.first() == Some(&local)
-                && segment.replicas.iter().chain(next).any(|node| !view.members.contains(node))
+                && (is_too_small(segment)
+                    || segment.replicas.iter().chain(next).any(|node| !view.members.contains(node)))
         };
         let active = self
             .ranges

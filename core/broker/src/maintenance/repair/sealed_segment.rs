@@ -8,7 +8,7 @@
 //! - A node joins the replica set only with a complete replica.
 //! - A replica that is or may be complete leaves only when all remaining ones are complete and meet the
 //!   replication factor.
-//! - An incomplete replica leaves only when a complete one remains.
+//! - An incomplete replica leaves only when a verified, complete one remains.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -297,7 +297,16 @@ impl Node {
     }
 
     pub(super) fn on_repair_step_reply(&mut self, key: (SegmentId, u64), reply: ReplicaResponse) {
-        self.advance_repair(key, to_repair_reply(reply));
+        let local = self.ctx.config.node;
+        let Some(job) = self.repair_job(key) else { return };
+        let expected = job.expected;
+        // Other nodes start patching when they send such a reply.
+        if matches!(&reply, ReplicaResponse::Store(Reply::Verified(report)) if report.damage.is_some())
+            && job.current.as_ref().is_some_and(|(_, repair)| repair.verifying() == Some(local))
+        {
+            self.patch_replica(key.0);
+        }
+        self.advance_repair(key, to_repair_reply(reply, expected));
     }
 
     pub(super) fn on_repair_backfilled(&mut self, segment: SegmentId, number: u64, result: BackfillResult) {
@@ -318,6 +327,7 @@ impl Node {
 
     fn on_replica_repair_finished(&mut self, key: (SegmentId, u64), failure: Option<Failure>) {
         let segment = key.0;
+        let is_overdue = self.is_repair_overdue(segment);
         let Some(job) = self.repair_job(key) else { return };
         let Some((node, _)) = job.current.take() else { return };
         let condition = match failure {
@@ -331,7 +341,9 @@ impl Node {
         };
         let was_damaged = job.conditions.insert(node, condition) == Some(Condition::Damaged);
         let backfilled = job.backfilled;
+        // Corrupt replicas first get time to patch each other.
         let is_unrepairable = failure == Some(Failure::NoSource)
+            && is_overdue
             && job
                 .conditions
                 .values()
@@ -351,17 +363,18 @@ impl Node {
         self.repair_next_replica(key);
     }
 
+    fn is_repair_overdue(&self, segment: SegmentId) -> bool {
+        let since = self.repair.under_replicated.get(&segment);
+        since.is_some_and(|at| self.ctx.now.since(*at) >= REPLACE_FAILING_AFTER)
+    }
+
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, key: (SegmentId, u64)) {
         let segment = key.0;
         let (view, rf) = (self.node_view(), self.ctx.config.segment_replicas.max(1));
         let domains = self.ctx.segment_domains(segment.range.topic);
         let spreads = !self.ctx.config.has_mutant(Mutant::NeverSpread);
-        let is_overdue = self
-            .repair
-            .under_replicated
-            .get(&segment)
-            .is_some_and(|at| self.ctx.now.since(*at) >= REPLACE_FAILING_AFTER);
+        let is_overdue = self.is_repair_overdue(segment);
         let replace_failing = is_overdue && !self.ctx.config.has_mutant(Mutant::KeepFailing);
         let Some(job) = self.repair_job(key) else { return };
         let is_broken = |node: &NodeId| {
@@ -451,7 +464,12 @@ impl Node {
         // members of it.
         let deletes_strays = job.strays.iter().any(|node| !set.contains(node)) && complete == set.len();
         let unverified = set.iter().copied().filter(|node| !job.verified.contains(node));
-        let unverified: BTreeSet<NodeId> = unverified.filter(|_| drops_complete || deletes_strays).collect();
+        // Even a corrupt or short replica may be the only one that has some batch intact.
+        let drops_any = job.replicas.iter().any(|node| !set.contains(node));
+        let must_verify = |node: &NodeId| {
+            drops_complete || deletes_strays || (drops_any && job.is(*node, Condition::Complete))
+        };
+        let unverified: BTreeSet<NodeId> = unverified.filter(must_verify).collect();
         if !unverified.is_empty() {
             // Verify first, so that silently corrupt replicas are not all that remains.
             let number = job.number;
@@ -586,7 +604,7 @@ impl Node {
     }
 }
 
-fn to_repair_reply(reply: ReplicaResponse) -> RepairReply {
+fn to_repair_reply(reply: ReplicaResponse, expected: SealedExtent) -> RepairReply {
     match reply {
         ReplicaResponse::Store(Reply::Fenced(extent) | Reply::Sealed(extent)) => {
             RepairReply::Status(replica_status(&extent))
@@ -596,7 +614,9 @@ fn to_repair_reply(reply: ReplicaResponse) -> RepairReply {
         ReplicaResponse::Store(Reply::Failed(Error::Exists)) => RepairReply::Exists,
         ReplicaResponse::Store(Reply::Failed(Error::Fenced { epoch })) => RepairReply::Refused { epoch },
         ReplicaResponse::Store(Reply::Failed(Error::Damaged(_))) => RepairReply::Unreadable,
-        ReplicaResponse::Store(Reply::Verified(report)) if report.damage.is_none() => {
+        ReplicaResponse::Store(Reply::Verified(report))
+            if report.damage.is_none() || expected.is_covered_by(report.records, report.bytes) =>
+        {
             RepairReply::Verified { records: report.records, bytes: report.bytes }
         }
         ReplicaResponse::Store(_) | ReplicaResponse::Unreachable | ReplicaResponse::NoReply => {

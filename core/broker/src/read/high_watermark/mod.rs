@@ -1,7 +1,7 @@
 //! Tracks the high watermarks of active segments whose primary is another node. `publisher` is the primary's
 //! side.
 //!
-//! There are two kinds of request. A *query* returns immediately and serves readers that must see everything
+//! There are two kinds of request. A *query* awaits no new records, and serves readers that must see everything
 //! acknowledged before they arrived. A *poll* returns when the watermark advances and serves long polls and
 //! streams.
 //!
@@ -132,6 +132,12 @@ impl Node {
         (primary != self.ctx.config.node).then_some((segment, primary))
     }
 
+    /// Whether the range has a remote primary whose watermark was not queried since `ticket` was issued.
+    pub(crate) fn is_watermark_stale(&self, range: RangeId, ticket: u64) -> bool {
+        let remote = self.remote_active_segment(range);
+        remote.is_some_and(|(segment, _)| !self.watermarks.is_fresh_for(segment, ticket))
+    }
+
     /// Suspends a reader until the range's watermark arrives. Returns the reader if the primary cannot be
     /// queried.
     pub(crate) fn await_watermark(
@@ -221,6 +227,8 @@ impl Node {
         };
         let before = watermark.end;
         if let Some(end) = end {
+            // Only the reply to a query is sure to cover every acknowledged record.
+            let ticket = if is_query { ticket } else { 0 };
             let (highest, fetched_at) = before.unwrap_or((end, ticket));
             watermark.end = Some((highest.max(end), fetched_at.max(ticket)));
         }

@@ -13,6 +13,7 @@ use types::{Instant, NodeId, Offset, RangeId, SegmentId, limits};
 use crate::api::action::Action;
 use crate::api::event::CallId;
 use crate::node::Node;
+use crate::read::end_check::WATERMARK_WAIT;
 use crate::write::range_writer::RangeWriter;
 
 /// Upper limit on the wait time that a peer may request.
@@ -34,6 +35,8 @@ struct Subscriber {
     segment: SegmentId,
     known: Offset,
     deadline: Instant,
+    /// A query that waits for the local fsync of acknowledged records.
+    is_query: bool,
 }
 
 impl WatermarkSubscribers {
@@ -87,16 +90,16 @@ impl Node {
     /// Responds to a peer's watermark request, or holds it until the watermark advances.
     pub(crate) fn on_watermark_request(&mut self, node: NodeId, call: CallId, request: WatermarkRequest) {
         let WatermarkRequest { segment, known_end, wait_ms } = request;
+        let is_query = wait_ms == 0;
+        let (known, wait) = match self.unpublished(segment.range).filter(|_| is_query) {
+            Some(offsets) => (Offset(offsets.end.0 - 1), WATERMARK_WAIT),
+            None => (known_end, Duration::from_millis(u64::from(wait_ms.min(WAIT_MS_MAX)))),
+        };
         let reply = match self.watermark_reply(segment) {
-            WatermarkReply::Committed { end } if end <= known_end && wait_ms > 0 => {
-                let deadline = self.ctx.now.plus(Duration::from_millis(u64::from(wait_ms.min(WAIT_MS_MAX))));
-                let inserted = self.watermark_subscribers.insert(Subscriber {
-                    node,
-                    call,
-                    segment,
-                    known: known_end,
-                    deadline,
-                });
+            WatermarkReply::Committed { end } if end <= known && !wait.is_zero() => {
+                let deadline = self.ctx.now.plus(wait);
+                let subscriber = Subscriber { node, call, segment, known, deadline, is_query };
+                let inserted = self.watermark_subscribers.insert(subscriber);
                 (!inserted).then_some(WatermarkReply::Overloaded)
             }
             reply @ (WatermarkReply::Committed { .. }
@@ -109,9 +112,16 @@ impl Node {
         }
     }
 
+    /// Offsets that were acknowledged on the followers' fsyncs, and that the local primary cannot read yet.
+    pub(crate) fn unpublished(&self, range: RangeId) -> Option<std::ops::Range<Offset>> {
+        let writer = self.ranges.get(&range)?;
+        let offsets = writer.committed_end()?..writer.replica_set.as_ref()?.primary.committed()?;
+        (!offsets.is_empty()).then_some(offsets)
+    }
+
     fn watermark_reply(&self, segment: SegmentId) -> WatermarkReply {
         let unknown = WatermarkReply::NotPrimary { hint: None };
-        if !self.is_serving() {
+        if !self.serves_topic(segment.range.topic) {
             return unknown;
         }
         let vnode = self.ctx.meta.state_for(segment.range.topic);
@@ -155,8 +165,8 @@ impl Node {
     /// Responds to expired polls with the current watermark.
     pub(super) fn expire_watermark_polls(&mut self) {
         let now = self.ctx.now;
-        for Subscriber { node, call, segment, .. } in self.watermark_subscribers.take_due(now) {
-            let reply = self.watermark_reply(segment);
+        for Subscriber { node, call, segment, is_query, .. } in self.watermark_subscribers.take_due(now) {
+            let reply = if is_query { WatermarkReply::Overloaded } else { self.watermark_reply(segment) };
             self.send_watermark(node, call, reply);
         }
     }

@@ -28,6 +28,7 @@ use crate::groups;
 use crate::mutants::Mutant;
 use crate::node::Node;
 use crate::read::batch_slice::{BatchSlice, Budget, KeyFilter, Selection};
+use crate::read::end_check::EndChecks;
 use crate::read::fetch;
 use crate::read::partial_batch_cache::PartialBatchCache;
 use crate::read::positions;
@@ -69,9 +70,12 @@ pub(crate) struct Reader {
     failed: Option<fetch::Error>,
     /// Ranges that were unavailable on the last attempt.
     unavailable: BTreeSet<RangeSeq>,
-    /// Set for a fetch that does not long-poll. It must see every record acknowledged before this ticket was
-    /// issued.
-    freshness_ticket: Option<u64>,
+    /// The freshness ticket issued when the fetch arrived.
+    pub(super) ticket: u64,
+    /// Whether the reader waits for new records at the end. If not, it needs watermarks as fresh as `ticket`.
+    waits: bool,
+    /// Set once the reader has passed the `end_check`: how long it may still wait for a range.
+    pub(super) final_deadline: Option<Instant>,
     pub(crate) purpose: ReadPurpose,
 }
 
@@ -132,7 +136,9 @@ impl Reader {
             lost_offsets: 0,
             failed: None,
             unavailable: BTreeSet::new(),
-            freshness_ticket: None,
+            ticket: 0,
+            waits: true,
+            final_deadline: None,
             purpose,
         };
         reader.rescan_all();
@@ -185,10 +191,9 @@ impl Reader {
         self.count == 0
     }
 
-    /// Marks a reader that will not long-poll, so it must see every record acknowledged before `ticket` was
-    /// issued.
-    pub(crate) fn without_waiting(self, ticket: u64) -> Self {
-        Self { freshness_ticket: Some(ticket), ..self }
+    /// Marks a reader that will not long-poll, so it must see every record acknowledged before it arrived.
+    pub(crate) fn without_waiting(self) -> Self {
+        Self { waits: false, ..self }
     }
 
     /// Why a range could not be read.
@@ -360,6 +365,7 @@ pub(crate) struct Reads {
     waiters: BTreeMap<(SegmentId, Offset), Vec<RequestId>>,
     pub(crate) readahead: Readahead,
     partial_batches: PartialBatchCache,
+    pub(super) end_checks: EndChecks,
     pub(crate) attempts: ReadAttempts,
     pub(crate) missing_replicas: MissingReplicas,
 }
@@ -401,6 +407,12 @@ impl Node {
     pub(crate) fn continue_read(&mut self, id: RequestId, mut reader: Reader) {
         while let Some((range, position)) = reader.current() {
             reader.unavailable.remove(&range.seq);
+            if reader.final_deadline.is_some()
+                && self.unpublished(range).is_some_and(|offsets| offsets.contains(&position.next))
+            {
+                self.skip_unavailable_range(range, &mut reader);
+                continue;
+            }
             if self.is_at_open_end(range, position.next) {
                 reader.next_position();
                 continue;
@@ -413,7 +425,7 @@ impl Node {
                         self.skip_unavailable_range(range, &mut reader);
                     }
                 },
-                Location::End if self.needs_fresh_watermark(&reader, range) => {
+                Location::End if !reader.waits && self.is_watermark_stale(range, reader.ticket) => {
                     match self.await_watermark(id, range, reader) {
                         None => return,
                         Some(returned) => {
@@ -423,18 +435,17 @@ impl Node {
                     }
                 }
                 Location::End => {
-                    if reader.freshness_ticket.is_none() {
+                    if reader.waits {
                         self.poll_watermark(range);
                     }
-                    if let Some(end) = self.end_of_expired(range, position.next) {
-                        self.on_records_skipped(&mut reader, position, end);
-                        reader.move_to(end);
+                    let end = self.end_of_expired(range, position.next);
+                    if end.is_none_or(|end| self.skip_absent_records(&mut reader, position, end)) {
+                        self.on_range_end(&mut reader);
                     }
-                    self.on_range_end(&mut reader);
                 }
                 Location::Segment { segment, from, .. } => {
-                    if from > position.next {
-                        self.on_records_skipped(&mut reader, position, from);
+                    if from > position.next && !self.skip_absent_records(&mut reader, position, from) {
+                        continue;
                     }
                     reader.move_to(from);
                     let Some(slice) = self.reads.partial_batches.take(segment, from) else {
@@ -453,13 +464,6 @@ impl Node {
             }
         }
         self.finish_read(id, reader);
-    }
-
-    /// Whether a reader that will not long-poll must first refresh a remote segment's high watermark.
-    fn needs_fresh_watermark(&self, reader: &Reader, range: RangeId) -> bool {
-        let Some(ticket) = reader.freshness_ticket else { return false };
-        let remote = self.remote_active_segment(range);
-        remote.is_some_and(|(segment, _)| !self.watermarks.is_fresh_for(segment, ticket))
     }
 
     /// Marks `range` as unavailable and moves the reader to its next position.

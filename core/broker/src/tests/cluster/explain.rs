@@ -10,15 +10,15 @@ use super::repair::{gossip_status, node_index};
 use super::*;
 use crate::api::event::ClusterRequest;
 
-fn explain_range(range: u64) -> Request {
+pub(super) fn explain_range(range: u64) -> Request {
     Request::Cluster(ClusterRequest::Explain(Subject::Range { topic: name("t"), range }))
 }
 
-fn explain_node(node: usize) -> Request {
+pub(super) fn explain_node(node: usize) -> Request {
     Request::Cluster(ClusterRequest::Explain(Subject::Node { node: id(node) }))
 }
 
-fn explain_group(group: &'static str) -> Request {
+pub(super) fn explain_group(group: &'static str) -> Request {
     Request::Cluster(ClusterRequest::Explain(Subject::Group { topic: name("t"), group: name(group) }))
 }
 
@@ -26,12 +26,12 @@ fn list_segments(from: (u64, u64), max: u32, depth: Depth) -> Request {
     Request::Cluster(ClusterRequest::Segments { topic: name("t"), from, max, depth })
 }
 
-fn as_explanation(reply: Reply) -> Explanation {
+pub(super) fn as_explanation(reply: Reply) -> Explanation {
     let Reply::Explained(explanation) = reply else { panic!("{reply:?}") };
     *explanation
 }
 
-fn text(bytes: &Bytes) -> &str {
+pub(super) fn text(bytes: &Bytes) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
@@ -64,7 +64,7 @@ impl Cluster {
 }
 
 /// A cluster of `count` nodes with one record in topic `t`, and its replica nodes, primary first.
-fn with_record(count: usize) -> (Cluster, Vec<usize>) {
+pub(super) fn with_record(count: usize) -> (Cluster, Vec<usize>) {
     let mut cluster = Cluster::with_nodes(count);
     assert_eq!(cluster.call(0, create("t")), Reply::Created);
     cluster.wait_until("every node has the topic", |cluster| {
@@ -160,14 +160,13 @@ fn rebuilding_replica_is_reported() {
 #[test]
 fn append_without_a_quorum_is_explained() {
     let (mut cluster, replica_nodes) = with_record(3);
-    cluster.isolate(replica_nodes[0]);
-    cluster.deliver_all();
+    replica_nodes[1..].iter().for_each(|node| cluster.nodes[*node].log.stalled = true);
     let pending = cluster.nodes[replica_nodes[0]].send(produce("t", &["b"]));
     cluster.advance(Duration::from_millis(1500));
     let explanation = cluster.explain(replica_nodes[0], explain_range(0));
     assert_eq!(
         (explanation.verdict, text(&explanation.cause)),
-        (Verdict::Stalled, "no_quorum"),
+        (Verdict::Waiting, "no_quorum"),
         "{explanation:?}"
     );
     assert!(
@@ -177,7 +176,7 @@ fn append_without_a_quorum_is_explained() {
     );
     assert!(explanation.since_ms.unwrap() >= 1_000);
     assert_eq!(cluster.nodes[replica_nodes[0]].reply(pending), None);
-    cluster.reconnect(replica_nodes[0]);
+    cluster.nodes.iter_mut().for_each(|node| node.log.stalled = false);
     cluster.wait_until("the produce gets a reply", |cluster| {
         cluster.nodes[replica_nodes[0]].replies.iter().any(|(reply_id, _)| *reply_id == pending)
     });
@@ -214,23 +213,6 @@ fn blocked_seal_names_the_unreachable_replicas() {
             .first()
             .is_some_and(|(_, segment_meta)| !segment_meta.is_active())
     });
-}
-
-#[test]
-fn missing_metadata_leader_is_reported() {
-    let (mut cluster, replica_nodes) = with_record(3);
-    let last = replica_nodes[2];
-    cluster.isolate(replica_nodes[0]);
-    cluster.isolate(replica_nodes[1]);
-    cluster.advance(Duration::from_secs(5));
-    let explanation = cluster.explain(last, explain_range(0));
-    assert_eq!(explanation.reported_by, id(last));
-    assert_eq!(
-        (explanation.verdict, text(&explanation.cause)),
-        (Verdict::Stalled, "too_few_replicas"),
-        "{explanation:?}"
-    );
-    assert!(text(&explanation.next).contains("vnode has no known leader"), "{explanation:?}");
 }
 
 #[test]
@@ -391,7 +373,7 @@ fn full_volume_is_reported_until_a_write_succeeds() {
     assert_eq!(text(&cluster.explain(0, explain_node(0)).cause), "alive");
     cluster.nodes[0].log.fail_writes = Some(storage::disk::ErrorKind::Full);
     for _ in 0..3 {
-        assert!(matches!(cluster.call(0, produce("t", &["b"])), Reply::Failed(Reason::Storage)));
+        assert!(matches!(cluster.call(0, produce("t", &["b"])), Reply::Failed(Reason::StorageFull)));
     }
     let explanation = cluster.explain(0, explain_node(0));
     assert_eq!((text(&explanation.cause), explanation.verdict), ("full", Verdict::Stalled));

@@ -496,7 +496,7 @@ fn cursor_is_rejected_only_after_a_read_barrier() {
     assert_eq!(cluster.call(third, invalid), failed(Reason::Unavailable));
     let missing_topic = Request::Fetch(Fetch { group: name("g"), ..fetch("nowhere") });
     assert_eq!(cluster.call(third, missing_topic.clone()), failed(Reason::Unavailable));
-    cluster.reconnect(third);
+    cluster.reconnect_without_catching_up(third);
     assert!(values(cluster.call(third, missing_topic)).is_empty());
 }
 

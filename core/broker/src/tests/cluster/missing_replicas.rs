@@ -111,7 +111,7 @@ fn segment_with_all_replicas_removed_is_sealed_with_data_loss() {
 }
 
 #[test]
-fn all_replicas_corrupt_seals_at_the_longest_intact_prefix() {
+fn all_replicas_corrupt_seals_at_the_true_end() {
     let (mut cluster, replica_nodes) = with_record(false);
     for value in ["b", "c", "d"] {
         assert_eq!(cluster.call(replica_nodes[0], produce("t", &[value])), Reply::Stored(1));
@@ -133,10 +133,10 @@ fn all_replicas_corrupt_seals_at_the_longest_intact_prefix() {
             .any(|(id, segment_meta)| id == segment && !segment_meta.is_active())
     });
     let (_, segment_meta) = cluster.segments(0, "t").into_iter().find(|(id, _)| *id == segment).unwrap();
-    assert!(segment_meta.end() == Some(Offset(2)) && segment_meta.lost() > 0, "{segment_meta:?}");
+    assert!(segment_meta.end() == Some(Offset(4)) && segment_meta.lost() == 0, "{segment_meta:?}");
     assert_eq!(cluster.call(0, produce("t", &["e"])), Reply::Stored(1));
     for node in 0..3 {
-        assert_eq!(cluster.read_all(node, "t"), ["a", "b", "e"]);
+        assert_eq!(cluster.read_all(node, "t"), ["a", "b", "c", "d", "e"]);
     }
     let status = cluster.nodes[replica_nodes[1]].node.ctx.local_replica(segment);
     assert!(

@@ -397,8 +397,43 @@ fn range_resumes_after_its_only_replica_is_force_removed() {
     cluster.advance(Duration::from_secs(30));
     assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
     let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
-    assert!(fetched.lost > 0, "the reply reports the loss");
+    assert_eq!(fetched.lost, wire::response::Page::LOST_UNKNOWN);
     assert_eq!(Page::decode(fetched).values, ["c"]);
+
+    let lag = AdminRequest::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 };
+    let Reply::GroupLag(lag) = cluster.call(other, Request::Admin(lag)) else { panic!("no lag") };
+    assert_eq!(lag.records, 1, "reserved offsets are not records");
+    cluster.nodes[other].node.ctx.config.retention.stop_at_loss = true;
+    assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::DataLoss));
+}
+
+#[test]
+fn readers_pass_a_sealed_segment_only_after_its_node_is_force_removed() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes.iter_mut().for_each(|node| node.node.ctx.config.segment_replicas = 1);
+    assert_eq!(cluster.call(2, create("t")), Reply::Created);
+    assert_eq!(cluster.call(2, produce("t", &["a", "b"])), Reply::Stored(2));
+    let holder = super::repair::node_index(cluster.segments(2, "t")[0].1.replicas[0]);
+    let other = (holder + 1) % 3;
+    cluster.restart(holder);
+    cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(other, "t")[0].1.is_active());
+    cluster.isolate(holder);
+    cluster.advance(Duration::from_secs(30));
+    assert_eq!(cluster.call(other, produce("t", &["c"])), Reply::Stored(1));
+    let explain = |cluster: &mut Cluster| {
+        let subject = wire::request::Subject::Range { topic: name("t"), range: 0 };
+        format!("{:?}", cluster.call(other, Request::Cluster(ClusterRequest::Explain(subject))))
+    };
+    assert_eq!(cluster.call(other, Request::Fetch(fetch("t"))), failed(Reason::Unavailable));
+    assert!(explain(&mut cluster).contains("no_replica"));
+
+    as_changed(cluster.call(other, change_node(holder, NodeChange::ForceRemove, false)));
+    cluster.advance(Duration::from_secs(1));
+    let Reply::Fetched(fetched) = cluster.call(other, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    assert_eq!(fetched.lost, 2);
+    assert_eq!(Page::decode(fetched).values, ["c"]);
+    let text = explain(&mut cluster);
+    assert!(text.contains("2 record(s) in segment 0") && !text.contains("no_replica"), "{text}");
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
         let Reply::Fetched(fetched) = cluster.call(third, Request::Fetch(fetch(topic))) else { panic!() };
         assert_eq!(Page::decode(fetched).values, ["a", "b", "c", "d"]);
     }
-    assert!(cluster.nodes[primary].node.ctx.meta.is_isolated());
+    assert!(cluster.nodes[primary].node.ctx.meta.is_isolated_from(FIRST_VNODE));
     let started_at = cluster.nodes[primary].now;
     let by_leader = by_leader.expect("some topic moved to the leader");
     assert_eq!(cluster.call(primary, produce(by_leader, &["c"])), Reply::Failed(Reason::Unavailable));
@@ -72,7 +72,7 @@ fn primary_cut_from_the_leader_learns_of_the_seal_via_a_third_node() {
     cluster.connect(primary, leader);
     cluster.wait_until("its Raft replica reaches the leader again", |cluster| {
         let meta = &cluster.nodes[primary].node.ctx.meta;
-        !meta.is_isolated() && meta.group(FIRST_VNODE).unwrap().leader() == Some(id(leader))
+        !meta.is_isolated_from(FIRST_VNODE) && meta.group(FIRST_VNODE).unwrap().leader() == Some(id(leader))
     });
     assert_eq!(cluster.call(primary, create("after")), Reply::Created);
     cluster.wait_until("every node has the topic", |cluster| {

@@ -29,7 +29,7 @@ fn group_fetch_sees_a_commit_made_on_another_node() {
     cluster.isolate(lagging);
     cluster.deliver_all();
     assert_eq!(cluster.call(leader, commit("t", "g", &two)), Reply::Committed);
-    cluster.reconnect(lagging);
+    cluster.reconnect_without_catching_up(lagging);
     let is_stale = cluster.nodes[lagging]
         .node
         .ctx
@@ -40,9 +40,8 @@ fn group_fetch_sees_a_commit_made_on_another_node() {
     assert_eq!(values(cluster.call(lagging, Request::Fetch(group_fetch()))), ["c"]);
 }
 
-/// A node that cannot confirm the committed position prefers redelivery to unavailability.
 #[test]
-fn isolated_node_serves_a_group_fetch_from_local_state() {
+fn isolated_node_does_not_tell_a_group_that_the_topic_is_empty() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::Created);
     cluster.wait_until("every node has the topic", |cluster| (0..3).all(|node| cluster.has_topic(node, "t")));
@@ -50,5 +49,5 @@ fn isolated_node_serves_a_group_fetch_from_local_state() {
     let isolated = (leader + 1) % 3;
     cluster.isolate(isolated);
     cluster.deliver_all();
-    assert_eq!(values(cluster.call(isolated, Request::Fetch(group_fetch()))), [""; 0]);
+    assert_eq!(cluster.call(isolated, Request::Fetch(group_fetch())), failed(Reason::Unavailable));
 }

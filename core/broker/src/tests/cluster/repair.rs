@@ -215,6 +215,8 @@ fn replicas_are_kept_when_all_are_corrupt() {
     for node in 0..3 {
         cluster.nodes[node].log.flip("s0/00000000000000000000.log", 77);
         cluster.nodes[node].quarantine(segment, store::FailReason::Other);
+        // The tail cache would still have the batch.
+        cluster.restart(node);
     }
     cluster.advance(Duration::from_secs(30));
     for node in 0..3 {
@@ -615,7 +617,7 @@ fn volumes_at_their_reserve_refuse_produces_and_back_off() {
         (0..3).for_each(|other| node.node.ctx.avoid(id(other)));
     }
     for _ in 0..10 {
-        assert_eq!(cluster.call(0, produce("t", &[&value])), Reply::Failed(Reason::Storage));
+        assert_eq!(cluster.call(0, produce("t", &[&value])), Reply::Failed(Reason::StorageFull));
     }
     let log_events = cluster.nodes.iter().flat_map(|node| &node.log_events);
     assert!(log_events.filter(|log_event| matches!(log_event, LogEvent::SegmentOpened { .. })).count() <= 2);

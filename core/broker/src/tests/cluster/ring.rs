@@ -45,7 +45,7 @@ impl TestBroker {
 
 impl Cluster {
     /// Repeats the reshard request until the ring has `to` vnodes, as the CLI does.
-    fn reshard(&mut self, to: u32) {
+    pub(super) fn reshard(&mut self, to: u32) {
         for _ in 0..300 {
             let Some(leader) = self.leader(CLUSTER) else {
                 self.advance(Duration::from_millis(100));

@@ -18,6 +18,9 @@ fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
 /// Executes `request` while node 2 is isolated, so that it learns the result from a snapshot.
 fn apply_via_snapshot(cluster: &mut Cluster, request: Request) {
     cluster.isolate(2);
+    // Pause the node, or it would end its streams.
+    cluster.deliver_all();
+    cluster.nodes[2].wake_at = None;
     cluster.advance(Duration::from_secs(10));
     assert!(!matches!(cluster.call(0, request), Reply::Failed(_)));
     // Refused commands also add log entries, which forces a snapshot.

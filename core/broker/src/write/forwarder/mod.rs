@@ -29,6 +29,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The queue timeout on a node that has been cut off from the leaders for longer than an election. Failing
 /// fast lets the client try another node.
 const ISOLATED_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The queue timeout while the topic's vnode has no quorum, when no new primary can appear.
+const NO_QUORUM_QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Generous, because the primary may have to open a segment first.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Backoff after a refusal, and the interval between checks of the queues.
@@ -276,14 +278,14 @@ impl Forwarders {
         Some((id, index))
     }
 
-    /// Removes and returns the queued sub-batches whose deadline has passed.
-    fn take_due(&mut self, now: Instant) -> Vec<Queued> {
+    /// Removes the queued sub-batches for whose range and deadline `is_due` holds.
+    fn take_due(&mut self, mut is_due: impl FnMut(RangeId, Instant) -> bool) -> Vec<Queued> {
         let mut due = Vec::new();
         let ids: Vec<RangeId> = self.waiting.iter().copied().collect();
         for id in ids {
             let Some(forwarder) = self.ranges.get_mut(&id) else { continue };
             for queued in std::mem::take(&mut forwarder.queue) {
-                if queued.deadline <= now { due.push(queued) } else { forwarder.queue.push_back(queued) }
+                if is_due(id, queued.deadline) { due.push(queued) } else { forwarder.queue.push_back(queued) }
             }
             if forwarder.queue.is_empty() {
                 self.waiting.remove(&id);
@@ -497,6 +499,7 @@ impl Node {
         }
         let resume_at = self.ctx.now.plus(RETRY_INTERVAL);
         let declined = matches!(outcome, Some(Outcome::NotStored(Refusal::NotPrimary { hint: Some(_) })))
+            && !self.ctx.meta.is_topic_in_doubt(id.topic)
             && self.ctx.meta.state_for(id.topic).active_segment(id).is_none();
         let Some(forwarder) = self.forwarders.ranges.get_mut(&id) else { return };
         if let Some(target) = forwarder.target.filter(|_| declined) {
@@ -542,6 +545,12 @@ impl Node {
             )) => {
                 forwarder.sent[index].refused = true;
                 forwarder.refused = true;
+                if matches!(outcome, Some(Outcome::NotStored(Refusal::NotPrimary { hint: None })))
+                    && self.ctx.meta.state_for(id.topic).active_segment(id).is_none()
+                    && let Some(target) = forwarder.target
+                {
+                    self.ctx.avoid_not_serving(target);
+                }
                 None
             }
         };
@@ -599,12 +608,20 @@ impl Node {
             return;
         }
         self.forwarders.retry_at = now.plus(RETRY_INTERVAL);
-        let due = if self.ctx.meta.is_isolated() {
-            now.plus(QUEUE_TIMEOUT.saturating_sub(ISOLATED_QUEUE_TIMEOUT))
-        } else {
-            now
+        let full_wait_max = self.full_wait_max();
+        let meta = &mut self.ctx.meta;
+        let is_due = |id: RangeId, deadline: Instant| {
+            let Some(vnode) = meta.owner_of(id.topic) else { return deadline <= now };
+            let waited = now.plus(QUEUE_TIMEOUT).since(deadline);
+            if waited >= ISOLATED_QUEUE_TIMEOUT {
+                meta.probe_quorum(vnode);
+            }
+            deadline <= now
+                || full_wait_max.is_some_and(|max| waited >= max)
+                || waited >= ISOLATED_QUEUE_TIMEOUT && meta.is_isolated_from(vnode)
+                || waited >= NO_QUORUM_QUEUE_TIMEOUT && meta.lacks_quorum(vnode)
         };
-        for queued in self.forwarders.take_due(due) {
+        for queued in self.forwarders.take_due(is_due) {
             self.fail_forward(Some(queued), produce::Error::Unavailable);
         }
         for id in self.forwarders.waiting.iter().copied().collect::<Vec<_>>() {

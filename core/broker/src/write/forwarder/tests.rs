@@ -98,7 +98,7 @@ fn window_opens_after_first_acceptance() {
 fn queue_is_ordered_and_expires() {
     let mut forwarders = Forwarders::default();
     [5, 2, 9].into_iter().for_each(|number| forwarders.insert(id(), sub_batch(number)));
-    assert_eq!(orders(forwarders.take_due(Instant(4))), [2]);
-    assert_eq!(orders(forwarders.take_due(Instant(9))), [5, 9]);
+    assert_eq!(orders(forwarders.take_due(|_, at| at <= Instant(4))), [2]);
+    assert_eq!(orders(forwarders.take_due(|_, at| at <= Instant(9))), [5, 9]);
     assert!(forwarders.is_empty() && forwarders.next_retry().is_none());
 }

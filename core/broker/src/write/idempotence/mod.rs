@@ -44,6 +44,10 @@ pub(crate) struct ProducerState {
     recovery: StateRecovery,
     /// The latest segment whose appends all went through this table.
     last: Option<SegmentId>,
+    /// When the table was last emptied. No recovered request counts as later.
+    pub(crate) started_at: WallTime,
+    /// The time from which the range's append times went back, or zero.
+    pub(crate) rewound_from: WallTime,
 }
 
 /// Idempotent produce counters since startup, per sub-batch.
@@ -84,14 +88,14 @@ impl ProducerState {
     }
 
     fn classify(&self, sequence: &ProducerSequence) -> RequestStatus {
-        self.table.classify(sequence, self.recovery.bound())
+        self.table.classify(sequence, self.recovery.unknown_until())
     }
 
     /// The fast path that bypasses [`Node::deduplicate`]: the request is its producer's next one and was
     /// first sent by `latest`.
     pub(crate) fn is_next(&self, sequence: Option<&ProducerSequence>, latest: WallTime) -> bool {
         sequence.is_some_and(|sequence| {
-            sequence.first_sent_at <= latest && self.table.is_next(sequence, self.recovery.bound())
+            sequence.first_sent_at <= latest && self.table.is_next(sequence, self.recovery.unknown_until())
         })
     }
 
@@ -132,11 +136,15 @@ impl Node {
             Some(_) | None => {
                 // No record below `base` is later than both the range's append time and the local clock.
                 let bound = range.appended_at.max(self.ctx.wall);
+                let rewind = self.find_rewind(id, bound).unwrap_or_default();
+                let Some(range) = self.ranges.get_mut(&id) else { return };
+                let producers = &mut range.producers;
+                (producers.started_at, producers.rewound_from) = (bound, rewind.from);
                 producers.table = ProducerTable::default();
                 producers.recovery = if skip_recovery {
                     StateRecovery::complete()
                 } else {
-                    StateRecovery::before(segment, base, bound)
+                    StateRecovery::before(segment, base, bound, rewind.is_recent)
                 };
                 self.advance_recovery_frontiers(id);
             }

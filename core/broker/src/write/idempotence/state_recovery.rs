@@ -5,7 +5,8 @@
 //! each chunk lowers the time up to which appends are unknown.
 //!
 //! - Append times never decrease within a range or from an ancestor to its children. A chunk's first frame
-//!   therefore bounds the times of all earlier frames.
+//!   therefore bounds the times of all earlier frames. Just after a `time_rewind` that does not hold, so
+//!   recovery reads all that it can before any request counts as new.
 //! - Only frames below a segment's sealed end count, even if a replica holds more.
 //! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
 
@@ -29,6 +30,8 @@ pub(crate) struct StateRecovery {
     pending: Option<ChunkRead>,
     /// The last chunk could not be read. Waiting requests fail, and the next request retries.
     failed: bool,
+    /// Frames may be dated after their frontier's bound.
+    is_rewound: bool,
     bytes_left: u64,
     reads_left: u32,
     /// Sequence number of the segment that started this recovery. Used to discard stale replies.
@@ -75,6 +78,7 @@ impl StateRecovery {
             frontiers: Vec::new(),
             pending: None,
             failed: false,
+            is_rewound: false,
             bytes_left: limits::PRODUCER_READ_BYTES_MAX,
             reads_left: limits::PRODUCER_READS_MAX,
             attempt: 0,
@@ -82,13 +86,18 @@ impl StateRecovery {
     }
 
     /// Starts recovery for a segment that opens at `end`. No earlier record has an append time after `bound`.
-    pub(super) fn before(segment: SegmentId, end: Offset, bound: WallTime) -> Self {
+    pub(super) fn before(segment: SegmentId, end: Offset, bound: WallTime, is_rewound: bool) -> Self {
         let frontier = Frontier { range: segment.range, end, bound, exhausted: false };
-        Self { frontiers: vec![frontier], attempt: segment.seq.0, ..Self::complete() }
+        Self { frontiers: vec![frontier], attempt: segment.seq.0, is_rewound, ..Self::complete() }
+    }
+
+    /// A request that was first sent by this time may be in an unrecovered frame.
+    pub(super) fn unknown_until(&self) -> WallTime {
+        if self.is_rewound && self.has_more() { WallTime(u64::MAX) } else { self.bound() }
     }
 
     /// Upper bound on the append times of all unrecovered frames.
-    pub(super) fn bound(&self) -> WallTime {
+    fn bound(&self) -> WallTime {
         self.frontiers.iter().map(|frontier| frontier.bound).max().unwrap_or_default()
     }
 
@@ -226,7 +235,8 @@ impl Node {
         let reply = response.into_store_reply();
         use store::Error::{Damaged, EndOfData, NoSuchSegment};
         let is_permanent =
-            matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment));
+            matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment))
+                || self.is_node_gone(node);
         let mut batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
         let Some(range) = self.ranges.get_mut(&id) else { return };
         let recovery = &mut range.producers.recovery;
@@ -239,6 +249,10 @@ impl Node {
             pending.permanent_failures += usize::from(is_permanent);
             return self.send_recovery_read(id);
         };
+        // A replica that lacked these batches may be the only one to have the next.
+        if std::mem::take(&mut pending.permanent_failures) > 0 {
+            pending.tried.clear();
+        }
         pending.first.get_or_insert((first.header.base_offset, first.header.append_time));
         pending.from = last.header.end_offset();
         let bytes = batches.iter().map(|batch| batch.header.frame_len()).sum();
@@ -284,7 +298,10 @@ impl Node {
                 resolved_below: 0,
                 first_sent_at: header.append_time,
             };
-            range.producers.table.record(&sequence, found, header.append_time);
+            // Evicting an entry from the future would otherwise lock out every producer.
+            let is_rewound = range.producers.rewound_from > WallTime(0);
+            let latest = if is_rewound { range.producers.started_at } else { WallTime(u64::MAX) };
+            range.producers.table.record(&sequence, found, header.append_time.min(latest));
         }
     }
 
@@ -297,7 +314,8 @@ impl Node {
             pending.permanent_failures > 0 && pending.permanent_failures == pending.tried.len()
         }) {
             Some(pending) => recovery.frontiers[pending.frontier].exhausted = true,
-            None => recovery.failed = true,
+            // An unreachable old segment must not block new requests for good.
+            None => (recovery.failed, recovery.is_rewound) = (true, false),
         }
         self.append_waiting(id);
         if let Some(range) = self.ranges.get_mut(&id) {

@@ -7,7 +7,7 @@
 //!   in the metadata.
 //! - Offsets are assigned only here, and only in a segment that this process opened.
 //! - A produce is acknowledged only after everything up to its end offset is durable.
-//! - `appended_at` never decreases within a range.
+//! - `appended_at` never decreases within a range, except as `time_rewind` describes.
 //!
 //! ```text
 //! Idle ─▶ (Blocked ─▶) Registering ─▶ Creating ─▶ Open ─▶ Sealing ─▶ Idle
@@ -46,6 +46,7 @@ impl Node {
     /// Appends an admitted sub-batch to a range, or queues it until a segment is open.
     pub(crate) fn append_to_range(&mut self, id: RangeId, request: PendingAppend) {
         let now = self.ctx.now;
+        self.rewind_if_ahead(id);
         let Some(range) = self.ranges.get_mut(&id) else {
             return self.complete_sub_batch(
                 request.requester,
@@ -62,6 +63,9 @@ impl Node {
                 self.append_batch(id, request, None);
             }
             WriterState::Open(_) => self.append_deduplicated(id, request),
+            _ if self.ctx.meta.topic_lacks_quorum(id.topic) => {
+                self.complete_sub_batch(request.requester, request.bytes(), Err(produce::Error::Unavailable));
+            }
             WriterState::Idle => {
                 range.waiting.push_back(request);
                 self.open_next_segment(id);
@@ -101,9 +105,13 @@ impl Node {
         }
         let open = self.ctx.meta.state_for(id.topic).open_ancestors_of(id);
         let (now, time_floor) = (self.ctx.now, self.ancestor_time_floor(id).max(self.append_time_floor(id)));
+        let is_ahead = self.is_range_ahead(id);
         let Some(range) = self.ranges.get_mut(&id) else { return };
         if open.is_empty() {
             self.blocked.remove(&id);
+            if is_ahead {
+                (range.appended_at, range.producers) = (self.ctx.wall, Default::default());
+            }
             if !self.ctx.config.has_mutant(Mutant::TimeGoesBack) {
                 range.appended_at = range.appended_at.max(time_floor);
             }
@@ -149,7 +157,7 @@ impl Node {
 
     fn create_segment(&mut self, id: RangeId, segment: SegmentId, base: Offset) {
         let vnode = self.ctx.meta.state_for(id.topic);
-        if vnode.segment(segment).is_none() && !self.ctx.config.has_mutant(Mutant::OpenDeleted) {
+        if vnode.segment(segment).is_none() {
             // A registration result can arrive late, from a vnode that the topic has left, after the segment
             // was sealed and deleted. Without a metadata entry it would look unreplicated and acknowledge
             // writes without a quorum.
@@ -200,7 +208,7 @@ impl Node {
                 range.state = WriterState::CreateFailed { segment, base, retry_at: now.plus(RETRY_AFTER) };
                 self.ctx.log(LogEvent::SegmentStuck { segment, detail: error.to_string() });
                 self.on_local_replica_failed(&error);
-                if self.ctx.declines_primary() {
+                if self.ctx.declines_primary(id.topic) {
                     return self
                         .start_seal(id, Sealer::new(segment, base, SealCause::Failure, SealStep::Fencing));
                 }
@@ -236,6 +244,7 @@ impl Node {
         let replicas = range.replica_set.as_ref().map_or(1, |replica_set| replica_set.replicas.len());
         self.init_producer_state(id, segment, base);
         self.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
+        self.rewind_if_ahead(id);
         self.append_waiting(id);
         // The range may have been split while the segment was being created.
         self.seal_retired_range(id);
@@ -512,7 +521,11 @@ impl Node {
             range.rolled_at = None;
             return;
         }
-        if self.ctx.declines_primary() { self.forward_waiting(id) } else { self.open_next_segment(id) }
+        if self.ctx.declines_primary(id.topic) {
+            self.forward_waiting(id)
+        } else {
+            self.open_next_segment(id)
+        }
     }
 
     /// Backs off after a local storage failure and steers new segments to other nodes.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use storage::format::batch::Seed;
 use types::{Instant, Offset, SegmentId, WallTime, limits};
 
+use crate::cluster_clock::FUTURE_MS;
 use crate::maintenance::auto_split::Meter;
 use crate::write::idempotence::ProducerState;
 use crate::write::produce::Requester;
@@ -127,7 +128,15 @@ impl RangeWriter {
     /// An append time is never earlier than the request's first-send time, so without this limit a producer
     /// could push append times arbitrarily far ahead.
     pub(crate) fn latest_send_time(&self, wall: WallTime) -> WallTime {
-        WallTime(wall.0.saturating_add(limits::PRODUCER_CLOCK_SKEW_MS)).max(self.appended_at)
+        // Producers that took their time from the wrong clock must not carry the range ahead again.
+        let is_rewound = self.producers.rewound_from > wall;
+        let ahead_ms = if is_rewound { FUTURE_MS } else { limits::PRODUCER_CLOCK_SKEW_MS };
+        WallTime(wall.0.saturating_add(ahead_ms)).max(self.appended_at)
+    }
+
+    /// The latest time that affects the next append.
+    pub(crate) fn latest_time(&self) -> WallTime {
+        self.appended_at.max(self.producers.started_at)
     }
 
     /// Whether this node has a segment open or opening for the range, or has requests queued for it.

@@ -11,7 +11,7 @@ use super::super::names::{self, FileKind};
 use super::super::request::LogEvent;
 use super::replay::replay;
 use super::scan::{Item, Scan};
-use crate::format::raft_log::Kind;
+use crate::format::raft_log::{self, Kind};
 use crate::format::raft_snapshot;
 
 /// What is left of a Raft directory.
@@ -20,6 +20,10 @@ pub struct SalvagedLog {
     pub groups: BTreeMap<VnodeId, SalvagedGroup>,
     /// One description per fault. A torn tail is not a fault.
     pub problems: Vec<String>,
+    /// One description per damaged byte that was corrected in memory. A broker still rejects the file.
+    pub corrections: Vec<String>,
+    /// Whether a newer release wrote any file.
+    pub is_newer_format: bool,
 }
 
 /// What is left of one Raft group.
@@ -29,6 +33,8 @@ pub struct SalvagedGroup {
     pub snapshot: Option<(RaftIndex, Bytes)>,
     /// Entries by index. Compacted entries are included, because they can replace a corrupt snapshot.
     pub entries: BTreeMap<u64, (Term, Bytes)>,
+    /// The last index according to the last intact record.
+    pub last: RaftIndex,
 }
 
 impl SalvagedLog {
@@ -39,16 +45,13 @@ impl SalvagedLog {
         for name in &files {
             match names::parse(name) {
                 FileKind::Log(identity) => {
-                    if let Err(version) = scan.scan_file(identity, &load(name)) {
+                    let bytes = log.correct(name, load(name), |file| raft_log::correct(identity, file));
+                    if let Err(version) = scan.scan_file(identity, &bytes) {
+                        log.is_newer_format = true;
                         log.problems.push(format!("Raft log file {name} has the newer format {version}"));
                     }
                 }
-                FileKind::Snapshot(..) => match raft_snapshot::decode_any(&load(name)) {
-                    Ok((id, payload)) => {
-                        log.groups.entry(id.group).or_default().snapshot = Some((id.index, payload))
-                    }
-                    Err(error) => log.problems.push(format!("Raft snapshot {name}: {error}")),
-                },
+                FileKind::Snapshot(..) => log.add_snapshot(name, load(name)),
                 FileKind::TempSnapshot(..) | FileKind::Foreign => {}
             }
         }
@@ -57,10 +60,30 @@ impl SalvagedLog {
         log
     }
 
+    fn correct(&mut self, name: &str, bytes: Bytes, correct: impl Fn(&mut [u8]) -> Vec<usize>) -> Bytes {
+        let mut bytes = Vec::from(bytes);
+        let describe = |at| format!("Raft file {name} is corrupt at byte {at}, which its checksum corrects");
+        self.corrections.extend(correct(&mut bytes).into_iter().map(describe));
+        bytes.into()
+    }
+
+    fn add_snapshot(&mut self, name: &str, bytes: Bytes) {
+        match raft_snapshot::decode_any(&self.correct(name, bytes, raft_snapshot::correct)) {
+            Ok((id, payload)) => {
+                self.groups.entry(id.group).or_default().snapshot = Some((id.index, payload))
+            }
+            Err(error) => {
+                self.is_newer_format |= matches!(error, raft_snapshot::Error::NewerVersion(_));
+                self.problems.push(format!("Raft snapshot {name}: {error}"));
+            }
+        }
+    }
+
     fn add(&mut self, item: &Item) {
         match item {
             Item::Record { header, update: Some(update), .. } => {
-                let entries = &mut self.groups.entry(header.group).or_default().entries;
+                let SalvagedGroup { entries, last, .. } = self.groups.entry(header.group).or_default();
+                *last = update.last;
                 entries.extend((update.first.0..=update.last.0).zip(update.entries.iter().cloned()));
                 entries.split_off(&(update.last.0 + 1));
             }

@@ -6,7 +6,7 @@
 //! open   ── Fence ──────────────────▶ open, rejecting lower epochs
 //! open   ── a write fails ──────────▶ stopped: no appends until restart or, after ENOSPC, the next fence
 //! open   ── Seal ───────────────────▶ sealed: read-only
-//! any    ── corruption, Quarantine ─▶ quarantined: kept, and readable up to the corruption
+//! any    ── corruption, Quarantine ─▶ quarantined: kept, and readable around the corruption
 //! any    ── Delete ─────────────────▶ (none)
 //! ```
 //!
@@ -19,6 +19,7 @@ mod create;
 mod log;
 mod meta_retry;
 mod open;
+mod patch;
 mod read;
 mod recheck;
 mod remove;
@@ -87,6 +88,7 @@ enum Task {
     Seal(SealTask),
     Rebuilt(RebuiltTask),
     Quarantine(QuarantineTask),
+    Patch(RequestId),
     Delete(DeleteTask),
 }
 
@@ -101,6 +103,7 @@ impl Task {
             | Self::Seal(_)
             | Self::Rebuilt(_)
             | Self::Quarantine(_)
+            | Self::Patch(_)
             | Self::Delete(_) => false,
         }
     }
@@ -219,6 +222,7 @@ impl Replica {
             Request::Seal { end, at, .. } => self.start_seal(shared, id, end, at),
             Request::Rebuilt { .. } => self.start_rebuilt(shared, id),
             Request::Quarantine { reason, .. } => self.start_quarantine(shared, id, reason),
+            Request::Patch { position, batches, .. } => self.start_patch(shared, id, position, batches),
             Request::Delete { .. } => self.start_delete(shared, id),
             Request::Inspect { .. } => shared.reply(id, Reply::Inspected(self.extent())),
         }
@@ -239,6 +243,7 @@ impl Replica {
             | Request::Fence { .. }
             | Request::Seal { .. }
             | Request::Rebuilt { .. }
+            | Request::Patch { .. }
             | Request::Quarantine { .. } => (true, true),
         };
         let appends_pending = exclusive && log.has_pending_appends();
@@ -264,7 +269,10 @@ impl Replica {
             | Request::Rebuilt { .. }
             | Request::Inspect { .. } => !known,
             Request::Seal { .. } => self.meta.sealed_at.is_none() && !open,
-            Request::Read { .. } | Request::SeekTime { .. } | Request::Verify { .. } => !open,
+            Request::Read { .. }
+            | Request::SeekTime { .. }
+            | Request::Verify { .. }
+            | Request::Patch { .. } => !open,
         }
     }
 
@@ -285,6 +293,7 @@ impl Replica {
             Task::Seal(task) => self.on_seal_step(shared, task, result),
             Task::Rebuilt(task) => self.on_rebuilt_completed(shared, &task, result),
             Task::Quarantine(task) => self.on_quarantine_completed(shared, task, result),
+            Task::Patch(request) => self.on_patch_completed(shared, request, result),
             Task::Delete(task) => self.on_delete_step(shared, task, result),
         }
         if opened && !self.task.as_deref().is_some_and(Task::opens_file) {
@@ -341,6 +350,8 @@ impl Replica {
         if self.meta.quarantined.is_some() {
             return;
         }
+        // Without this checkpoint, corruption in the last flush would pass for a torn write after a restart.
+        self.update_durable_end();
         let Damage { class, position, offset, resume_at: _ } = damage;
         self.quarantine(shared, format!("damaged_tail: {class:?} at position {position} (offset {offset})"));
     }
@@ -348,8 +359,7 @@ impl Replica {
     /// Quarantines the replica. Startup waits until this is durable, because resetting the journal destroys
     /// the evidence.
     fn quarantine(&mut self, shared: &mut SharedState, detail: String) {
-        let (segment, reason) = (self.meta.segment, FailReason::Other);
-        self.meta.quarantined = Some(reason);
+        let (segment, reason) = (self.meta.segment, *self.meta.quarantined.get_or_insert(FailReason::Other));
         shared.log_event(LogEvent::Quarantined { segment, reason, detail });
         let owner =
             if shared.starting { JobOwner::Startup(StartupJob::Quarantine) } else { JobOwner::BestEffort };
@@ -359,9 +369,8 @@ impl Replica {
 
     /// Whether the durable end in `copy.meta` must be left unchanged, either because it proves that the log
     /// is corrupt or because the log was opened without fsyncing its tail.
-    fn must_preserve_watermark(&self, shared: &SharedState) -> bool {
-        let unsynced = self.log.as_ref().is_some_and(|log| log.tail_unsynced);
-        (self.damage.is_some() && !shared.config.has_mutant(Mutant::LowerSyncedWatermark)) || unsynced
+    fn must_preserve_watermark(&self) -> bool {
+        self.meta.end_unknown || self.log.as_ref().is_some_and(|log| log.tail_unsynced)
     }
 
     /// Writes an idle replica's durable end to `copy.meta`.
@@ -369,8 +378,7 @@ impl Replica {
         if let Some(log) = self.log.as_mut().filter(|log| log.is_flushed()) {
             log.shrink_to_fit();
         }
-        let Some(log) = self.log.as_ref().filter(|_| self.needs_checkpoint(shared) && self.task.is_none())
-        else {
+        let Some(log) = self.log.as_ref().filter(|_| self.needs_checkpoint() && self.task.is_none()) else {
             return;
         };
         self.meta.durable_position = log.written.position;
@@ -380,11 +388,11 @@ impl Replica {
     }
 
     /// Whether the durable end in `copy.meta` is out of date and may be updated.
-    fn needs_checkpoint(&self, shared: &SharedState) -> bool {
+    fn needs_checkpoint(&self) -> bool {
         let flushed = self.log.as_ref().filter(|log| log.is_flushed());
         flushed.is_some_and(|log| self.meta.durable_position != log.written.position)
             && self.meta.sealed_at.is_none()
-            && !self.must_preserve_watermark(shared)
+            && !self.must_preserve_watermark()
     }
 
     /// Closes the log file if no operation is in flight. A sealed replica also drops its index.
@@ -396,7 +404,7 @@ impl Replica {
         if busy || self.log.as_ref().is_none_or(|log| log.flushes > 0) {
             return;
         }
-        if self.needs_checkpoint(shared) {
+        if self.needs_checkpoint() {
             shared.needs_checkpoint.entry(self.meta.segment).or_insert(shared.now);
         }
         let forget = self.meta.sealed_at.is_some();

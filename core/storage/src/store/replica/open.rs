@@ -78,11 +78,12 @@ impl Replica {
             && self.meta.first_journal_sequence <= sequence
             && self.meta.sealed_at.is_none()
             && !self.meta.deleting
-            && self.meta.quarantined.is_none()
+            && !self.meta.end_unknown
     }
 
     /// Quarantines the replica because the journal may have lost some of its frames.
     pub(in crate::store) fn quarantine_for_journal_loss(&mut self, shared: &mut SharedState) {
+        self.meta.end_unknown = true;
         self.quarantine(shared, "the journal is damaged".to_owned());
     }
 
@@ -177,12 +178,15 @@ impl Replica {
         }
     }
 
-    /// Recreates a missing log file if nothing was ever fsynced to it. Otherwise quarantines the replica.
+    /// Recreates a missing log file if its creation was interrupted. Otherwise quarantines the replica.
     fn on_log_missing(&mut self, shared: &mut SharedState, context: OpenContext) {
         let segment = self.meta.segment;
         let path = layout::log(segment, self.meta.base);
-        if self.meta.durable_position == 0 && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none()
-        {
+        // The marker is created after the log, which may have acknowledged records before its first checkpoint.
+        // A rebuilding replica can have inherited its marker.
+        let existed =
+            self.meta.durable_position > 0 || shared.markers.contains(&segment) && !self.meta.rebuilding;
+        if !existed && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none() {
             let create = Step::Create { file: context.file, path };
             self.needs_dir_sync = true;
             return self.submit_open_step(
@@ -192,6 +196,7 @@ impl Replica {
                 vec![create, Step::SyncDir(Some(layout::dir(segment)))],
             );
         }
+        self.meta.end_unknown = self.meta.sealed_at.is_none();
         self.quarantine_damaged(
             shared,
             Damage { position: 0, offset: self.meta.base, class: DamageClass::Truncated, resume_at: None },
@@ -247,6 +252,10 @@ impl Replica {
         log.tail_unsynced = self.meta.quarantined.is_some();
         self.log = Some(Box::new(log));
         if let Some(damage) = result.damage {
+            let is_news = result.end_unknown && !std::mem::replace(&mut self.meta.end_unknown, true);
+            if is_news && self.meta.quarantined.is_some() {
+                self.quarantine(shared, "the end of the log is lost".to_owned());
+            }
             return self.quarantine_damaged(shared, damage);
         }
         if result.torn_bytes > 0 {
@@ -286,13 +295,16 @@ impl Replica {
                 true
             });
         }
+        if let Some(Stop::Bad(damage)) = scan.stop() {
+            self.quarantine_damaged(shared, damage);
+            scan.skip_damage();
+        }
         if let Some((at, len)) = scan.next_read() {
             let read = Step::Read { file: context.file, at, len };
             return self.submit_open_step(shared, context, Stage::Rebuild(scan, index), vec![read]);
         }
-        match scan.stop() {
-            Some(Stop::Bad(damage)) => self.quarantine_damaged(shared, damage),
-            Some(Stop::Limit { .. }) | None => self.write_index(shared, &index),
+        if self.damage.is_none() {
+            self.write_index(shared, &index);
         }
         self.finish_sealed_open(shared, context, index);
     }

@@ -39,7 +39,10 @@ enum ReadKind {
     Time {
         scan: Scan,
         at: WallTime,
-        found: Option<Offset>,
+        /// The end of the last frame appended before `at`. Corrupt frames after it may be newer, so the
+        /// result must not skip them.
+        older_end: Offset,
+        found: bool,
         bad_hint: bool,
     },
     Verify {
@@ -62,15 +65,11 @@ impl Replica {
             return shared.reply(request, Reply::Failed(Error::OutOfRange { base: extent.base }));
         }
         if from >= extent.end {
-            // Never report corruption as the end of data. The true end of a replica that was quarantined
-            // while unsealed is unknown.
-            let end_unknown =
-                self.meta.quarantined.filter(|_| self.meta.sealed_at.is_none()).map(Error::Quarantined);
-            let error = self
-                .damage
-                .map(Error::Damaged)
-                .or(end_unknown)
-                .unwrap_or(Error::EndOfData { end: extent.end });
+            // Never report a lost tail as the end of data.
+            let error = match self.meta.quarantined.filter(|_| !self.knows_end()) {
+                Some(reason) => self.damage.map_or(Error::Quarantined(reason), Error::Damaged),
+                None => Error::EndOfData { end: extent.end },
+            };
             return shared.reply(request, Reply::Failed(error));
         }
         let cached = self.log.as_ref().and_then(|log| log.read_cached(from, bytes_max));
@@ -105,7 +104,8 @@ impl Replica {
         let kind = ReadKind::Time {
             scan,
             at,
-            found: None,
+            older_end: start.offset,
+            found: false,
             bad_hint: start.position > 0 && !shared.config.has_mutant(Mutant::TrustTimeIndex),
         };
         self.continue_read(shared, Box::new(ReadOp { request, start: start.position, kind }));
@@ -183,7 +183,7 @@ impl Replica {
                         shared.reply(op.request, Reply::Failed(Error::Damaged(damage)));
                     }
                 }
-                ReadKind::Time { scan, at, found, bad_hint } => {
+                ReadKind::Time { scan, at, older_end, found, bad_hint } => {
                     let (time, start) = (*at, op.start);
                     scan.feed(data, &mut |frame| {
                         let reached = frame.header.append_time >= time;
@@ -192,8 +192,9 @@ impl Replica {
                         if frame.position == start {
                             *bad_hint = reached && start > 0;
                         }
-                        if reached {
-                            *found = Some(frame.header.base_offset);
+                        *found = reached;
+                        if !reached {
+                            *older_end = frame.header.end_offset();
                         }
                         !reached
                     });
@@ -221,20 +222,27 @@ impl Replica {
                 let damage = Damage { resume_at: Some(extent.end), ..damage };
                 shared.reply(op.request, Reply::Failed(Error::Damaged(damage)));
             }
-            ReadKind::Time { scan, at, found, bad_hint } => {
+            ReadKind::Time { mut scan, at, older_end, found, bad_hint } => {
                 let bad = match scan.stop() {
                     Some(Stop::Bad(damage)) => Some(damage),
-                    Some(Stop::Limit { .. }) | None => self.damage.filter(|_| found.is_none()),
+                    Some(Stop::Limit { .. }) | None => None,
                 };
-                match (bad, found) {
-                    _ if op.start > 0 && (bad_hint || bad.is_some()) => {
-                        self.seek(shared, op.request, self.log_start(), at);
-                    }
-                    (Some(damage), _) => self.fail_damaged_read(shared, op.request, damage),
-                    (None, found) => {
-                        shared.reply(op.request, Reply::OffsetForTime(found.unwrap_or(extent.end)))
-                    }
+                if op.start > 0 && (bad_hint || bad.is_some()) {
+                    return self.seek(shared, op.request, self.log_start(), at);
                 }
+                if let Some(damage) = bad {
+                    self.quarantine_damaged(shared, damage);
+                }
+                if scan.skip_damage() {
+                    let kind = ReadKind::Time { scan, at, older_end, found, bad_hint };
+                    return self.continue_read(shared, Box::new(ReadOp { kind, ..op }));
+                }
+                let reply = match self.damage.filter(|_| !found && !self.knows_end()) {
+                    _ if found || bad.is_some() => Reply::OffsetForTime(older_end),
+                    Some(damage) => Reply::Failed(Error::Damaged(damage)),
+                    None => Reply::OffsetForTime(extent.end),
+                };
+                shared.reply(op.request, reply);
             }
             ReadKind::Verify { scan, end: expected_end, mut report } => {
                 report.damage = match scan.stop() {
@@ -273,11 +281,6 @@ impl Replica {
         let (from, bytes_max) = query;
         let kind = ReadKind::Resync { search, from, bytes_max, damage };
         self.continue_read(shared, Box::new(ReadOp { request, start: damage.position, kind }));
-    }
-
-    fn fail_damaged_read(&mut self, shared: &mut SharedState, request: RequestId, damage: Damage) {
-        self.quarantine_damaged(shared, damage);
-        shared.reply(request, Reply::Failed(Error::Damaged(damage)));
     }
 
     /// An index entry for the start of the log.

@@ -5,7 +5,7 @@ use types::WallTime;
 use super::meta_retry::MetaState;
 use super::{Replica, Task};
 use crate::format::meta::Meta;
-use crate::store::{Extent, Gauges, State, Status};
+use crate::store::{Extent, FailReason, Gauges, State, Status};
 
 impl Replica {
     pub(in crate::store) fn status(&self) -> Status {
@@ -31,6 +31,11 @@ impl Replica {
         let last_append = last_append.max(self.meta.sealed_at);
         let Meta { base, epoch, rebuilding, .. } = self.meta;
         Extent { base, end, bytes, epoch, last_append, rebuilding, state: self.state() }
+    }
+
+    pub(in crate::store) fn knows_end(&self) -> bool {
+        let device_failed = self.meta.quarantined.is_some_and(|reason| reason != FailReason::Other);
+        self.meta.sealed_at.is_some() || !(self.meta.end_unknown || self.meta.rebuilding || device_failed)
     }
 
     fn state(&self) -> State {

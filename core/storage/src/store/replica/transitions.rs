@@ -46,7 +46,7 @@ impl Replica {
         // Raise the epoch in memory now and never roll it back. If the write fails, rejecting too much is
         // safe.
         self.meta.epoch = epoch;
-        self.update_durable_end(shared);
+        self.update_durable_end();
         self.task = Some(Box::new(Task::Fence(FenceTask { request })));
         self.replace_meta(shared, JobOwner::Task(self.meta.segment));
     }
@@ -99,7 +99,7 @@ impl Replica {
         reason: FailReason,
     ) {
         self.meta.quarantined.get_or_insert(reason);
-        self.update_durable_end(shared);
+        self.update_durable_end();
         self.task = Some(Box::new(Task::Quarantine(QuarantineTask { request })));
         self.replace_meta(shared, JobOwner::Task(self.meta.segment));
     }
@@ -122,7 +122,7 @@ impl Replica {
             return shared.reply(request, Reply::Rebuilt(self.extent()));
         }
         self.meta.rebuilding = false;
-        self.update_durable_end(shared);
+        self.update_durable_end();
         self.task = Some(Box::new(Task::Rebuilt(RebuiltTask { request })));
         self.replace_meta(shared, JobOwner::Task(self.meta.segment));
     }
@@ -227,7 +227,7 @@ impl Replica {
             // The sealed `copy.meta` may have reached the disk, so no more appends are allowed.
             self.meta.sealed_at = None;
             self.meta.rebuilding = task.rebuilding;
-            self.update_durable_end(shared);
+            self.update_durable_end();
             if let (Some(log), Error::Storage(error)) = (&mut self.log, &error) {
                 log.stopped.get_or_insert(reason_of(error));
             }
@@ -272,13 +272,10 @@ impl Replica {
     }
 
     /// Updates the durable end in `meta`, to be persisted with the next `copy.meta` write.
-    ///
-    /// A corrupt replica is skipped. Its intact prefix is shorter than what was once fsynced, and the
-    /// recorded end is what proves the corruption.
-    fn update_durable_end(&mut self, shared: &SharedState) {
+    pub(super) fn update_durable_end(&mut self) {
         if self.meta.sealed_at.is_none()
             && self.log.is_some()
-            && !self.must_preserve_watermark(shared)
+            && !self.must_preserve_watermark()
             && let Some(log) = &self.log
         {
             self.meta.durable_position = log.written.position;

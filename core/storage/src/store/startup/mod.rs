@@ -74,7 +74,7 @@ impl Store {
     pub(super) fn on_startup_job(&mut self, job: StartupJob, result: Result<Output, disk::Error>) {
         match (job, result) {
             (StartupJob::Root, Ok(output)) => self.on_root_listed(entries(output)),
-            (StartupJob::Root, Err(error)) => self.shared.actions.push(Action::StartFailed(error)),
+            (StartupJob::Root, Err(error)) => return self.shared.actions.push(Action::StartFailed(error)),
             (StartupJob::Recycled, result) => {
                 self.startup.in_flight -= 1;
                 self.remove_recycled(result.map(entries).unwrap_or_default());
@@ -199,5 +199,21 @@ fn entries(output: Output) -> Vec<Entry> {
     match output {
         Output::Entries(entries) => entries,
         Output::Done | Output::Length(_) | Output::Data(_) => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Config;
+
+    #[test]
+    fn store_that_cannot_list_its_directory_does_not_start() {
+        let (mut store, mut actions) = (Store::new(Config::default()), Vec::new());
+        store.start(&mut actions);
+        let Some(Action::Disk(job)) = actions.pop() else { panic!("expected a disk job") };
+        let result = Err(disk::Error { kind: ErrorKind::Io, step: 1, detail: String::new() });
+        store.complete(types::Instant(0), disk::Completion { job: job.id, result }, &mut actions);
+        assert!(matches!(actions[..], [Action::StartFailed(_)]), "{actions:?}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::{Client, ClusterNode, NodeChange, NodeChanged, NodeState};
 use serde_json::json;
 
-use super::{Drain, NodeArgs, Remove, find_node};
+use super::{Drain, NodeArgs, Remove, find_node, removal_risks};
 use crate::connect;
 use crate::failure::{self, Code};
 use crate::print;
@@ -40,6 +40,9 @@ async fn apply_change(
     let status = client.cluster().await?;
     let node = find_node(&status, &args.node)?.clone();
     let name = print::printable(&print::lossy(&node.name));
+    let is_forced = change == NodeChange::ForceRemove;
+    let warnings =
+        if is_forced { removal_risks::find(&client, &status, node.node).await } else { Vec::new() };
     let changed = client.change_node(node.node, change, args.dry_run).await?;
     if args.json {
         print::line(&json!({
@@ -52,11 +55,15 @@ async fn apply_change(
             "vnode_list": changed.vnodes.iter().map(|vnode| vnode.0).collect::<Vec<_>>(),
             "in_cluster_group": changed.in_cluster_group,
             "segments": changed.segments,
+            "warnings": warnings,
         }))?;
     } else if args.dry_run {
         print::line(&format_args!("would {verb} \"{name}\": {}", describe_replicas(&changed)))?;
     } else {
         print::line(&format_args!("{result_label} \"{name}\": {}", describe_replicas(&changed)))?;
+    }
+    for warning in warnings.iter().filter(|_| !args.json) {
+        print::note(&format_args!("warning: {warning}"));
     }
     let remaining =
         status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node.node);

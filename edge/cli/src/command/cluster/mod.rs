@@ -4,6 +4,7 @@ mod add;
 mod change;
 pub(super) mod lease_holder;
 pub(super) mod raft_health;
+mod removal_risks;
 mod status;
 
 use std::collections::BTreeMap;

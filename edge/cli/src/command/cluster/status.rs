@@ -1,6 +1,6 @@
 //! `malachi cluster status`: the cluster's health as seen by the connected node.
 
-use client::{ClusterNode, ClusterStatus, NodeId, Reason, RingPage, RingStep};
+use client::{Client, ClusterNode, ClusterStatus, NodeId, Reason, RingPage, RingStep};
 use serde_json::{Value, json};
 
 use super::{NodeNames, Status, raft_health};
@@ -19,15 +19,21 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     let (descriptions, degraded, total) =
         raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);
     let cluster_id = client.cluster_id().map(|id| id.to_string());
+    let sick = describe_sick(&client, &status).await;
+    let warnings = warnings(&client, &status).await;
     if args.json {
         let mut report = to_json(&status, &descriptions, degraded);
         report["cluster_id"] = cluster_id.into();
+        report["warnings"] = warnings.into();
+        report["sick"] = sick.into();
         return Ok(print::line(&report)?);
     }
     let mut fields = summary(&status, &names);
     fields.splice(..0, cluster_id.map(|id| ("cluster_id", id)));
     fields.push(("healthy_groups", format!("{} of {total}", total - degraded)));
     fields.extend(descriptions.into_iter().map(|description| ("degraded", description)));
+    fields.extend(sick.into_iter().map(|description| ("sick", description)));
+    fields.extend(warnings.into_iter().map(|warning| ("warning", warning)));
     for (field, text) in fields {
         print::line(&format_args!("{field}{}{}", print::separator(), print::printable(&text)))?;
     }
@@ -56,6 +62,35 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
         ]);
     }
     Ok(table.print("(no nodes)")?)
+}
+
+/// Problems that the tables do not show, taken from the reporting node's explanation of itself.
+async fn warnings(client: &Client, status: &ClusterStatus) -> Vec<String> {
+    if status.nodes.iter().all(|node| node.node != status.responder) {
+        return vec!["the reporting node is not a member of the cluster; see its `/ready`".to_owned()];
+    }
+    // The status must print even if this detail is unavailable.
+    let Ok(explanation) = client.explain_node(status.responder).await else { return Vec::new() };
+    let facts = explanation.facts.iter().filter(|(name, _)| {
+        matches!(
+            &name[..],
+            b"view" | b"relayed" | b"no_quorum" | b"disk_fault" | b"full" | b"foreign_cluster"
+        )
+    });
+    facts.map(|(_, text)| print::lossy(text)).collect()
+}
+
+/// Describes the nodes that run but are out of service. The connected broker answers without asking them.
+async fn describe_sick(client: &Client, status: &ClusterStatus) -> Vec<String> {
+    let mut sick = Vec::new();
+    for node in status.nodes.iter().filter(|node| !node.connected) {
+        // The status must print even if this detail is unavailable.
+        let Ok(explanation) = client.explain_node(node.node).await else { break };
+        if matches!(&explanation.cause[..], b"withdrawn" | b"unresponsive") {
+            sick.push(format!("{}: {}", print::lossy(&node.name), print::lossy(&explanation.text)));
+        }
+    }
+    sick
 }
 
 fn summary(status: &ClusterStatus, names: &NodeNames) -> Vec<(&'static str, String)> {

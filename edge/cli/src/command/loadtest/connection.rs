@@ -30,7 +30,8 @@ impl<T> RawConnection<T> {
         if let Response::Error(reason) = connection.handshake_step(&auth).await? {
             return Err(Error::Refused(reason));
         }
-        let hello = Request::Hello { client: string(&options.client_name), features: features::CLUSTER_ID };
+        let features = features::CLUSTER_ID | features::STORAGE_FULL;
+        let hello = Request::Hello { client: string(&options.client_name), features };
         options.check_cluster_id(match connection.handshake_step(&hello).await? {
             Response::Ok(Payload::Hello(hello)) => hello.cluster_id,
             Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => None,

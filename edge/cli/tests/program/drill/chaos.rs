@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::load::Load;
-use super::rig::{RECOVERY_TIMEOUT, Rig};
-use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
+use super::rig::{Rig, Volumes, assert_available_during};
+use super::{DrillConfig, Random, log, pause_for};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -33,7 +33,7 @@ const ALL: [Fault; 6] = [
 
 pub(crate) fn run(config: DrillConfig) {
     let mut random = Random::new(config.seed);
-    let mut rig = Rig::start(&[], None);
+    let mut rig = Rig::start(&[], Volumes::Plain);
     let load = rig.load();
     let began = Instant::now();
     // Inject each fault once, then random ones until time runs out.
@@ -46,14 +46,8 @@ pub(crate) fn run(config: DrillConfig) {
     {
         pause_for(random.between(300, 1500));
         load.take_longest_pause();
-        load.set_strict(false);
-        let target = match random.below(3) {
-            0 => rig.leader(),
-            1 => rig.busiest(),
-            _ => random.below(3),
-        };
+        let target = rig.pick_target(&mut random);
         fault.inject(&mut rig, &load, target, &mut random);
-        load.set_strict(true);
     }
     rig.finish(load, "Chaos", config);
 }
@@ -110,14 +104,4 @@ impl Fault {
         };
         rig.await_recovery(load, description, began.elapsed(), Duration::ZERO);
     }
-}
-
-/// Holds the fault for `duration`, and then until every topic has acknowledged a new write.
-#[track_caller]
-fn assert_available_during(load: &Load, duration: Duration, description: &str) {
-    // Wait first, so that acknowledgements of requests sent before the fault do not count.
-    pause_for(duration);
-    let before = load.acked();
-    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
-    took.unwrap_or_else(|topic| panic!("{topic} accepts no writes while {description}"));
 }

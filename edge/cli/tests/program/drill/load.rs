@@ -57,8 +57,6 @@ struct Pause {
 struct Shared {
     addresses: Addresses,
     is_stopping: AtomicBool,
-    /// Whether a scan must include every record acknowledged before it started.
-    is_strict: AtomicBool,
     writers: Vec<Arc<Writer>>,
     pauses: Mutex<BTreeMap<String, Pause>>,
     /// Correctness violations observed so far.
@@ -102,7 +100,6 @@ impl Load {
         let shared = Arc::new(Shared {
             addresses,
             is_stopping: AtomicBool::new(false),
-            is_strict: AtomicBool::new(true),
             writers: writers.collect(),
             pauses: Mutex::new(topics.iter().map(pause).collect()),
             violations: Mutex::default(),
@@ -125,11 +122,6 @@ impl Load {
                 .push(std::thread::spawn(move || scan_repeatedly(&for_scan, &scan_topic, (index + 1) % 3)));
         }
         Self { shared, threads, _logs: logs }
-    }
-
-    /// Sets whether a scan must include every record acknowledged before it started.
-    pub(crate) fn set_strict(&self, is_strict: bool) {
-        self.shared.is_strict.store(is_strict, Ordering::SeqCst);
     }
 
     /// Returns each writer's count of acknowledged records.
@@ -311,14 +303,12 @@ fn scan_repeatedly(shared: &Shared, topic: &str, first_node: usize) {
     let runtime = runtime();
     let mut node = first_node;
     while !shared.is_stopping() {
-        let was_strict = shared.is_strict.load(Ordering::SeqCst);
         let before = shared.acked_in(topic);
         let read = runtime.block_on(read_to_end(shared.options(node), topic, || shared.is_stopping()));
         match read {
             Ok(Some(checker)) => {
                 shared.full_scans.fetch_add(1, Ordering::Relaxed);
-                let is_strict = was_strict && shared.is_strict.load(Ordering::SeqCst);
-                for (writer, acked) in before.into_iter().filter(|_| is_strict) {
+                for (writer, acked) in before {
                     let first_missing = checker.first_missing(&writer.name);
                     if first_missing < acked {
                         let name = &writer.name;

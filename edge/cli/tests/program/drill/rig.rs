@@ -10,7 +10,8 @@ use tokio::runtime::Runtime;
 use super::load::{Addresses, Load, Outcome, ReadError, read_to_end};
 use super::replicas::{self, Totals};
 use super::report::FaultRecord;
-use super::{DrillConfig, log, wait_until_clear};
+use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
+use crate::process::ext4::Ext4;
 use crate::process::hosts::{Addressing, Hosts};
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
 use crate::process::{Broker, wait_for};
@@ -34,11 +35,24 @@ pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("MALACHI_RETENTION_ORPHAN_MIN_AGE_MS", "10000"),
 ];
 
+/// Where the nodes keep their data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Volumes {
+    /// In temporary directories.
+    Plain,
+    /// Likewise, except that one node's log is on a small volume.
+    OneSmall { node: usize, mib: u32 },
+    /// Each node has its own ext4 volume.
+    Ext4,
+}
+
 pub(crate) struct Rig {
     // Drop order matters: processes stop before their hosts, and volumes unmount before their directories are
     // removed.
     brokers: [Option<Broker>; 3],
-    _volumes: Vec<Volume>,
+    _small_volume: Option<Volume>,
+    /// One per node with [`Volumes::Ext4`], otherwise empty.
+    pub(crate) disks: Vec<Ext4>,
     pub(crate) nodes: [Node; 3],
     pub(crate) runtime: Runtime,
     pub(crate) hosts: Hosts,
@@ -50,9 +64,8 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Starts the cluster. Log lines that contain one of `expected` do not fail the drill. `small_volume` is
-    /// a node index and a size in MiB for that node's log volume.
-    pub(crate) fn start(expected: &[&'static str], small_volume: Option<(usize, u32)>) -> Self {
+    /// Starts the cluster. Log lines that contain one of `expected` do not fail the drill.
+    pub(crate) fn start(expected: &[&'static str], volumes: Volumes) -> Self {
         let hosts = Hosts::new(&["a", "b", "c"]);
         let with_settings = |mut node: Node| {
             node.fixture.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -64,11 +77,18 @@ impl Rig {
             [1, 2].map(|index| with_settings(hosts.node(index, Addressing::Ipv4)).with_seeds(&seeds));
         let [b, c] = others;
         let nodes = [a, b, c];
-        let volumes = small_volume.map(|(index, mib)| Volume::new(&nodes[index].fixture.log_dir(), mib));
+        let (small_volume, disks) = match volumes {
+            Volumes::Plain => (None, Vec::new()),
+            Volumes::OneSmall { node, mib } => {
+                (Some(Volume::new(&nodes[node].fixture.log_dir(), mib)), Vec::new())
+            }
+            Volumes::Ext4 => (None, nodes.iter().map(|node| Ext4::new(&node.fixture)).collect()),
+        };
         let expected = [&[" WARN "], expected].concat();
         let mut rig = Self {
             brokers: [None, None, None],
-            _volumes: volumes.into_iter().collect(),
+            _small_volume: small_volume,
+            disks,
             nodes,
             runtime: runtime(),
             hosts,
@@ -127,8 +147,17 @@ impl Rig {
         self.brokers[index].as_ref().expect("the node is running").signal("-CONT");
     }
 
+    /// Picks the vnode leader, the busiest node or a random one.
+    pub(crate) fn pick_target(&self, random: &mut Random) -> usize {
+        match random.below(3) {
+            0 => self.leader(),
+            1 => self.busiest(),
+            _ => random.below(3),
+        }
+    }
+
     /// The leader of the only vnode, or node 0 if there is none.
-    pub(crate) fn leader(&self) -> usize {
+    fn leader(&self) -> usize {
         self.nodes.iter().position(|node| node.leads_vnode(&self.runtime)).unwrap_or(0)
     }
 
@@ -264,6 +293,16 @@ impl Rig {
         }
         totals
     }
+}
+
+/// Holds the fault for `duration`, and then until every topic has acknowledged a new write.
+#[track_caller]
+pub(crate) fn assert_available_during(load: &Load, duration: Duration, description: &str) {
+    // Wait first, so that acknowledgements of requests sent before the fault do not count.
+    pause_for(duration);
+    let before = load.acked();
+    let took = wait_until_clear(RECOVERY_TIMEOUT, || load.stalled_topic(&before));
+    took.unwrap_or_else(|topic| panic!("{topic} accepts no writes while {description}"));
 }
 
 /// A size-limited tmpfs mounted over a directory.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::load::Load;
 use super::replicas::{self, Damage};
-use super::rig::{RECOVERY_TIMEOUT, Rig};
+use super::rig::{RECOVERY_TIMEOUT, Rig, Volumes};
 use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 
 /// Damage that is also injected while the broker is running.
@@ -36,7 +36,8 @@ const EXPECTED_LOGS: [&str; 6] = [
 
 pub(crate) fn run(config: DrillConfig) {
     let mut random = Random::new(config.seed);
-    let mut rig = Rig::start(&EXPECTED_LOGS, Some(SMALL_VOLUME));
+    let (node, mib) = SMALL_VOLUME;
+    let mut rig = Rig::start(&EXPECTED_LOGS, Volumes::OneSmall { node, mib });
     let load = rig.load();
     let began = Instant::now();
     let mut damages: Vec<(Damage, bool)> = Damage::ALL.map(|damage| (damage, false)).to_vec();

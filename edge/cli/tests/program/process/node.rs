@@ -9,8 +9,8 @@ use super::{Broker, Fixture, ports, wait_for, wait_until};
 
 /// The shared secret of all test clusters.
 pub(crate) const SECRET: &str = "shared secret of the test cluster";
-/// Logged for a peer that was killed or has not started yet.
-const PEER_UNREACHABLE: &str = "failed to connect to peer";
+/// Logged for a peer that was killed or has not started yet, and for a repair of a follower that is slow.
+const TRANSIENT_WARNINGS: [&str; 2] = ["failed to connect to peer", "reason=\"target_failed\""];
 
 /// A cluster node. Peers reach it at `host` and `peer_port`.
 pub(crate) struct Node {
@@ -44,13 +44,13 @@ impl Node {
     /// Starts the node without waiting for readiness.
     pub(crate) fn spawn(&self) -> Broker {
         let mut broker = self.fixture.spawn();
-        broker.allow_log(PEER_UNREACHABLE);
+        TRANSIENT_WARNINGS.into_iter().for_each(|pattern| broker.allow_log(pattern));
         broker
     }
 
     pub(crate) fn start(&self) -> Broker {
         let mut broker = self.fixture.start();
-        broker.allow_log(PEER_UNREACHABLE);
+        TRANSIENT_WARNINGS.into_iter().for_each(|pattern| broker.allow_log(pattern));
         broker
     }
 
@@ -73,6 +73,7 @@ impl Node {
     pub(crate) async fn try_admin(&self, timeout: Duration) -> Option<Client> {
         let mut options = Options::new(self.fixture.address(), "admin", "admin123");
         (options.connect_timeout, options.request_timeout) = (timeout, timeout);
+        options.direct_routing = false;
         Client::connect_with(options).await.ok()
     }
 

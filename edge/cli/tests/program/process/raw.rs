@@ -17,7 +17,7 @@ pub(crate) struct RawClient(pub(crate) TcpStream);
 
 impl RawClient {
     pub(crate) fn open(fixture: &Fixture) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", fixture.port)).unwrap();
+        let stream = TcpStream::connect(fixture.address()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         stream.set_nodelay(true).unwrap();
         Self(stream)

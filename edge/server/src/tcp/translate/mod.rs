@@ -182,6 +182,7 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::LOSS_REPORTING
             | features::CLUSTER_ID
             | features::KEEPALIVE
+            | features::STORAGE_FULL
             | features::BROKER_DISCOVERY,
         cluster_id: None,
         brokers: Vec::new(),

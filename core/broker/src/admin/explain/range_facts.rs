@@ -1,0 +1,142 @@
+//! The supporting facts of `explain range`.
+
+#![warn(clippy::wildcard_enum_match_arm, reason = "every writer state needs a name")]
+
+use std::time::Duration;
+
+use replication::primary::FollowerActivity;
+use types::{Offset, RangeId};
+
+use crate::api::maintenance_config::SplitLimit;
+use crate::maintenance::auto_split::SplitStatus;
+use crate::node::Node;
+use crate::write::range_writer::WriterState;
+use crate::write::sealer::SealStep;
+
+type Facts = Vec<(&'static str, String)>;
+
+impl Node {
+    pub(super) fn facts_of_range(&self, id: RangeId) -> Facts {
+        let vnode = self.ctx.meta.state_for(id.topic);
+        let mut facts: Facts = Vec::new();
+        let active = vnode.active_segment(id);
+        if let Some((segment, entry)) = active {
+            facts.push(("segment", segment.seq.0.to_string()));
+            facts.push(("replicas", self.node_names(entry.replicas.iter().copied())));
+        }
+        if let Some(owner) = self.ctx.meta.owner_of(id.topic) {
+            let leader =
+                self.topic_leader(id.topic).map_or_else(|| "unknown".to_owned(), |node| self.node_name(node));
+            facts.push(("vnode", format!("{owner}, led by {leader}")));
+        }
+        facts.extend(self.gap_facts(id, Offset::ZERO));
+        facts.extend(self.timestamp_facts(id));
+        if let Some((segment, replicas)) = vnode.prepared_segment(id) {
+            let nodes = self.node_names(replicas.iter().copied());
+            facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));
+        }
+        let Some(range) = self.ranges.get(&id) else { return facts };
+        facts.push(("state", state_name(&range.state).to_owned()));
+        #[expect(clippy::wildcard_enum_match_arm, reason = "these facts are optional detail")]
+        match &range.state {
+            WriterState::Open(open) => {
+                facts.push(("committed_end", open.committed_end.0.to_string()));
+                facts.push(("appended_end", open.appended_end.0.to_string()));
+                facts.push(("in_flight", open.in_flight.len().to_string()));
+            }
+            WriterState::Sealing(seal) => {
+                facts.push(("seal_cause", format!("{:?}", seal.cause).to_lowercase()));
+                facts.push(("in_flight", seal.in_flight.len().to_string()));
+            }
+            _ => {}
+        }
+        facts.push(("queued_appends", range.waiting.len().to_string()));
+        if let Some((rate, status)) = self.auto_split_status(id) {
+            facts.push(("write_rate", format!("{} records/s, {} bytes/s", rate.records, rate.bytes)));
+            facts.push(("split", describe_split_status(status, self.ctx.config.auto_split.split_after)));
+        }
+        if let Some(replica_set) = range.replica_set.as_deref() {
+            for (follower, node) in replica_set.replicas().iter().enumerate().skip(1) {
+                let state =
+                    replica_set.primary.follower_activity(follower).map_or("unknown", describe_follower);
+                let matched = replica_set
+                    .primary
+                    .matched(follower)
+                    .map_or_else(|| "unknown".to_owned(), |end| end.0.to_string());
+                facts.push(("follower", format!("{}: {state}, end offset {matched}", self.node_name(*node))));
+            }
+        }
+        facts
+    }
+}
+
+pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {
+    match limit {
+        SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
+        SplitLimit::SingleSlot => "the range covers a single hash slot",
+        SplitLimit::Topic => "the topic has reached its auto split range limit",
+        SplitLimit::Cluster => "the cluster has reached its auto split range limit",
+        SplitLimit::History => "the topic has used half of its lifetime range limit",
+    }
+}
+
+fn describe_split_status(status: SplitStatus, after: Duration) -> String {
+    let percent = |thousandths: u64| format!("{}.{} %", thousandths / 10, thousandths % 10);
+    match status {
+        SplitStatus::Off { by_policy: true } => {
+            "disabled: auto_split is off in the topic's policy".to_owned()
+        }
+        SplitStatus::Off { by_policy: false } => "disabled: MALACHI_AUTO_SPLIT is off".to_owned(),
+        SplitStatus::Below(usage) => {
+            format!("not needed: at {} of the split threshold", percent(usage))
+        }
+        SplitStatus::Above(usage) => {
+            format!(
+                "at {} of the split threshold; splits if sustained for {} s",
+                percent(usage),
+                after.as_secs()
+            )
+        }
+        SplitStatus::Limited(usage, limit) => {
+            format!(
+                "at {} of the split threshold, but cannot be split: {}",
+                percent(usage),
+                describe_limit(limit)
+            )
+        }
+    }
+}
+
+fn describe_follower(activity: FollowerActivity) -> &'static str {
+    match activity {
+        FollowerActivity::Creating => "creating replica",
+        FollowerActivity::Inspecting => "probing",
+        FollowerActivity::Replicating => "in sync",
+        FollowerActivity::Rebuilding => "rebuilding, not counted for quorum",
+        FollowerActivity::Backoff => "unreachable",
+        FollowerActivity::Failed => "replica failed",
+        FollowerActivity::Superseded => "fenced for sealing",
+    }
+}
+
+fn state_name(state: &WriterState) -> &'static str {
+    match state {
+        WriterState::Idle => "idle",
+        WriterState::Blocked => "blocked",
+        WriterState::Registering => "registering",
+        WriterState::CreateFailed { .. } => "create_failed",
+        WriterState::Creating { .. } => "creating",
+        WriterState::Open(_) => "open",
+        WriterState::Stale { .. } => "stale",
+        WriterState::Sealing(seal) => match seal.step {
+            SealStep::Draining { .. } => "draining",
+            SealStep::Fencing => "fencing",
+            SealStep::Sealing => "sealing",
+            SealStep::Verifying => "verifying",
+            SealStep::Committing(_) => "committing_seal",
+            SealStep::Backoff => "seal_failing",
+            SealStep::Delegated { .. } => "failing_over",
+        },
+        WriterState::Stopped => "stopped",
+    }
+}

@@ -1,0 +1,90 @@
+//! Turns salvaged metadata into the Raft directory of a new one-node cluster, for `malachi data recover`.
+//!
+//! The ring starts afresh and every topic moves to the vnode that its name hashes to. That needs no special
+//! case for an interrupted reshard, or for vnodes whose local replicas stopped at different ring versions.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use consensus::host::sole_voter;
+use metadata::cluster::Cluster;
+pub use metadata::vnode::LocalReplica;
+use metadata::vnode::{Survivor, Vnode};
+use types::{NodeId, SegmentId, TopicId, VnodeId, WallTime};
+
+use super::CLUSTER;
+use super::routing::token_of;
+use super::salvage::Catalog;
+
+/// The metadata of the new cluster.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The name and content of each file of the Raft log.
+    pub files: Vec<(String, Bytes)>,
+    pub topics: BTreeSet<TopicId>,
+    /// Replicas of any other segment must leave the log directory before the broker starts.
+    pub segments: BTreeSet<SegmentId>,
+}
+
+impl Catalog {
+    /// Builds the new cluster, given the replicas on `node` that hold records. `salt` must be random. Fails
+    /// if the broker would reject the result.
+    pub fn recover(
+        &self,
+        node: NodeId,
+        replicas: impl Iterator<Item = (SegmentId, LocalReplica)>,
+        now: WallTime,
+        salt: u32,
+    ) -> Result<Recovered, String> {
+        let mut by_topic = BTreeMap::<TopicId, BTreeMap<_, _>>::new();
+        for (id, replica) in replicas {
+            by_topic.entry(id.range.topic).or_default().insert(id, replica);
+        }
+        let peers = self.peers_of(node);
+        let survivor = Survivor { node, former_peers: [0, 1].map(|at| peers.iter().nth(at).copied()), now };
+        let cluster = self.cluster.recovered(node, peers.into_iter(), sole_voter::INDEX);
+        let ring = &cluster.topology().ok_or("the ring is empty")?.ring;
+        let version = self.vnodes.values().map(Vnode::version).fold(cluster.version(), Ord::max);
+        let mut vnodes: BTreeMap<VnodeId, Vnode> =
+            ring.iter().map(|(id, _)| (id, Vnode::empty_at(version, sole_voter::INDEX))).collect();
+        let mut rows: Vec<_> =
+            self.vnodes.values().flat_map(|source| source.topics().map(move |row| (source, row))).collect();
+        // A migrating topic can be in two vnodes. The one that knows more of it goes first, and wins.
+        rows.sort_by_cached_key(|(source, (id, row))| {
+            let progress = source.ranges_of(*id).map(|(_, range)| 1 + u128::from(range.next_segment_seq.0));
+            Reverse((progress.sum::<u128>(), source.owns(&row.name) && source.migration_of(*id).is_none()))
+        });
+        let mut topics = BTreeSet::new();
+        for (source, (id, row)) in rows {
+            let target = ring.route(token_of(&row.name)).and_then(|vnode| vnodes.get_mut(&vnode));
+            let replicas = by_topic.entry(id).or_default();
+            if target.is_some_and(|target| target.recover_topic(source, id, replicas, survivor)) {
+                topics.insert(id);
+            }
+        }
+        let mut states = vec![(CLUSTER, cluster.encode_snapshot())];
+        Cluster::decode_snapshot(states[0].1.clone()).map_err(|error| error.to_string())?;
+        for (id, vnode) in &vnodes {
+            let state = vnode.encode_snapshot();
+            Vnode::decode_snapshot(state.clone()).map_err(|error| error.to_string())?;
+            states.push((*id, state));
+        }
+        let segments = vnodes.values().flat_map(Vnode::segment_ids).collect();
+        Ok(Recovered { files: sole_voter::directory(node, states.into_iter(), salt), topics, segments })
+    }
+
+    /// The other nodes that are registered or hold replicas, and were not removed.
+    #[must_use]
+    pub fn peers_of(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let holders = self.vnodes.values().flat_map(Vnode::replica_sets).flat_map(|(_, nodes)| nodes);
+        let all = self.cluster.nodes().map(|(id, _)| id).chain(holders.copied());
+        all.filter(|id| *id != node && !self.cluster.is_node_removed(*id)).collect()
+    }
+
+    /// The vnodes on the ring of which this node has no replica.
+    pub fn absent_vnodes(&self) -> impl Iterator<Item = VnodeId> {
+        let ring = self.cluster.topology().into_iter().flat_map(|topology| topology.placements.keys());
+        ring.copied().filter(|id| !self.vnodes.contains_key(id))
+    }
+}

@@ -1,0 +1,143 @@
+//! Ranges that were written under a wrong clock recover when the clock does.
+
+use wire::request::Subject;
+
+use super::idempotence::Producer;
+use super::*;
+use crate::ClusterRequest;
+use crate::cluster_clock::ClockStatus;
+
+const MONTH_MS: i64 = 30 * 86_400_000;
+
+fn confirmed() -> ClockStatus {
+    ClockStatus { is_confirmed: true, was_confirmed: true, ..ClockStatus::default() }
+}
+
+fn jump(broker: &mut TestBroker, ms: i64) {
+    broker.wall.0 = broker.wall.0.saturating_add_signed(ms);
+    broker.step(Event::Clock(confirmed()));
+    broker.run_to_idle();
+}
+
+fn store(broker: &mut TestBroker, value: &str) {
+    assert_eq!(broker.call(produce_keyed("t", &[("key", value)])), Reply::Stored(1));
+}
+
+fn read_from(broker: &mut TestBroker, at_ms: u64) -> Vec<String> {
+    let reply = broker.call(Request::Admin(AdminRequest::SeekTime { topic: name("t"), at_ms }));
+    let Reply::Cursor(cursor) = reply else { panic!("{reply:?}") };
+    broker.fetch_page(Fetch { cursor: Some(cursor), ..fetch("t") }).values
+}
+
+fn explain(broker: &mut TestBroker, subject: Subject) -> String {
+    format!("{:?}", broker.call(Request::Cluster(ClusterRequest::Explain(subject))))
+}
+
+#[test]
+fn new_records_get_right_times_after_a_correction() {
+    for (error, segment_bytes) in [(MONTH_MS, 1), (MONTH_MS, 1 << 20), (600_000, 150)] {
+        for (restarts, splits) in [(false, false), (true, false), (false, true), (true, true)] {
+            let broker = &mut TestBroker::with(|config| config.segment_bytes = segment_bytes);
+            assert_eq!(broker.call(create("t")), Reply::Created);
+            let start = broker.wall.0;
+            store(broker, "old");
+            jump(broker, error);
+            store(broker, "future");
+            if splits {
+                assert_eq!(broker.call(split(0)), Reply::Split { left: 1, right: 2 });
+            }
+            for (step, value) in [(1000 - error, "a"), (1000, "b"), (1000, "c")] {
+                if restarts && value != "c" {
+                    broker.restart();
+                }
+                jump(broker, step);
+                store(broker, value);
+            }
+            let case = format!("{error} {segment_bytes} {restarts} {splits}");
+            assert_eq!(read_from(broker, start), ["old", "future", "a", "b", "c"], "{case}");
+            assert_eq!(read_from(broker, start + 500), ["future", "a", "b", "c"], "{case}");
+            assert_eq!(read_from(broker, start + 1500), ["b", "c"], "{case}");
+            assert_eq!(read_from(broker, start + 3000), ["c"], "{case}");
+            assert!(
+                explain(broker, Subject::Range { topic: name("t"), range: 0 }).contains("future_segments")
+            );
+        }
+    }
+}
+
+#[test]
+fn slow_clock_hides_no_record_from_a_seek() {
+    let broker = &mut TestBroker::with_topic();
+    let start = broker.wall.0;
+    store(broker, "right");
+    jump(broker, -MONTH_MS);
+    store(broker, "slow");
+    assert_eq!(read_from(broker, start), ["right", "slow"]);
+    jump(broker, MONTH_MS);
+    assert_eq!(read_from(broker, start), ["right", "slow"]);
+}
+
+#[test]
+fn future_segments_expire_at_their_true_age() {
+    // A later segment dates them across restarts. Without one, they age on the monotonic clock.
+    for restarts in [false, true] {
+        let broker = &mut TestBroker::with(|config| {
+            config.segment_bytes = 1;
+            config.retention.age_ms_max = Some(600_000);
+        });
+        assert_eq!(broker.call(create("t")), Reply::Created);
+        jump(broker, MONTH_MS);
+        store(broker, "future");
+        jump(broker, -MONTH_MS);
+        if restarts {
+            store(broker, "new");
+        }
+        for is_expired in [false, false, true] {
+            if restarts {
+                broker.restart();
+                jump(broker, 0);
+            }
+            broker.wall.0 += 270_000;
+            broker.advance(Duration::from_secs(270));
+            let first = broker.fetch_page(fetch("t")).values.into_iter().next();
+            assert_eq!(first.as_deref(), (!is_expired).then_some("future"), "{restarts}");
+        }
+    }
+}
+
+#[test]
+fn retries_across_a_correction_are_stored_once() {
+    for (error, restarts) in [(MONTH_MS, false), (MONTH_MS, true), (90_000, false), (90_000, true)] {
+        let broker = &mut TestBroker::with_topic();
+        let right = Producer::new(broker);
+        jump(broker, error);
+        let wrong = Producer::new(broker);
+        assert_eq!(broker.call(right.send(0, &["a"])), Reply::Stored(1));
+        assert_eq!(broker.call(wrong.send(0, &["b"])), Reply::Stored(1));
+        if restarts {
+            broker.restart();
+        }
+        jump(broker, 1000 - error);
+        assert_eq!(broker.call(wrong.send(1, &["ahead"])), failed(Reason::ProducerForgotten));
+        // The smaller error now looks plausible, and only the log shows that the request is stored.
+        jump(broker, 60_000);
+        let expected = if error == MONTH_MS { failed(Reason::ProducerForgotten) } else { Reply::Stored(1) };
+        assert_eq!(broker.call(wrong.send(0, &["b"])), expected);
+        assert_eq!(broker.call(right.send(0, &["a"])), Reply::Stored(1));
+        let new = Producer::new(broker);
+        assert_eq!(broker.call(new.send(0, &["c"])), Reply::Stored(1));
+        assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn explain_tells_of_skew_and_held_retention() {
+    let broker = &mut TestBroker::with_topic();
+    let node = broker.config.node;
+    for (skew_ms, is_confirmed) in [(-9000, true), (-9000, false), (0, false), (0, true)] {
+        broker.step(Event::Clock(ClockStatus { skew_ms, is_confirmed, ..confirmed() }));
+        assert_eq!(explain(broker, Subject::Node { node }).contains("clock_skewed"), skew_ms != 0);
+        let text = explain(broker, Subject::Range { topic: name("t"), range: 0 });
+        assert_eq!((text.contains("9 s behind"), text.contains("held: ")), (skew_ms != 0, !is_confirmed));
+    }
+}

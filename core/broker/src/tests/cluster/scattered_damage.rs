@@ -1,0 +1,209 @@
+//! Damage anywhere in any number of replicas loses only the batches that are intact nowhere.
+
+use std::ops::Range;
+
+use storage::format::batch::{Flags, HEADER_BYTES, Header, Identity, Nonce, Producer, Seed};
+use types::{Epoch, Offset, SegmentId, WallTime};
+use wire::request::Subject;
+
+use super::*;
+use crate::api::event::ClusterRequest;
+use crate::api::maintenance_config::ScrubResult;
+
+const RECORDS: usize = 20;
+/// Bytes of a batch whose records have four-byte values.
+const BATCH: usize = HEADER_BYTES + RECORDS * 21;
+/// Positions within a batch.
+const LENGTH: usize = 6;
+const PAYLOAD: usize = 100;
+
+/// When the damage is found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    AtRestart,
+    WhileRunning,
+    AfterSeal,
+}
+
+const ALL: [Found; 3] = [Found::AtRestart, Found::WhileRunning, Found::AfterSeal];
+
+struct Scenario {
+    cluster: Cluster,
+    segment: SegmentId,
+    batches: usize,
+    found: Found,
+}
+
+fn values(batch: usize) -> Vec<String> {
+    (0..RECORDS).map(|record| format!("{:04}", batch * RECORDS + record)).collect()
+}
+
+fn restart_all(cluster: &mut Cluster) {
+    (0..cluster.nodes.len()).for_each(|node| cluster.restart(node));
+    cluster.wait_until("every node is ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
+    cluster.advance(Duration::from_secs(2));
+}
+
+impl Scenario {
+    fn new(nodes: usize, batches: usize, found: Found) -> Self {
+        let mut cluster = Cluster::with_nodes(nodes);
+        cluster.nodes.iter_mut().for_each(|node| node.config.store.tail_cache_bytes = 0);
+        restart_all(&mut cluster);
+        assert_eq!(cluster.call(0, create("t")), Reply::Created);
+        for values in (0..batches).map(values) {
+            let values: Vec<&str> = values.iter().map(String::as_str).collect();
+            assert_eq!(cluster.call(0, produce("t", &values)), Reply::Stored(20));
+        }
+        cluster.advance(Duration::from_secs(3));
+        if found == Found::AfterSeal {
+            restart_all(&mut cluster);
+            cluster.wait_until("the segment is sealed", |cluster| cluster.is_fully_replicated(0, "t", nodes));
+        }
+        Self { segment: cluster.segments(0, "t")[0].0, cluster, batches, found }
+    }
+
+    fn log(&mut self, node: usize) -> &mut Vec<u8> {
+        self.cluster.nodes[node].log.content_mut("s0/00000000000000000000.log")
+    }
+
+    fn flip(mut self, node: usize, batch: usize, byte: usize) -> Self {
+        self.log(node)[batch * BATCH + byte] ^= 1;
+        self
+    }
+
+    fn zero(mut self, node: usize, bytes: Range<usize>) -> Self {
+        self.log(node)[bytes].fill(0);
+        self
+    }
+
+    /// Checks that exactly the batches in `lost` are skipped and logged, and returns the number of reserved
+    /// offsets.
+    fn loses(self, lost: &[usize]) -> u64 {
+        let Self { mut cluster, segment, batches, found } = self;
+        let nodes = cluster.nodes.len();
+        if found == Found::WhileRunning {
+            let mut cursor = None;
+            while let Reply::Fetched(page) = cluster.call(0, Request::Fetch(Fetch { cursor, ..fetch("t") }))
+                && page.count > 0
+            {
+                cursor = Some(page.cursor);
+            }
+        } else {
+            restart_all(&mut cluster);
+        }
+        cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(0, "t")[0].1.is_active());
+        let sealed = cluster.segments(0, "t").remove(0).1;
+        let end = (batches * RECORDS) as u64;
+        assert_eq!(sealed.end(), Some(Offset(end)), "{found:?}");
+        assert_eq!(cluster.call(0, produce("t", &["next"])), Reply::Stored(1));
+        let intact = (0..batches).filter(|batch| !lost.contains(batch));
+        let expected: Vec<String> = intact.flat_map(values).chain(["next".to_owned()]).collect();
+        // Before and after the repair.
+        for _ in 0..2 {
+            (0..nodes).for_each(|node| assert!(cluster.read_all(node, "t") == expected, "{found:?}"));
+            cluster.advance(Duration::from_secs(20));
+        }
+        let events = cluster.nodes.iter().flat_map(|node| &node.log_events);
+        let logged = events.flat_map(|event| match event {
+            LogEvent::RecordsLost { end: from, resumes_at, .. } => from.0..resumes_at.0.min(end),
+            _ => 0..0,
+        });
+        let logged: BTreeSet<usize> = logged.map(|offset| offset as usize / RECORDS).collect();
+        // In a sealed segment's only replica, it is the reader that reports the loss.
+        if (nodes, found) != (1, Found::AfterSeal) {
+            assert_eq!(Vec::from_iter(logged), lost, "{found:?}");
+        }
+        let subject = Subject::Range { topic: name("t"), range: 0 };
+        let Reply::Explained(explained) = cluster.call(0, Request::Cluster(ClusterRequest::Explain(subject)))
+        else {
+            panic!("expected an explanation")
+        };
+        let names_loss = explained.facts.iter().any(|(name, _)| name == "damaged" || name == "lost");
+        assert_eq!(names_loss, !lost.is_empty(), "{explained:?}");
+        if lost.is_empty() {
+            assert!(cluster.is_fully_replicated(0, "t", nodes), "{found:?}");
+            assert_eq!(cluster.scrub_results(ScrubResult::Unrepairable), 0);
+        } else {
+            assert!((0..nodes).all(|node| cluster.extent(node, segment).is_some()));
+        }
+        restart_all(&mut cluster);
+        assert!(cluster.read_all(0, "t") == expected, "{found:?}");
+        sealed.lost()
+    }
+}
+
+#[test]
+fn one_flipped_bit_in_the_only_replica_loses_one_batch() {
+    for found in ALL {
+        for (batch, byte) in [(3, PAYLOAD), (3, LENGTH), (0, 0), (79, PAYLOAD), (79, LENGTH)] {
+            assert_eq!(Scenario::new(1, 80, found).flip(0, batch, byte).loses(&[batch]), 0);
+        }
+    }
+}
+
+#[test]
+fn zeroed_block_and_adjacent_damage_lose_only_their_batches() {
+    for found in ALL {
+        let scenario = Scenario::new(1, 12, found).zero(0, 1024..2048);
+        assert_eq!(scenario.flip(0, 7, PAYLOAD).flip(0, 8, LENGTH).loses(&[2, 3, 4, 7, 8]), 0);
+    }
+}
+
+/// Nothing shows whether more batches followed the checkpoint.
+#[test]
+fn erased_tail_reserves_offsets_unless_the_end_is_known_otherwise() {
+    let erased = |nodes, found| Scenario::new(nodes, 6, found).zero(0, 4 * BATCH..6 * BATCH);
+    assert!(erased(1, Found::AtRestart).loses(&[4, 5]) > 0);
+    assert_eq!(erased(1, Found::WhileRunning).loses(&[4, 5]), 0);
+    assert_eq!(erased(3, Found::AtRestart).flip(1, 1, LENGTH).flip(2, 4, PAYLOAD).loses(&[]), 0);
+}
+
+#[test]
+fn imitated_and_misplaced_frames_are_not_served() {
+    let mut scenario = Scenario::new(1, 10, Found::AtRestart).flip(0, 2, LENGTH);
+    // A client can know everything but the nonce.
+    let identity = Identity { seed: Seed::of(scenario.segment), nonce: Nonce(0) };
+    let at = 2 * BATCH + PAYLOAD;
+    let header = Header {
+        flags: Flags::default(),
+        payload_len: 21,
+        record_count: 1,
+        base_offset: Offset(150),
+        append_time: WallTime(1),
+        epoch: Epoch(1),
+        producer: Producer::default(),
+        payload_crc: identity.seed.crc(&scenario.log(0)[at + HEADER_BYTES..][..21]),
+    };
+    scenario.log(0)[at..][..HEADER_BYTES].copy_from_slice(&header.encode(identity, 0));
+    scenario.log(0).copy_within(8 * BATCH..9 * BATCH, 3 * BATCH);
+    scenario.log(0).copy_within(..BATCH, 4 * BATCH);
+    assert_eq!(scenario.loses(&[2, 3, 4]), 0);
+}
+
+#[test]
+fn three_replicas_damaged_in_different_batches_are_all_rebuilt() {
+    for found in ALL {
+        let scenario = Scenario::new(3, 100, found).flip(0, 6, PAYLOAD).flip(1, 16, LENGTH);
+        assert_eq!(scenario.flip(2, 26, PAYLOAD).loses(&[]), 0);
+    }
+}
+
+#[test]
+fn two_damaged_replicas_of_three_lose_nothing() {
+    assert_eq!(
+        Scenario::new(3, 100, Found::AtRestart).flip(0, 6, PAYLOAD).flip(1, 16, PAYLOAD).loses(&[]),
+        0
+    );
+}
+
+#[test]
+fn overlapping_damage_loses_only_what_no_replica_has() {
+    for found in ALL {
+        let overlapping = || {
+            let scenario = Scenario::new(3, 10, found).zero(0, 0..5 * BATCH).zero(1, 3 * BATCH..8 * BATCH);
+            scenario.zero(2, 5 * BATCH..9 * BATCH).flip(2, 0, LENGTH)
+        };
+        assert_eq!(overlapping().loses(&[]), 0);
+        assert_eq!(overlapping().flip(2, 3, PAYLOAD).loses(&[3]), 0);
+    }
+}

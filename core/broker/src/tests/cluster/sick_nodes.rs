@@ -1,0 +1,118 @@
+//! Nodes that stay connected while their storage fails or hangs, or their core is stuck.
+
+use wire::request::Subject;
+
+use super::*;
+use crate::api::event::ClusterRequest;
+
+const TOPICS: [&str; 8] = ["t0", "t1", "t2", "t3", "t4", "t5", "t6", "t7"];
+
+fn loaded() -> Cluster {
+    let mut cluster = Cluster::with_nodes(3);
+    for topic in TOPICS {
+        assert_eq!(cluster.call(0, create(topic)), Reply::Created);
+    }
+    assert_writable(&mut cluster, 0);
+    cluster
+}
+
+fn assert_writable(cluster: &mut Cluster, via: usize) {
+    let deadline = cluster.nodes[via].now.plus(Duration::from_secs(1));
+    for topic in TOPICS {
+        assert_eq!(cluster.call(via, produce(topic, &["a"])), Reply::Stored(1), "{topic}");
+    }
+    assert!(cluster.nodes[via].now <= deadline);
+}
+
+fn assert_explained(cluster: &mut Cluster, via: usize, node: usize, cause: &str, text: &str) {
+    let reply =
+        cluster.call(via, Request::Cluster(ClusterRequest::Explain(Subject::Node { node: id(node) })));
+    let Reply::Explained(report) = reply else { panic!("{reply:?}") };
+    assert!(report.cause == cause && String::from_utf8_lossy(&report.text).contains(text), "{report:?}");
+}
+
+#[test]
+fn sick_node_loses_its_work_and_returns_when_it_can() {
+    type Fault = fn(&mut TestBroker, bool);
+    let faults: [(Fault, u64, &str); 4] = [
+        (|node, on| node.raft.fail_writes = on.then_some(ErrorKind::Io), 4, "the Raft log in raft stopped"),
+        (|node, on| node.raft.stalled = on, 14, "raft is unusable (hung)"),
+        (|node, on| node.log.stalled = on, 14, "log is unusable (hung)"),
+        (|node, on| node.step(Event::VolumeTested(Volume::Log, on.then(|| "gone".to_owned()))), 2, "gone"),
+    ];
+    for (fault, seconds, text) in faults {
+        for sick in 0..3 {
+            let (mut cluster, via) = (loaded(), (sick + 1) % 3);
+            fault(&mut cluster.nodes[sick], true);
+            cluster.nodes[via].send(create("metadata-write"));
+            cluster.nodes[via].send(produce("t0", &["b"]));
+            cluster.advance(Duration::from_secs(seconds));
+            assert_writable(&mut cluster, via);
+            assert_explained(&mut cluster, via, sick, "withdrawn", text);
+            let ctx = &cluster.nodes[via].node.ctx;
+            assert!(ctx.liveness.is_dead(id(sick)) && !ctx.eligible_nodes().contains(&id(sick)));
+
+            fault(&mut cluster.nodes[sick], false);
+            cluster.isolate(sick);
+            cluster.reconnect(sick);
+            cluster.advance(Duration::from_secs(5));
+            assert_writable(&mut cluster, via);
+            if cluster.nodes[sick].node.has_raft_log_failed() {
+                assert_explained(&mut cluster, via, sick, "withdrawn", text);
+                cluster.restart(sick);
+                cluster.advance(Duration::from_secs(5));
+            }
+            assert!(cluster.nodes[via].node.ctx.liveness.is_usable(id(sick)), "{text}");
+            assert_writable(&mut cluster, sick);
+        }
+    }
+}
+
+/// Stops all traffic of `node` without closing its connections.
+fn mute(cluster: &mut Cluster, node: usize) {
+    cluster.links.retain(|(one, other)| *one != node && *other != node);
+}
+
+#[test]
+fn silent_core_is_excluded_even_if_it_reconnects() {
+    let mut cluster = loaded();
+    let (stuck, links) = (forwarding::primary(&mut cluster, "t0"), cluster.links.clone());
+    let via = (stuck + 1) % 3;
+    mute(&mut cluster, stuck);
+    cluster.advance(Duration::from_secs(8));
+    assert!(cluster.nodes[via].node.ctx.liveness.is_up(id(stuck)), "a slow node keeps its work");
+    cluster.nodes[via].step(Event::Peer(id(stuck), PeerEvent::Down));
+    cluster.nodes[via].step(Event::Peer(id(stuck), PeerEvent::Up));
+    cluster.advance(Duration::from_secs(5));
+    assert_writable(&mut cluster, via);
+    assert_explained(&mut cluster, via, stuck, "unresponsive", "has sent nothing");
+    cluster.links = links;
+    cluster.advance(Duration::from_secs(5));
+    assert_writable(&mut cluster, stuck);
+}
+
+#[test]
+fn silence_of_an_older_build_or_during_a_local_pause_is_no_fault() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes[0].now = cluster.nodes[0].now.plus(Duration::from_secs(60));
+    cluster.nodes[0].step(Event::Timer);
+    assert!(cluster.nodes[0].node.ctx.liveness.is_up(id(1)));
+    mute(&mut cluster, 1);
+    cluster.nodes[0].step(Event::PeerWithoutHeartbeats(id(1)));
+    cluster.advance(Duration::from_secs(15));
+    assert_eq!([0, 2].map(|node| cluster.nodes[node].node.health.is_excluded(id(1))), [false, true]);
+}
+
+#[test]
+fn nobody_withdraws_when_most_nodes_are_sick() {
+    let mut cluster = loaded();
+    for node in &mut cluster.nodes[..2] {
+        node.step(Event::VolumeTested(Volume::Raft, Some("failed".to_owned())));
+    }
+    for _ in 0..30 {
+        cluster.advance(Duration::from_millis(100));
+        assert!(!cluster.nodes.iter().any(|node| node.node.is_withdrawn()));
+    }
+    assert_writable(&mut cluster, 0);
+    assert_explained(&mut cluster, 2, 0, "directory_unusable", "failed");
+}

@@ -1,0 +1,147 @@
+//! Reconciles salvaged metadata with a survivor's replicas, offline. No Raft command reaches this.
+//!
+//! The metadata can be older than the replicas, if the survivor lagged or entries are lost. Segments that
+//! it lacks are registered from the replicas, and the offsets between them are recorded as lost. The last
+//! segment of a range stays active: the broker seals it as after any restart or forced removal.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use types::{NodeId, Offset, RaftIndex, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
+
+use super::tables::Tables;
+use super::{Commit, SealSegment, Segment, SegmentState, Vnode};
+use crate::machine::Version;
+
+/// A replica on the survivor that holds records.
+#[derive(Clone, Debug)]
+pub struct LocalReplica {
+    pub base: Offset,
+    pub end: Offset,
+    /// Total size of the frames up to `end`.
+    pub bytes: u64,
+    /// The key of any one record, if one was read.
+    pub sample_key: Option<Bytes>,
+}
+
+/// The node that is being recovered.
+#[derive(Clone, Copy, Debug)]
+pub struct Survivor {
+    pub node: NodeId,
+    /// Two other nodes of the old cluster, if it had them. They stand for the unknown replicas of an
+    /// unregistered segment: two could have acknowledged records without the survivor, so a gap follows.
+    pub former_peers: [Option<NodeId>; 2],
+    pub now: WallTime,
+}
+
+type Replicas = BTreeMap<SegmentId, LocalReplica>;
+
+impl Vnode {
+    /// An empty state that has applied the log up to `applied`.
+    #[must_use]
+    pub fn empty_at(version: Version, applied: RaftIndex) -> Self {
+        Self { applied, ..Self::new(version) }
+    }
+
+    /// Adds `topic` from `source`, reconciled with its local `replicas`. Returns `false` and changes nothing
+    /// if the name is taken or the replicas contradict the metadata: serving them could then reorder keys.
+    pub fn recover_topic(
+        &mut self,
+        source: &Self,
+        topic: TopicId,
+        replicas: &Replicas,
+        survivor: Survivor,
+    ) -> bool {
+        let mut tables = source.tables.copy_topic(topic);
+        let is_new = self.topic(topic).is_none()
+            && source.topic(topic).is_some_and(|row| self.topic_by_name(&row.name).is_none());
+        if !is_new || replicas.keys().any(|id| tables.adopt(*id, replicas, survivor).is_none()) {
+            return false;
+        }
+        for (id, _) in source.ranges_of(topic) {
+            tables.ranges.get_mut(id).expect("every range was copied").prepared = None;
+        }
+        tables.rewind_positions(replicas);
+        self.tables.extend(tables);
+        true
+    }
+}
+
+impl Tables {
+    /// Makes the metadata refer to a local replica. Returns `None` if the two contradict each other.
+    fn adopt(&mut self, id: SegmentId, replicas: &Replicas, survivor: Survivor) -> Option<()> {
+        let local = replicas.get(&id)?;
+        let (topic, range) = (self.topics.get(id.range.topic)?, self.ranges.get(id.range)?);
+        // After a lost split or merge, later ones give their range numbers to other spans.
+        let position = local.sample_key.as_ref().map(|key| topic.keyspace.position(topic.key_hash, key));
+        if position.is_some_and(|position| !range.span.contains(position)) {
+            return None;
+        }
+        let Some(mut segment) = self.segments.get(id).cloned() else {
+            let is_prepared = range.prepared.as_ref().is_some_and(|next| next.seq == id.seq);
+            let is_deleted = id.seq < range.next_segment_seq && !is_prepared;
+            return if is_deleted { Some(()) } else { self.register_local(id, replicas, survivor) };
+        };
+        if segment.end().is_some_and(|end| local.end >= end) {
+            segment.replicas.clear();
+        }
+        if !segment.replicas.contains(&survivor.node) {
+            segment.replicas.push(survivor.node);
+        }
+        (segment.start == local.base).then(|| self.segments.insert(id, segment))
+    }
+
+    /// Appends an unregistered segment to its range.
+    fn register_local(&mut self, id: SegmentId, replicas: &Replicas, survivor: Survivor) -> Option<()> {
+        let local = replicas.get(&id)?;
+        let active = |start| Segment {
+            start,
+            replicas: std::iter::once(survivor.node)
+                .chain(survivor.former_peers.into_iter().flatten())
+                .collect(),
+            opened_at: survivor.now,
+            state: SegmentState::Active,
+        };
+        let range = self.ranges.get_mut(id.range)?;
+        let (start, unused) = (range.sealed_end, range.next_segment_seq);
+        range.next_segment_seq = SegmentSeq(id.seq.0.checked_add(1)?);
+        let distance = local.base.0.checked_sub(start.0)?;
+        if distance > 0 && self.segments.active(id.range).is_none() {
+            // An empty segment carries the gap.
+            let seq = Some(unused).filter(|seq| *seq < id.seq)?;
+            self.segments.insert(SegmentId { seq, ..id }, active(start));
+        }
+        if let Some((segment, _)) = self.segments.active(id.range) {
+            let (length, byte_size) =
+                replicas.get(&segment).map_or((0, 0), |last| (last.end.since(start), last.bytes));
+            let (lost, sealed_at) = (distance.checked_sub(length)?, survivor.now);
+            self.seal_segment(SealSegment {
+                segment,
+                length,
+                byte_size,
+                lost,
+                sealed_at,
+                activate_prepared: false,
+            })
+            .ok()?;
+        }
+        self.segments.insert(id, active(local.base));
+        Some(())
+    }
+
+    /// Moves positions beyond a range's surviving end back to it. They could otherwise skip new records.
+    fn rewind_positions(&mut self, replicas: &Replicas) {
+        for (topic, group, committed) in self.positions.clone().iter() {
+            let mut positions = committed.positions.clone();
+            for position in &mut positions {
+                let id = RangeId { topic, seq: position.range };
+                let Some(range) = self.ranges.get(id).filter(|range| range.is_leaf()) else { continue };
+                let active = self.segments.active(id).and_then(|(segment, _)| replicas.get(&segment));
+                position.next = position.next.min(active.map_or(range.sealed_end, |local| local.end));
+            }
+            let group = Bytes::copy_from_slice(group.as_bytes());
+            let commit = Commit { topic, group, positions, at: committed.committed_at };
+            self.commit(commit).expect("the group has committed the same spans before");
+        }
+    }
+}

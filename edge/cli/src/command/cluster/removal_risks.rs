@@ -1,0 +1,47 @@
+//! Finds what a forced removal endangers: Raft majorities, and records that no other node can supply.
+
+use client::{Client, ClusterStatus, NodeId, RaftMemberInfo, RaftMemberState};
+
+use super::raft_health::{RaftGroup, all_groups};
+use crate::print;
+
+/// Returns one warning per risk. A check that fails is a warning too, so that it cannot block the removal.
+pub(super) async fn find(client: &Client, status: &ClusterStatus, node: NodeId) -> Vec<String> {
+    let is_up = |id: NodeId| status.nodes.iter().any(|listed| listed.node == id && listed.connected);
+    let mut warnings = match client.ring().await {
+        Ok(ring) => {
+            all_groups(&status.group, &ring).filter_map(|group| group_risk(&group, node, is_up)).collect()
+        }
+        Err(error) => vec![format!("cannot check the Raft groups: {error}")],
+    };
+    let facts = client.explain_node(node).await.map(|explanation| explanation.facts).unwrap_or_default();
+    match facts.iter().find(|(name, _)| name == "segments_at_risk").map(|(_, count)| print::lossy(count)) {
+        Some(count) if count == "0" => {}
+        Some(count) => warnings.push(format!(
+            "{count} segment(s) may have records that no other reachable node holds; removal can lose them"
+        )),
+        None => warnings.push("cannot check whether the node holds the last replica of a segment".to_owned()),
+    }
+    warnings
+}
+
+/// Dropping a voter is itself a Raft entry, so the majority is counted from all current voters.
+fn group_risk(group: &RaftGroup<'_>, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> Option<String> {
+    let members = &group.state.members;
+    let mut voters: Vec<NodeId> =
+        members.iter().filter(|member| member.voter).map(|member| member.node).collect();
+    if voters.is_empty() {
+        voters = group.desired.to_vec();
+    }
+    let has_failed =
+        |member: &&RaftMemberInfo| matches!(member.state, RaftMemberState::Stopped | RaftMemberState::Lost);
+    let works = |id: NodeId| is_up(id) && members.iter().filter(has_failed).all(|member| member.node != id);
+    let (left, total) = (voters.iter().filter(|id| **id != node && works(**id)).count(), voters.len());
+    (voters.contains(&node) && 2 * left <= total).then(|| {
+        format!(
+            "{} has no majority without this node ({left} of {total} voters), and removal cannot restore one; \
+             bring voters back, or see `malachi data recover`",
+            group.name
+        )
+    })
+}

@@ -1,0 +1,106 @@
+//! Tests that a vnode without a quorum affects only its own topics, also after a restart.
+
+use std::time::Duration;
+
+use types::keyspace::KeyHash;
+use wire::response::{RaftGroupStatus, RingPage, VnodeInfo};
+
+use crate::explain::wait_told;
+use crate::policies::malachi;
+use crate::process::node::{Node, create_topic, runtime, wait_ready};
+use crate::process::{Broker, wait_for};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+fn spawn(node: &Node) -> Broker {
+    let mut broker = node.spawn();
+    broker.allow_log(" WARN ");
+    broker
+}
+
+/// Repeats a command on `node` alone until it succeeds.
+#[track_caller]
+fn run(node: &Node, line: &str) {
+    let args: Vec<&str> = line.split(' ').chain(["--no-direct-routing"]).collect();
+    wait_for(&format!("`{line}` on {}", node.name), || malachi(&node.fixture, "admin", &args).is_ok());
+}
+
+fn write_record(node: &Node, topic: &str, value: &str) {
+    let path = node.fixture.dir.path().join("input");
+    std::fs::write(&path, value).unwrap();
+    run(node, &format!("produce {topic} --file {}", path.display()));
+}
+
+/// Returns the ring once the vnodes are spread over all five nodes and no membership is changing.
+async fn settled_ring(node: &Node) -> Option<RingPage> {
+    let admin = node.try_admin(TIMEOUT).await?;
+    let has_voters = |group: &RaftGroupStatus, count: usize| {
+        group.members.len() == count
+            && group.members.iter().all(|member| member.voter && member.match_index >= group.commit)
+    };
+    // Only the leader of the cluster Raft group accepts a rebalance.
+    if !has_voters(&admin.cluster().await.ok()?.group, 5) || admin.rebalance(false).await.ok()?.move_count > 0
+    {
+        return None;
+    }
+    let is_settled = |vnode: &VnodeInfo| {
+        has_voters(&vnode.group, 3)
+            && vnode.group.members.iter().all(|member| vnode.members.contains(&member.node))
+    };
+    admin.ring().await.ok().filter(|ring| ring.vnodes.iter().all(is_settled))
+}
+
+/// Topic names that the ring routes to `vnode`.
+fn names_of(vnode: &VnodeInfo) -> impl Iterator<Item = String> {
+    let is_owned = |name: &String| {
+        u64::from(vnode.token.wrapping_sub(KeyHash::Xxh32.of(name.as_bytes()))) < vnode.hash_slots
+    };
+    (1000..10_000).map(|number| format!("t{number}")).filter(is_owned)
+}
+
+#[test]
+fn restarted_node_serves_the_vnodes_that_have_a_quorum() {
+    let mut nodes = ["a", "b", "c", "d", "e"].map(Node::new);
+    let seeds = nodes[0].seed_entry();
+    nodes = nodes.map(|node| {
+        Node { fixture: node.fixture.with("MALACHI_LOG_VNODES", "8"), ..node }.with_seeds(&seeds)
+    });
+    let (runtime, mut brokers) = (runtime(), nodes.each_ref().map(|node| Some(spawn(node))));
+    wait_ready(&nodes.each_ref());
+    let mut ring = None;
+    wait_for("the vnodes to be spread", || {
+        ring = nodes.iter().find_map(|node| runtime.block_on(settled_ring(node)));
+        ring.is_some()
+    });
+    let (vnodes, ids) = (ring.unwrap().vnodes, nodes.each_ref().map(|node| node.status(&runtime).responder));
+    let dead = &vnodes[0];
+    let healthy =
+        vnodes.iter().find(|vnode| vnode.members.iter().any(|id| !dead.members.contains(id))).unwrap();
+    // The first two are a majority of `dead`, and at most one member of `healthy`.
+    let mut order = [0, 1, 2, 3, 4];
+    order.sort_by_key(|at| (!dead.members.contains(&ids[*at]), healthy.members.contains(&ids[*at])));
+    let (restarted, lost) = (&nodes[order[2]], names_of(dead).next().unwrap());
+    create_topic(restarted, &lost, &runtime);
+    write_record(restarted, &lost, "before-the-outage");
+
+    order[..3].iter().for_each(|at| brokers[*at].take().unwrap().kill());
+    brokers[order[2]].insert(spawn(restarted)).wait_for_output("starting without the topics");
+    wait_ready(&[restarted]);
+    for (at, topic) in order[2..].iter().zip(names_of(healthy)) {
+        create_topic(&nodes[order[3]], &topic, &runtime);
+        write_record(&nodes[*at], &topic, "during-the-outage");
+        wait_told(&restarted.fixture, &format!("consume {topic}"), &["during-the-outage"]);
+        run(&nodes[*at], &format!("consume {topic} --group g"));
+        wait_told(
+            &nodes[*at].fixture,
+            &format!("explain range {lost} 0"),
+            &["no_metadata_leader", "has no quorum"],
+        );
+    }
+    wait_told(&restarted.fixture, &format!("topic describe {lost}"), &["unavailable"]);
+    wait_told(&restarted.fixture, &format!("explain node {}", restarted.name), &["serves no topics of"]);
+
+    order[..2].iter().for_each(|at| brokers[*at] = Some(spawn(&nodes[*at])));
+    write_record(restarted, &lost, "after-the-outage");
+    wait_told(&restarted.fixture, &format!("consume {lost}"), &["before-the-outage", "after-the-outage"]);
+}
