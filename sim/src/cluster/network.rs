@@ -49,12 +49,20 @@ pub(super) struct Network {
     pub(super) relayed: Option<[NodeId; 2]>,
     /// A vnode whose Raft messages are all lost.
     pub(super) muted: Option<types::VnodeId>,
+    /// Nodes that a boot scheduled by an earlier fault must not start.
+    pub(super) held_down: Vec<NodeId>,
     connections: BTreeMap<(NodeId, NodeId), Connection>,
 }
 
 impl Network {
     pub(super) fn new() -> Self {
-        Self { links: Links::new(3000, true), relayed: None, muted: None, connections: BTreeMap::new() }
+        Self {
+            links: Links::new(3000, true),
+            relayed: None,
+            muted: None,
+            held_down: Vec::new(),
+            connections: BTreeMap::new(),
+        }
     }
 }
 

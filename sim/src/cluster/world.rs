@@ -288,6 +288,7 @@ impl World {
             }
         }
         match event {
+            SimEvent::Boot(id) if self.network.held_down.contains(&id) => Ok(()),
             SimEvent::Boot(id) => self.boot(id),
             SimEvent::Restart((id, _)) => self.restart(id),
             SimEvent::ClearDiskFaults((id, _)) => {

@@ -283,7 +283,10 @@ impl World {
             let Some(state) = self.latest_state_of(topic) else { continue };
             for (segment, listed) in state.segments() {
                 let Some(end) = listed.end() else { continue };
-                if self.records.loss.destroyed.contains(&segment) {
+                // A node can be wiped while it registers an unreplicated segment, which leaves nothing to copy.
+                let is_void =
+                    end == listed.start && !listed.replicas.iter().any(|id| self.nodes.contains_key(id));
+                if is_void || self.records.loss.destroyed.contains(&segment) {
                     continue;
                 }
                 if let Some(problem) = inv_34::under_replicated(segment, &listed.replicas, target) {

@@ -47,6 +47,7 @@ impl World {
         self.summary.dead_vnodes += 1;
         self.network.muted = stopped.is_empty().then_some(dead);
         stopped.iter().for_each(|id| self.stop_process(*id, true));
+        self.network.held_down.clone_from(&stopped);
         running.retain(|id| !stopped.contains(id));
         let slowdown = std::mem::replace(&mut self.records.slowdown, 5);
         for _ in 0..rng.random_range(1..3) {
@@ -71,7 +72,7 @@ impl World {
             restarted = running[rng.random_range(0..running.len())];
         }
         (self.records.slowdown, self.network.muted) = (slowdown, None);
-        stopped.into_iter().try_for_each(|id| self.boot(id))?;
+        std::mem::take(&mut self.network.held_down).into_iter().try_for_each(|id| self.boot(id))?;
         self.wait(Self::convergence_blocker)
     }
 

@@ -541,7 +541,8 @@ impl Node {
 
     fn cause_of_stopped(&self, id: RangeId) -> Cause {
         let active = self.ctx.meta.state_for(id.topic).active_segment(id).map(|(segment, _)| segment);
-        let reason = match active.and_then(|segment| self.ctx.local_replica(segment)) {
+        let status = active.and_then(|segment| self.ctx.local_replica(segment));
+        let reason = match status {
             Some(Status::Present(extent)) => match extent.state {
                 ReplicaState::Quarantined(reason) | ReplicaState::Stopped(reason) => describe_failure(reason),
                 ReplicaState::Active | ReplicaState::Sealed => "it could not be sealed",
@@ -553,8 +554,13 @@ impl Node {
             "the segment's only replica, on {}, has failed: {reason}",
             self.node_name(self.ctx.config.node)
         );
-        let next = "see the node's log, repair the disk and restart the node; writes then resume, and \
-                    records that no file holds are reported as lost";
+        let next = if matches!(status, Some(Status::Unreadable)) {
+            "stop the node, save the records with `malachi data export`, move the segment's directory away \
+             and restart; writes then resume, and readers are told of the gap"
+        } else {
+            "see the node's log, repair the disk and restart the node; writes then resume, and records that \
+             no file holds are reported as lost"
+        };
         Cause::stalled("only_replica_failed", text, next)
     }
 }
