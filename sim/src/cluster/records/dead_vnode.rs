@@ -92,7 +92,10 @@ impl World {
                 2 * lost < replica.members().voters().count()
             })
         };
-        if survives(healthy) && survives(CLUSTER_GROUP) { nodes } else { Vec::new() }
+        let replicas =
+            self.records.settings.map_or(1, |settings| settings.replication_factor).min(self.nodes.len());
+        let can_write = self.nodes.len() - nodes.len() >= types::quorum::ack_count(replicas);
+        if can_write && survives(healthy) && survives(CLUSTER_GROUP) { nodes } else { Vec::new() }
     }
 
     fn restart_until_ready(&mut self, id: NodeId, power_loss: bool) -> Result<(), Violation> {
