@@ -1,9 +1,11 @@
 # The logic behind these targets is in xtask/ and in the simulator binary.
 
 define HELP
-make run            Start a development broker with its data in ./data
+make run            Start a development broker and its web console, with its data in ./data
 make check          Quick check: formatting, clippy and the unit tests of changed crates
 make test           Everything that CI runs. Lists the tests that this machine cannot run as skipped
+make test-console   All browser tests of the web console; make test runs a short form
+make screenshots    Capture every page of the console in both themes, into console/screenshots
 make verify         make test, plus rustdoc and hours of simulation: SEEDS=n
 make fix            Apply clippy's fixes and format the code
 make dist           Build a stripped binary and a separate symbols file
@@ -14,6 +16,7 @@ make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DR
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n RECORD=1
 make fuzz           Run the decoders' property tests with many more cases: CASES=n
+make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
 make bench          Run a benchmark:
                       NAME=storage        the storage engine (default): ARGS=...
                       NAME=compare        install Redis, NATS and RabbitMQ and compare: ROUNDS=n SECONDS_EACH=n
@@ -26,6 +29,7 @@ make bench          Run a benchmark:
                       NAME=slow-follower  one follower with a slow disk (needs strace): SLOW_MS=n ROUNDS=n
                       NAME=failover       producer pause when a primary is killed: ROUNDS=n
                       NAME=metadata       metadata throughput: SECONDS_EACH=n VNODES=n
+                      NAME=console        console pages at scale, and their cost: ROUNDS=n SECONDS_EACH=n SCALE=divisor
 endef
 
 CARGO ?= cargo
@@ -33,12 +37,13 @@ NAME = storage
 SEEDS ?= 12000
 export SEEDS
 
-.PHONY: help run check test verify fix dist sim mutants drill-chaos drill-storage drill-disks fuzz bench
+.PHONY: help run check test test-console screenshots verify fix dist sim mutants
+.PHONY: drill-chaos drill-storage drill-disks fuzz fuzz-http bench
 
 help:
 	@:$(info $(HELP))
 
-run check test verify fix dist drill-chaos drill-storage drill-disks fuzz:
+run check test test-console screenshots verify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
 # The benchmarks open thousands of connections.

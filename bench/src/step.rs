@@ -115,7 +115,7 @@ impl Driver {
         let mut driver = Self {
             node: Node::new(config),
             disks: [open("log")?, open("raft")?],
-            session: Session { user: "bench".into(), revision: 0 },
+            session: Session { user: "bench".into(), revision: 0, uses_role: false },
             requests: 0,
             actions: Actions::new(),
             busy: Duration::ZERO,
@@ -164,6 +164,7 @@ impl Driver {
             topic: Some(TOPIC.into()),
             max: 1000,
             format: FetchFormat::Batches,
+            scan: None,
             cursor: None,
             group: None,
             member: None,

@@ -5,6 +5,7 @@
 //! - `consensus` also depends on `storage` and `raft`, and `broker` on the whole core.
 //! - The server and the simulator drive the core.
 //! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
+//! - The server and the CLI share their JSON shapes through `views`.
 //! - No core crate depends, even transitively, on an async runtime, sockets or OS randomness.
 
 use crate::manifests::{Package, cargo, packages};
@@ -35,12 +36,13 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let allowed = match name {
         "types" | "tidy" | "xtask" => vec![],
         "broker" => core().filter(|name| *name != "broker").collect(),
-        "server" => core().collect(),
+        "views" => vec!["types", "wire"],
+        "server" => core().chain(["views"]).collect(),
         // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "server", "client"],
+        "cli" => vec!["types", "views", "server", "client"],
         "sim" => core().chain(["client"]).collect(),
         "bench" => core().chain(["server", "client"]).collect(),
         // Reuses the machine description from `bench`.

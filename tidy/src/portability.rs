@@ -4,10 +4,10 @@ use crate::tree::{File, files, read};
 
 /// Path prefixes that are specific to a developer's machine.
 const LOCAL_PATHS: [&str; 5] = ["/home/", "/root/", "/Users/", "/work/", "/tmp/"];
-/// Loopback hosts and placeholders.
-const ALLOWED_HOSTS: [&str; 5] = ["localhost", "127.0.0.1", "[::1]", "$", "{"];
+/// Loopback hosts, placeholders and the SVG namespace.
+const ALLOWED_HOSTS: [&str; 6] = ["localhost", "127.0.0.1", "[::1]", "$", "{", "www.w3.org/2000/svg"];
 /// Third-party or generated files.
-const EXEMPT_FILES: [&str; 2] = ["LICENSE", "Cargo.lock"];
+const EXEMPT_FILES: [&str; 3] = ["LICENSE", "Cargo.lock", "console/package-lock.json"];
 fn violations(file: &File) -> Vec<String> {
     let mut found = Vec::new();
     for (number, line) in file.text.lines().enumerate() {
@@ -55,6 +55,11 @@ fn no_machine_specific_paths_or_hosts() {
     let mut found: Vec<String> = checked.flat_map(violations).collect();
     found.extend(unexpected_sources(&read("Cargo.lock")));
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn npm_lock_file_names_no_registry() {
+    assert!(!read("console/package-lock.json").contains("\"resolved\":"), "see console/.npmrc");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// Directories with generated content.
-const SKIPPED: [&str; 3] = ["target", "data", ".git"];
+const SKIPPED: [&str; 6] = ["target", "data", ".git", "node_modules", "dist", "test-results"];
 
 /// One text file of the repository.
 pub(crate) struct File {

@@ -2,12 +2,19 @@
 
 /// Each capability's name, and a `sh -e` script that succeeds only if the capability works on this machine.
 const PROBES: &[(&str, &str)] = &[
+    ("chromium", r#""${CHROMIUM:-chromium}" --version"#),
     ("ext4", EXT4),
     ("faketime", FAKETIME),
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
     ("netns", NETNS),
+    ("node", NODE),
+    ("prometheus", "prometheus --version; promtool --version"),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
 ];
+
+/// Vite needs `require` for ES modules, which Node.js has from 20.19 and 22.12.
+pub(crate) const NODE: &str =
+    "npm --version; node -e 'process.exit(process.features.require_module ? 0 : 1)'";
 
 /// Mounts ext4 on a loop device, freezes and thaws it, and shuts it down without a flush.
 const EXT4: &str = r#"

@@ -4,6 +4,7 @@
 
 mod capabilities;
 mod check;
+mod console;
 mod shell;
 mod test;
 
@@ -28,6 +29,8 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["run"] => run_broker(),
         ["check"] => check::changed_crates(),
         ["test"] => test::all(),
+        ["test-console"] => console::in_browser("e2e"),
+        ["screenshots"] => console::in_browser("screenshots"),
         ["verify"] => verify(),
         ["fix"] => fix(),
         ["dist"] => dist(),
@@ -35,6 +38,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["drill-storage"] => test::drill("storage_faults"),
         ["drill-disks"] => test::drill("power_cuts_and_disk_failures"),
         ["fuzz"] => fuzz(),
+        ["fuzz-http"] => fuzz_http(),
         ["bench", name, arguments @ ..] => bench(name, arguments),
         _ => Err("unknown task; see `make help`".into()),
     }
@@ -46,6 +50,10 @@ fn target_dir() -> Result<String> {
 }
 
 fn run_broker() -> Result {
+    // An unreachable npm registry must not keep anyone from trying the broker.
+    if let Err(error) = console::build() {
+        console::warn_not_built(&error.to_string());
+    }
     run(&mut cargo("build --release --locked -p malachi-cli"))?;
     let malachi = format!("{}/release/malachi", target_dir()?);
     println!(
@@ -55,7 +63,10 @@ Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In anot
     {malachi} topic create events
     {malachi} produce events --file README.md
     {malachi} consume events
-"
+
+{}
+",
+        console::greeting()
     );
     let settings = [
         ("MALACHI_CONFIG_ENV", "dev"),
@@ -82,12 +93,14 @@ fn verify() -> Result {
 
 fn fix() -> Result {
     run(&mut cargo("clippy --workspace --all-targets --fix --allow-dirty --allow-staged"))?;
-    run(&mut cargo("fmt --all"))
+    run(&mut cargo("fmt --all"))?;
+    console::format()
 }
 
 /// Builds a stripped `malachi` and its symbols, `malachi.debug`. Debuggers and backtraces find the symbols
 /// through a debuglink when both files are in the same directory.
 fn dist() -> Result {
+    console::build()?;
     run(&mut cargo("build --profile dist --locked -p malachi-cli"))?;
     let dir = format!("{}/dist/package", target_dir()?);
     std::fs::create_dir_all(&dir)?;
@@ -107,6 +120,18 @@ fn fuzz() -> Result {
     run(cargo("test --release --locked")
         .args(crates.map(|name| format!("--package=malachi-{name}")))
         .env("PROPTEST_CASES", variable("CASES").as_deref().unwrap_or("100000")))
+}
+
+/// Uses a debug build, where an integer overflow panics and shows up as a 500.
+fn fuzz_http() -> Result {
+    run(&mut cargo("build --locked -p malachi-cli"))?;
+    let target = target_dir()?;
+    let python = format!("{target}/schemathesis/bin/python");
+    run(command("python3", "-m venv").arg(format!("{target}/schemathesis")))?;
+    run(&mut command(&python, "-m pip install --quiet schemathesis==4.32.5"))?;
+    run(command(&python, "xtask/fuzz_http.py")
+        .arg(format!("{target}/debug/malachi"))
+        .args(variable("CASES").map(|cases| format!("--max-examples={cases}"))))
 }
 
 fn bench(name: &str, arguments: &[&str]) -> Result {

@@ -8,13 +8,14 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use crate::shell::{Result, cargo, check_status, command, run, variable};
-use crate::{capabilities, check};
+use crate::{capabilities, check, console};
 
 /// Every task selects the same packages, so that all of them share one build.
 pub(crate) const TESTS: &str = "test --locked --quiet --no-fail-fast --workspace --exclude malachi-sim";
 pub(crate) const SIM_TESTS: &str = "test --locked --quiet --no-fail-fast --profile sim -p malachi-sim";
 
 pub(crate) fn all() -> Result {
+    console::build()?;
     check::format_and_lint()?;
     // The sans-I/O client and the client-only CLI.
     for package in ["malachi-client", "malachi-cli"] {
@@ -31,6 +32,7 @@ pub(crate) fn all() -> Result {
     }
     // With a duration of zero, a drill injects each kind of fault once.
     run_ignored(cargo(TESTS).env("DRILL_SECONDS", "0").env_remove("RECORD"), &runnable)?;
+    skipped.extend(console::test()?);
     println!("Building and running the simulator's tests");
     let passed = first_pass.passed + runnable.len() + run_tests(cargo(SIM_TESTS).arg("--"))?.passed;
     skipped.iter().for_each(|line| println!("{line}"));
@@ -46,7 +48,7 @@ pub(crate) fn drill(faults: &str) -> Result {
 
 /// Says why an ignored test will not run: a capability is missing, or the test's name contains one of the
 /// words in `SKIP_TESTS`.
-fn skip_reason(name: &str, needs: &str) -> Result<Option<String>> {
+pub(crate) fn skip_reason(name: &str, needs: &str) -> Result<Option<String>> {
     let required = capabilities::required(needs).ok_or(format!("{name}: unknown ignore reason {needs:?}"))?;
     if variable("SKIP_TESTS").is_some_and(|words| words.split_whitespace().any(|word| name.contains(word))) {
         return Ok(Some("excluded by SKIP_TESTS".to_owned()));

@@ -15,15 +15,15 @@ pub(crate) struct Broker {
     pub(crate) dir: PathBuf,
     /// Additional environment variables.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
-    ports: [u16; 2],
+    ports: [u16; 3],
     child: Option<Child>,
 }
 
 impl Broker {
     pub(crate) fn new(program: &str) -> Self {
-        let ports = [0; 2].map(|_| {
+        let ports = [0; 3].map(|_| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-            // Keep the listener open until both ports are chosen, so that they differ.
+            // Keep the listener open until all ports are chosen, so that they differ.
             (listener.local_addr().expect("the listener is bound").port(), listener)
         });
         let ports = ports.map(|(port, _)| port);
@@ -40,6 +40,7 @@ impl Broker {
             .env("MALACHI_CONFIG_ENV", "dev")
             .env("MALACHI_TCP_PORT", self.ports[0].to_string())
             .env("MALACHI_DASHBOARD_PORT", self.ports[1].to_string())
+            .env("MALACHI_CONSOLE_PORT", self.ports[2].to_string())
             .env("MALACHI_LOG_DATA_DIR", self.dir.join("log"))
             .env("MALACHI_RA_DATA_DIR", self.dir.join("raft"))
             .env("MALACHI_MAX_CONN_PER_IP", "5000")
@@ -65,6 +66,10 @@ impl Broker {
         self.ports[0]
     }
 
+    pub(crate) fn console_port(&self) -> u16 {
+        self.ports[2]
+    }
+
     pub(crate) fn pid(&self) -> String {
         self.child.as_ref().map(|child| child.id().to_string()).unwrap_or_default()
     }
@@ -78,7 +83,7 @@ impl Broker {
         let mut socket = TcpStream::connect(("127.0.0.1", self.ports[1]))
             .expect("failed to connect to the metrics endpoint");
         let mut text = String::new();
-        let request = "GET /metrics HTTP/1.0\r\nAuthorization: Basic YWRtaW46YWRtaW4xMjM=\r\n\r\n";
+        let request = "GET /metrics HTTP/1.0\r\nAccept: text/plain\r\nAuthorization: Basic YWRtaW46YWRtaW4xMjM=\r\n\r\n";
         socket
             .write_all(request.as_bytes())
             .and_then(|()| socket.read_to_string(&mut text))

@@ -73,6 +73,7 @@ impl Cluster {
             .env("MALACHI_LOG_VNODES", &self.vnodes)
             .env("MALACHI_CLUSTER_SECRET", "secret of the benchmark cluster")
             .env("MALACHI_TCP_PORT", client.to_string())
+            .env("MALACHI_CONSOLE_ENABLED", "false")
             .env("MALACHI_DASHBOARD_PORT", metrics.to_string())
             .env("MALACHI_PEER_PORT", peer.to_string())
             .env("MALACHI_PEER_ADDRESS", format!("127.0.0.1:{peer}"))

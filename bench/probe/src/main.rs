@@ -7,6 +7,7 @@
 mod baseline;
 mod broker;
 mod cluster;
+mod console;
 mod costs;
 mod disk;
 mod failover;
@@ -47,6 +48,7 @@ enum Benchmark {
     Failover,
     Groups,
     Metadata,
+    Console,
 }
 
 /// Reads a numeric environment variable, which is how `make` passes its variables.
@@ -66,6 +68,7 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::SlowFollower => replication::run(&program, true).await,
         Benchmark::Failover => failover::run(&program).await,
         Benchmark::Groups => groups::run(&program).await,
+        Benchmark::Console => console::run(&program).await,
         Benchmark::Metadata => metadata::run(&program).await,
     }
 }

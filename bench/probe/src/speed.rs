@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    fn print(&self) {
+    pub(crate) fn print(&self) {
         print_line(
             "| measurement | median (min to max) | baseline | baseline value | ratio \
              |\n|---|---:|---|---:|---:|",

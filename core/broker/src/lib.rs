@@ -41,7 +41,9 @@ mod tests;
 pub mod write;
 
 pub use ::metadata::cluster::{LockoutRules, Policy, Setting};
+pub use ::metadata::vnode::TopicState;
 pub use ::placement::place::Policy as PlacementPolicy;
+pub use admin::inspect::RangeOutline;
 pub use api::action::{
     Action, Actions, Credentials, EffectiveSetting, Fetched, GroupInfo, LogEvent, MemberInfo, RangeInfo,
     RangeState, RecordSlice, RegistrationConflict, Reply, SealCause, SettingSource, StopReason, TopicPolicy,
@@ -53,18 +55,21 @@ pub use api::config::{
 pub use api::event::{
     AclGrant, AdminRequest, CallId, ClusterRequest, Commit, ConnectionId, Event, Fetch, FetchFormat, Login,
     Membership, PeerEvent, PolicyRequest, Produce, Request, RequestId, RpcId, StreamAck, Subscribe,
-    UserRequest, Volume,
+    UserRequest, Volume, VolumeSpace,
 };
-pub use api::stats::{ClusterGauges, Gauges, QuorumStats};
-pub use auth::{Operation, Permissions, Role, Session};
+pub use api::stats::{ClusterGauges, Gauges, QuorumStats, TopicStats};
+pub use api::trace::TraceEvent;
+pub use auth::{LockedUser, Operation, Permissions, Role, Session};
 pub use control::FLAGS;
 pub use groups::lag::{GroupLags, LaggingGroup};
 pub use node::Node;
 pub use node::health::HealthLogEvent;
 pub use node::join_check::JoinCheck;
 pub use node::readiness::Registration;
+pub use read::scan::{Layout, RangeLayout, Scan};
 pub use replica::disk_health::StorageFailures;
 pub use write::idempotence::DedupStats;
+pub use write::produce::Requester;
 pub use write::replica_placement::DomainViolations;
 
 /// Whether any core crate contains the deliberate bugs that test the simulator.

@@ -75,7 +75,7 @@ impl Node {
     #[must_use]
     pub fn session(&self, user: &str) -> Session {
         let revision = self.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
-        Session { user: user.into(), revision }
+        Session { user: user.into(), revision, uses_role: false }
     }
 
     /// Proposes arbitrary bytes to the cluster Raft group and ignores the result.

@@ -122,9 +122,9 @@ pub fn decompress(compression: Compression, records: &Bytes, max: usize) -> Resu
     }
 }
 
-/// Verifies that the data decompresses to exactly `count` complete records and at most `max` bytes. Discards
-/// the output.
-pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) -> Result<(), Error> {
+/// Verifies that the data decompresses to exactly `count` complete records and at most `max` bytes. Returns
+/// the total length of their values.
+pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) -> Result<usize, Error> {
     let bytes = uncompressed_len(compression, records, max)?;
     // All limits count uncompressed bytes, so the stored size must not be much larger than that.
     if records.len() > bytes + bytes / EXPANSION_DIVISOR + EXPANSION_BYTES_MAX {
@@ -135,12 +135,12 @@ pub fn check(compression: Compression, records: &Bytes, count: u32, max: usize) 
         return Err(Error::RecordMismatch);
     }
     let uncompressed = decompress(compression, records, max)?;
-    let mut found = 0_u32;
+    let (mut found, mut value_bytes) = (0_u32, 0);
     for span in RecordScanner::new(&uncompressed) {
-        span.map_err(|_| Error::RecordMismatch)?;
+        value_bytes += span.map_err(|_| Error::RecordMismatch)?.value_bytes;
         found += 1;
     }
-    if found == count { Ok(()) } else { Err(Error::RecordMismatch) }
+    if found == count { Ok(value_bytes) } else { Err(Error::RecordMismatch) }
 }
 
 #[cfg(test)]

@@ -51,7 +51,9 @@ fn compression_is_skipped_when_disabled_or_useless() {
 fn record_count_must_match() {
     for codec in CODECS {
         let compressed = compress(codec, &records(50, b"value")).unwrap();
-        assert_eq!(check(codec, &compressed, 50, MAX), Ok(()));
+        let plain = decompress(codec, &compressed, MAX).unwrap();
+        let value_bytes = RecordScanner::new(&plain).map(|span| span.unwrap().value_bytes).sum();
+        assert_eq!(check(codec, &compressed, 50, MAX), Ok(value_bytes));
         for other in [0, 1, 49, 51, u32::MAX] {
             assert_eq!(check(codec, &compressed, other, MAX), Err(Error::RecordMismatch), "{other}");
         }
@@ -175,6 +177,6 @@ fn padding_is_rejected_but_small_expansion_is_allowed() {
         Bytes::from([&compressed[..], &skipped].concat())
     };
     let bytes_saved = u32::try_from(uncompressed.len() - compressed.len()).unwrap();
-    assert_eq!(check(Compression::Zstd, &padded(bytes_saved + 200), 3, MAX), Ok(()));
+    assert_eq!(check(Compression::Zstd, &padded(bytes_saved + 200), 3, MAX).err(), None);
     assert_eq!(check(Compression::Zstd, &padded(bytes_saved + 300), 3, MAX), Err(Error::Padded));
 }

@@ -15,7 +15,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, SubBatch, UnknownOutcome, WatermarkReply, WatermarkRequest,
+        Append, AppendReply, Outcome, Refusal, SubBatch, TraceParent, UnknownOutcome, WatermarkReply,
+        WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -337,6 +338,13 @@ fn message() -> impl Strategy<Value = Message> {
                 full: a & 8 == 8,
                 leaderless: a & 16 == 16,
                 fault: (b & 1 == 1).then(|| b.to_string()),
+            }),
+            Kind::TraceParent => Message::TraceParent(TraceParent {
+                range: RangeId { topic: TopicId(a.into()), seq: RangeSeq(b) },
+                index: a as u32,
+                crc: b as u32,
+                trace: offset.into(),
+                span: a,
             }),
             Kind::ClockProbe => Message::ClockProbe(Instant(a)),
             Kind::ClockSample => Message::ClockSample(ClockSample {

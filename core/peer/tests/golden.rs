@@ -15,7 +15,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, SubBatch, UnknownOutcome, WatermarkReply, WatermarkRequest,
+        Append, AppendReply, Outcome, Refusal, SubBatch, TraceParent, UnknownOutcome, WatermarkReply,
+        WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -366,6 +367,10 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 fault: Some("a".to_owned()),
             }),
             "01000100010000000161".to_owned(),
+        ),
+        (
+            Message::TraceParent(TraceParent { range: load().range, index: 3, crc: 4, trace: 5, span: 6 }),
+            format!("{:032x}{}0000000300000004{:032x}{}", 1, n(2), 5, n(6)),
         ),
         (Message::ClockProbe(Instant(1)), n(1)),
         (

@@ -11,8 +11,8 @@ mod docs;
 mod failure;
 mod input;
 mod interrupt;
-mod json;
 mod print;
+mod source;
 
 use std::process::ExitCode;
 

@@ -12,6 +12,11 @@ pub(crate) fn line(text: &dyn Display) -> io::Result<()> {
     ignore_broken_pipe(writeln!(io::stdout().lock(), "{text}"))
 }
 
+/// Prints a view as one line of JSON, with sorted keys.
+pub(crate) fn json(view: &impl serde::Serialize) -> io::Result<()> {
+    line(&serde_json::to_value(view)?)
+}
+
 /// Prints a line to standard error, ignoring write errors.
 pub(crate) fn note(text: &dyn Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");

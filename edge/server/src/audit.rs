@@ -34,6 +34,10 @@ pub(crate) enum Kind {
     AuthLockout,
     AccountUnlocked,
     SessionRevoked,
+    SessionCreated,
+    SessionExpired,
+    SessionHijackAttempt,
+    DashboardLoginSuccess,
     DashboardAccess,
     DashboardAuthFailure,
     UserCreated,
@@ -61,12 +65,16 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 29] = [
+    pub(crate) const ALL: [Self; 33] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
         Self::AccountUnlocked,
         Self::SessionRevoked,
+        Self::SessionCreated,
+        Self::SessionExpired,
+        Self::SessionHijackAttempt,
+        Self::DashboardLoginSuccess,
         Self::DashboardAccess,
         Self::DashboardAuthFailure,
         Self::UserCreated,
@@ -101,6 +109,10 @@ impl Kind {
             Self::AuthLockout => "auth_lockout",
             Self::AccountUnlocked => "account_unlocked",
             Self::SessionRevoked => "session_revoked",
+            Self::SessionCreated => "session_created",
+            Self::SessionExpired => "session_expired",
+            Self::SessionHijackAttempt => "session_hijack_attempt",
+            Self::DashboardLoginSuccess => "dashboard_login_success",
             Self::DashboardAccess => "dashboard_access",
             Self::DashboardAuthFailure => "dashboard_auth_failure",
             Self::UserCreated => "user_created",
@@ -220,6 +232,7 @@ impl Change {
             }
             AdminRequest::ListTopics { .. }
             | AdminRequest::DescribeTopic { .. }
+            | AdminRequest::Layout { .. }
             | AdminRequest::SeekTime { .. }
             | AdminRequest::ListGroups { .. }
             | AdminRequest::GroupLag { .. }
@@ -246,7 +259,6 @@ impl Change {
                 Some(change.with_detail(|out| write!(out, "address={}", truncate(address))))
             }
             UserRequest::CheckAdmin
-            | UserRequest::CheckOperator
             | UserRequest::List
             | UserRequest::ListRoles
             | UserRequest::ListPage { .. }
@@ -461,12 +473,9 @@ mod tests {
 
     #[test]
     fn reads_and_dry_runs_are_not_audited() {
-        for users in [
-            UserRequest::CheckAdmin,
-            UserRequest::CheckOperator,
-            UserRequest::List,
-            UserRequest::ListPage { after: None, max: 0 },
-        ] {
+        for users in
+            [UserRequest::CheckAdmin, UserRequest::List, UserRequest::ListPage { after: None, max: 0 }]
+        {
             assert_eq!(Change::from_request(&Request::Users(users)), None);
         }
         let list = AdminRequest::ListTopics { prefix: None, after: None, max: 0 };

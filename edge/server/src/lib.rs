@@ -32,7 +32,9 @@ mod stderr;
 mod tcp;
 mod telemetry;
 mod tls;
+mod traces;
 
+pub use http::EmbeddedFiles;
 pub use run::{Options, run};
 
 // Cargo unifies features, so building the server together with the simulator enables mutants in both. Debug

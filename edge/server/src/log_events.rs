@@ -341,7 +341,7 @@ pub(crate) fn count(event: &LogEvent, metrics: &Metrics) {
             metrics.lockouts.inc();
             metrics.record_audit_event(Kind::AuthLockout);
         }
-        LogEvent::Maintenance(event) => metrics.maintenance.record(event),
+        LogEvent::Maintenance(event) => metrics.record_maintenance(event),
         _ => {}
     }
 }

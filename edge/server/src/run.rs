@@ -25,7 +25,7 @@ use crate::driver::{self, DriverDeps, Queues, RunningCore, State};
 use crate::fd_limit;
 use crate::http;
 use crate::identity::{Auth, SeedUsers};
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, history};
 use crate::panics;
 use crate::readiness::{Phase, Readiness};
 use crate::stderr;
@@ -33,6 +33,7 @@ use crate::tcp::recv_budget::RecvBudget;
 use crate::tcp::{self, Shared};
 use crate::telemetry;
 use crate::tls::Tls;
+use crate::traces::{self, Traces};
 
 /// Upper bound on the interval between sweeps of expired sessions.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -45,6 +46,8 @@ pub struct Options {
     /// Path of the configuration file. Environment variables override its values. Defaults to
     /// `MALACHI_CONFIG_FILE`, then to `malachi.toml` in the working directory.
     pub config_file: Option<PathBuf>,
+    /// The web console. If it is empty and `MALACHI_CONSOLE_DIR` is unset, only the API is served.
+    pub console: http::EmbeddedFiles,
 }
 
 /// Runs the server until it receives SIGTERM or SIGINT, and returns the exit status.
@@ -87,7 +90,7 @@ fn start(options: &Options) -> Result<(), FatalError> {
     for warning in warnings {
         tracing::warn!(detail = warning, "configuration");
     }
-    let result = runtime.block_on(serve(config));
+    let result = runtime.block_on(serve(Arc::new(config), options.console));
     // The grace period is over: do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
@@ -99,7 +102,7 @@ fn config_error(problems: Vec<config::ConfigError>) -> FatalError {
     FatalError::General(lines.join("\n"))
 }
 
-async fn serve(config: Config) -> Result<(), FatalError> {
+async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), FatalError> {
     let stop = ShutdownSignal::install()?;
     let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
     let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
@@ -107,29 +110,37 @@ async fn serve(config: Config) -> Result<(), FatalError> {
     let auth = Auth::open(&config.identity, config.connections.publish)
         .map_err(|error| FatalError::General(format!("cannot start the hashing threads: {error}")))?;
     let auth = Arc::new(auth);
-    let tls = open_tls(&config)?;
-    let metrics = Arc::new(Metrics::new());
+    let tls = open_tls(config.tls.clone())?;
+    let http_tls = open_tls(config.http.tls.clone())?;
+    let metrics = Arc::new(Metrics::new(config.metrics));
     metrics.set_tls_enabled(tls.is_some());
     let queues = Queues::new();
     let data_dirs = boot::open(&config, &queues)?;
     let ready = Readiness::new(&data_dirs.disks.health());
+    let (stop_clients, draining) = watch::channel(false);
     let shared = http::Shared {
         ready: ready.clone(),
         auth: auth.clone(),
         metrics: metrics.clone(),
         core: queues.weak(),
-        requires_login: config.identity.http_login,
-        limits: config.identity.head_limits,
+        cluster_id: Arc::default(),
+        config: config.clone(),
+        tls: http_tls,
+        streams: http::StreamSlots::default(),
+        draining,
     };
+    let cluster_id = shared.cluster_id.clone();
     let (dashboard_stop, dashboard_stopped) = watch::channel(false);
     let dashboard = listen(dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
-    let dashboard = http::start(dashboard, shared, dashboard_stopped)
+    let dashboard = http::start(dashboard, console, shared, dashboard_stopped)
         .await
         .map_err(|error| FatalError::General(format!("cannot start the HTTP thread: {error}")))?;
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
-    let clients = ClientPort { socket: client, auth, metrics, tls };
+    let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
+    let clients = ClientPort { socket: client, cluster_id, auth, metrics, tls, stop_clients };
     let result = serve_node(&config, queues, data_dirs, sockets, clients, &ready, stop).await;
     sweeper.abort();
+    sampler.abort();
     ready.set_phase(Phase::ShuttingDown);
     dashboard_stop.send_replace(true);
     drop(tokio::time::timeout(config.shutdown_grace, dashboard).await);
@@ -160,6 +171,7 @@ async fn serve_node(
         },
         (None, None) => unreachable!("a node that runs discovery has peer networking enabled"),
     };
+    clients.cluster_id.get_or_init(|| cluster_identity.control_plane);
     let identity = Identity {
         node: data_dirs.node,
         incarnations: data_dirs.incarnations,
@@ -197,15 +209,19 @@ async fn sweep(auth: Arc<Auth>, interval: Duration) {
 
 /// The client socket and the state needed to serve it.
 struct ClientPort {
+    /// Shared with the HTTP API, which starts before the id is known.
+    cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
     socket: TcpSocket,
     auth: Arc<Auth>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
+    /// Also ends the streams and long polls of the HTTP ports.
+    stop_clients: watch::Sender<bool>,
 }
 
 /// Loads the certificates and spawns the task that reloads them.
-fn open_tls(config: &Config) -> Result<Option<Arc<Tls>>, FatalError> {
-    let Some(settings) = config.tls.clone() else { return Ok(None) };
+fn open_tls(settings: Option<crate::tls::Settings>) -> Result<Option<Arc<Tls>>, FatalError> {
+    let Some(settings) = settings else { return Ok(None) };
     let tls = Arc::new(Tls::open(settings).map_err(|error| FatalError::General(error.to_string()))?);
     let hangup = signal(SignalKind::hangup())
         .map_err(|error| FatalError::General(format!("cannot install signal handler: {error}")))?;
@@ -244,12 +260,12 @@ async fn serve_clients(
     if let Err(error) = mark_initialized(config, cluster_identity).await {
         return early_exit(Err(error));
     }
-    let ClientPort { socket, auth, metrics, tls } = clients;
+    let ClientPort { socket, auth, metrics, tls, stop_clients, .. } = clients;
     let listener = match listen(socket, config.ports.tcp, "MALACHI_TCP_PORT") {
         Ok(listener) => listener,
         Err(error) => return early_exit(Err(error)),
     };
-    let (stop_clients, clients_stopped) = watch::channel(false);
+    let clients_stopped = stop_clients.subscribe();
     let limits = config.connections;
     let recv_budget =
         RecvBudget::new(limits.receive_bytes_max, limits.frame_bytes_max, metrics.recv_budget.clone());
@@ -425,7 +441,16 @@ fn start_core(
         "starting"
     );
     let clock_steps = boot::clock_steps::ClockSteps::open(&config.storage.log_dir, clock.wall())?;
+    let mut node = Node::new(node);
+    let exporter = config
+        .traces
+        .as_ref()
+        .map(|settings| traces::start(settings, &config.cluster.name, metrics.spans_exported.clone()));
+    let exporter = exporter
+        .transpose()
+        .map_err(|error| FatalError::General(format!("cannot export traces: {error}")))?;
     let deps = DriverDeps {
+        traces: exporter.map(|exporter| Traces::new(exporter, &mut node)),
         raft_dir: Some(config.storage.raft_dir.clone()),
         clock,
         auth: auth.clone(),
@@ -434,7 +459,7 @@ fn start_core(
         readiness: ready.clone(),
         generated_password,
     };
-    driver::start(Node::new(node), data_dirs.disks, queues, clock_steps, deps)
+    driver::start(node, data_dirs.disks, queues, clock_steps, deps)
         .map_err(|error| FatalError::General(format!("cannot start the core: {error}")))
 }
 

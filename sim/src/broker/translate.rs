@@ -76,7 +76,7 @@ pub(super) fn request(request: wire::Request) -> Result<Request, Reason> {
 
 fn fetch_request(fetch: wire::request::Fetch, format: FetchFormat) -> Request {
     let wire::request::Fetch { topic, cursor, group, member, max, wait_ms } = fetch;
-    Request::Fetch(broker::Fetch { topic, cursor, group, member, max, wait_ms, format })
+    Request::Fetch(broker::Fetch { topic, cursor, group, member, max, wait_ms, format, scan: None })
 }
 
 /// Converts a broker reply to a wire response.

@@ -224,6 +224,7 @@ impl World {
                 max: 10,
                 wait_ms: 0,
                 format: FetchFormat::Records,
+                scan: None,
             }),
         };
         self.send_request(id, op, request)

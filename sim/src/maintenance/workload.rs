@@ -156,6 +156,7 @@ impl World {
             max: 20,
             wait_ms: 0,
             format: FetchFormat::Records,
+            scan: None,
         };
         let id = self.send(Request::Fetch(fetch))?;
         let mut tries = 0;

@@ -171,6 +171,7 @@ fn malachi_env(layout: &Layout) -> Vec<(&'static str, String)> {
     vec![
         ("MALACHI_CONFIG_ENV", "dev".to_owned()),
         ("MALACHI_TCP_PORT", layout.ports[0].to_string()),
+        ("MALACHI_CONSOLE_ENABLED", "false".to_owned()),
         ("MALACHI_DASHBOARD_PORT", layout.ports[1].to_string()),
         ("MALACHI_LOG_DATA_DIR", layout.path("log")),
         ("MALACHI_RA_DATA_DIR", layout.path("raft")),

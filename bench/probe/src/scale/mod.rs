@@ -39,7 +39,7 @@ pub(crate) async fn create_wide_topic(client: &Client, ranges: usize) -> Result<
 }
 
 /// Produces one record for each of `keys` keys.
-async fn produce_keys(client: &Client, keys: u64, value: u64) -> Result<(), Error> {
+pub(crate) async fn produce_keys(client: &Client, keys: u64, value: u64) -> Result<(), Error> {
     let records: Vec<Record> = (0..keys).map(|key| record(key, value)).collect();
     for chunk in records.chunks(1000) {
         client.produce("wide", chunk).await?;
@@ -63,7 +63,7 @@ async fn read_all(client: &Client, topic: &str) -> Result<(u64, u64), Error> {
     }
 }
 
-async fn produce_to_each_topic(broker: &Broker, topics: usize) -> Result<(), Error> {
+pub(crate) async fn produce_to_each_topic(broker: &Broker, topics: usize) -> Result<(), Error> {
     let mut tasks = Vec::new();
     for index in 0..WRITERS {
         let client = broker.client().await?;

@@ -5,17 +5,46 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::vnode::{RangeState as MetadataRangeState, Topic, TopicState, Vnode};
-use types::{GroupName, RangeId, RangeSeq, TopicId, limits};
+use metadata::vnode::{RangeState as MetadataRangeState, Sealed, SegmentState, Topic, TopicState, Vnode};
+use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName, limits};
 use wire::Reason;
 
 use crate::api::action::{RangeInfo, RangeState, Reply, TopicSummary};
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
+use crate::auth::{Operation, Role, Session};
 use crate::groups;
 use crate::node::Node;
 
+/// A range with all its segments.
+#[derive(Clone, Debug)]
+pub struct RangeOutline {
+    pub info: RangeInfo,
+    /// Each segment's first offset, in order, and its totals unless it is active.
+    pub segments: Vec<(Offset, Option<Sealed>)>,
+}
+
 impl Node {
+    /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has not loaded the topic's vnode.
+    pub fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+        let Ok(name) = TopicName::new(name.as_bytes()) else { return Ok(None) };
+        if !self.is_serving() || !self.ctx.meta.is_name_loaded(&name) {
+            return Err(Reason::Unavailable);
+        }
+        let Some((topic, _)) = self.ctx.meta.topic_by_name(&name) else { return Ok(None) };
+        let vnode = self.ctx.meta.state_for(topic);
+        let ranges = vnode.ranges_of(topic).map(|(id, range)| {
+            let segments = vnode.segments_of(id).map(|(_, segment)| match segment.state {
+                SegmentState::Active => (segment.start, None),
+                SegmentState::Sealed(sealed) => (segment.start, Some(sealed)),
+            });
+            RangeOutline { info: self.range_info(id, range), segments: segments.collect() }
+        });
+        Ok(Some(ranges.collect()))
+    }
+
     /// Replies with a page of topics.
     pub(crate) fn list_topics(
         &mut self,
@@ -165,9 +194,11 @@ impl Node {
         topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)
     }
 
+    /// Whether the session may read the topic's metadata.
     pub(crate) fn can_access_topic(&self, session: &Session, name: &[u8]) -> bool {
         self.is_authorized(session, Operation::Consume, name)
             || self.is_authorized(session, Operation::Produce, name)
+            || self.has_role(session, Role::Viewer)
     }
 }
 

@@ -15,7 +15,7 @@ use wire::Reason;
 
 use crate::api::action::{EffectiveSetting, Reply, SettingSource, TopicPolicy};
 use crate::api::event::{PolicyRequest, RequestId};
-use crate::auth::Session;
+use crate::auth::{Role, Session};
 use crate::metadata::MetadataError;
 use crate::metadata::stale_wait::DeferredRequest;
 use crate::node::Node;
@@ -27,9 +27,17 @@ const LIST_BYTES: usize = 64;
 /// size.
 const POLICY_BYTES: usize = 256 + 2 * 2 * limits::POLICY_NAME_BYTES_MAX;
 
+fn required_role(request: &PolicyRequest) -> Role {
+    match request {
+        PolicyRequest::Get { .. } | PolicyRequest::List => Role::Viewer,
+        PolicyRequest::Bind { .. } => Role::Operator,
+        PolicyRequest::Define { .. } | PolicyRequest::Delete { .. } => Role::Admin,
+    }
+}
+
 impl Node {
     pub(crate) fn on_policy_request(&mut self, id: RequestId, session: &Session, request: PolicyRequest) {
-        if !self.is_admin(session) {
+        if !self.has_role(session, required_role(&request)) {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         if self.metadata_may_be_stale() && !matches!(request, PolicyRequest::Define { .. }) {
@@ -45,7 +53,7 @@ impl Node {
         session: &Session,
         request: PolicyRequest,
     ) {
-        let reply = if self.is_admin(session) {
+        let reply = if self.has_role(session, required_role(&request)) {
             self.execute_policy_request(id, request)
         } else {
             Err(Reason::PermissionDenied)

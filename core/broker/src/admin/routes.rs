@@ -9,7 +9,7 @@ use wire::response::{Hello, Route, Routes};
 
 use crate::api::action::Reply;
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
+use crate::auth::{Operation, Role, Session};
 use crate::metadata::lookup::PrimaryLocation;
 use crate::node::Node;
 
@@ -27,7 +27,10 @@ impl Node {
 
     pub(crate) fn on_routes_request(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>) {
         let name = topic.cloned().unwrap_or_default();
-        let reply = if self.is_authorized(session, Operation::Produce, &name) {
+        // An operator needs the topic's key hash to split a range by key.
+        let reply = if self.is_authorized(session, Operation::Produce, &name)
+            || self.has_role(session, Role::Operator)
+        {
             self.routes_of(&name).map_or(Reply::Failed(Reason::NoSuchTopic), Reply::Routes)
         } else {
             Reply::Failed(Reason::PermissionDenied)

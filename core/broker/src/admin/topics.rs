@@ -11,7 +11,7 @@ use wire::Reason;
 
 use crate::api::action::{LogEvent, Reply};
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
+use crate::auth::{Operation, Role, Session};
 use crate::metadata::MetadataError;
 use crate::node::Node;
 use crate::write::produce;
@@ -20,7 +20,7 @@ impl Node {
     /// Proposes a new topic. The reply follows when the proposal completes.
     pub(crate) fn create_topic(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>, bits: u8) {
         let name = topic.map(|name| &name[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Produce, name) {
+        if !self.is_authorized(session, Operation::Produce, name) && !self.has_role(session, Role::Operator) {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         let Some(Ok(name)) = topic.map(|name| TopicName::new(name)) else {
@@ -152,13 +152,13 @@ impl Node {
         self.ranges.range(all).map(|(id, _)| *id).collect()
     }
 
-    /// Resolves a topic name for a request that requires the admin permission.
+    /// Resolves a topic name for a request that requires the admin permission or the operator role.
     pub(crate) fn admin_topic(
         &mut self,
         session: &Session,
         topic: Option<&Bytes>,
     ) -> Result<TopicId, Reason> {
-        if !self.is_admin(session) {
+        if !self.has_role(session, Role::Operator) {
             return Err(Reason::PermissionDenied);
         }
         topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)

@@ -98,6 +98,8 @@ pub enum Reply {
     Routes(wire::response::Routes),
     /// Records, possibly none.
     Fetched(Fetched),
+    /// The ranges of a topic, for planning a scan.
+    Layout(crate::Layout),
     /// The positions are stored durably.
     Committed,
     /// The member is no longer in the consumer group, if it ever was.
@@ -178,6 +180,8 @@ pub enum Reply {
 /// The records of a fetch reply or stream push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
+    /// The name of the topic.
+    pub topic: Bytes,
     /// Total number of records in `slices`.
     pub count: u32,
     /// In delivery order.
@@ -186,6 +190,8 @@ pub struct Fetched {
     pub cursor: Bytes,
     /// See [`wire::response::Page::lost`].
     pub lost: u64,
+    /// Offsets skipped before `cursor` because retention deleted them.
+    pub expired: u64,
 }
 
 /// Consecutive records from one stored batch.
@@ -199,6 +205,8 @@ pub struct RecordSlice {
     pub crc: Option<u32>,
     pub count: u32,
     pub append_time: WallTime,
+    /// The range that stores the records.
+    pub range: types::RangeSeq,
 }
 
 impl RecordSlice {

@@ -68,6 +68,8 @@ pub enum Event {
     /// The result of the driver's test writes changed: a text that names the directory and its fault, or
     /// `None` if it works again.
     VolumeTested(Volume, Option<String>),
+    /// The size of a volume, which the node only passes on to operators.
+    VolumeMeasured(Volume, VolumeSpace),
     /// Follows [`PeerEvent::Up`] if the peer runs an older build that sends no heartbeats.
     PeerWithoutHeartbeats(NodeId),
     /// A node of another cluster answered at this listed peer address. Repeats with every attempt to connect.
@@ -163,11 +165,11 @@ pub enum Request {
     },
     /// Describes, changes and removes topics and their ranges.
     Admin(AdminRequest),
-    /// Manages users and ACLs. Administrators only.
+    /// Manages users and ACLs. Needs the admin permission or role.
     Users(UserRequest),
-    /// Manages nodes and the ring. Administrators only.
+    /// Manages nodes and the ring. Needs the admin permission or a role.
     Cluster(ClusterRequest),
-    /// Manages storage policies. Administrators only.
+    /// Manages storage policies. Needs the admin permission or a role.
     Policies(PolicyRequest),
 }
 
@@ -224,6 +226,8 @@ pub struct Fetch {
     /// How long to wait for the first record.
     pub wait_ms: u32,
     pub format: FetchFormat,
+    /// Set by the HTTP API only.
+    pub scan: Option<crate::Scan>,
 }
 
 /// How records are encoded in a fetch response.
@@ -309,6 +313,8 @@ pub enum AdminRequest {
     },
     /// Merges two ranges that are the halves of one aligned key span.
     MergeRanges { topic: Option<Bytes>, a: u64, b: u64 },
+    /// Describes a topic for a [`Scan`](crate::Scan). Has no wire form.
+    Layout { topic: Option<Bytes> },
     /// Finds the cursor for a timestamp.
     SeekTime {
         topic: Option<Bytes>,
@@ -394,9 +400,6 @@ pub enum UserRequest {
         /// PHC string.
         hash: Arc<str>,
     },
-    /// Returns [`Reply::Done`](crate::Reply::Done) if the session may read operator endpoints such as
-    /// metrics.
-    CheckOperator,
     /// Lists all users by name. The result must fit in one frame.
     List,
     /// Lists all users with their roles. The result must fit in one frame.
@@ -497,4 +500,12 @@ pub struct AclGrant {
     pub username: Bytes,
     pub operation: Bytes,
     pub pattern: Bytes,
+}
+
+/// The size of the file system that holds a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VolumeSpace {
+    pub total_bytes: u64,
+    /// Excludes the blocks that are reserved for root.
+    pub free_bytes: u64,
 }

@@ -6,3 +6,4 @@ pub mod event;
 pub mod maintenance_config;
 mod names;
 pub mod stats;
+pub mod trace;

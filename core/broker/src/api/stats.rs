@@ -1,6 +1,8 @@
 //! Node statistics for metrics and monitoring.
 
+use metadata::vnode::TopicOverview;
 use storage::{raft_log, store};
+use types::TopicId;
 
 use crate::DomainViolations;
 use crate::api::action::SealCause;
@@ -89,7 +91,47 @@ pub struct ClusterGauges {
     pub failed: usize,
 }
 
+/// A topic's totals, according to this node's metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicStats {
+    pub overview: TopicOverview,
+    /// Segments that span too few failure domains.
+    pub domain_violations: usize,
+}
+
 impl Node {
+    /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page starts.
+    /// Segments are visited only if a minimum of failure domains is configured.
+    #[must_use]
+    pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
+        let ids = self.ctx.meta.topic_ids_from(first, max + 1);
+        let stats = ids.iter().take(max).filter_map(|id| {
+            let overview = self.ctx.meta.state_for(*id).topic_overview(*id)?;
+            Some(TopicStats { overview, domain_violations: self.ctx.topic_domain_violations(*id) })
+        });
+        (stats.collect(), ids.get(max).copied())
+    }
+
+    /// What the segment store has flushed and found corrupt since startup. Takes constant time.
+    #[must_use]
+    pub fn store_totals(&self) -> store::Totals {
+        let mut totals = self.ctx.store().totals();
+        totals.damaged.truncated += self.scrub.mismatches;
+        totals
+    }
+
+    /// Append outcomes since startup. Takes constant time.
+    #[must_use]
+    pub fn quorum_totals(&self) -> QuorumStats {
+        self.quorum_stats
+    }
+
+    /// The number of (user, address) pairs that are locked out now.
+    #[must_use]
+    pub fn active_lockout_count(&self) -> usize {
+        self.ctx.meta.cluster().locked_count(self.ctx.wall)
+    }
+
     /// Collects statistics in time linear in the number of ranges and replicas. Call it at most a few times a
     /// minute.
     #[must_use]

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use metadata::cluster::User;
 pub use metadata::cluster::{Operation, Permissions, Role};
-use types::TopicName;
+use types::{TopicName, WallTime};
 
+use crate::api::action::UserInfo;
 use crate::node::Node;
 
 /// An authenticated user. See [`Login`](crate::Login).
@@ -20,6 +21,17 @@ pub struct Session {
     pub user: Arc<str>,
     /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.
     pub revision: u64,
+    /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
+    pub uses_role: bool,
+}
+
+/// A user name that may not log in from one address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockedUser<'a> {
+    pub user: &'a str,
+    pub address: &'a str,
+    pub failures: u32,
+    pub until: WallTime,
 }
 
 impl Node {
@@ -37,14 +49,30 @@ impl Node {
         user.permissions.admin || (on_all_topics && !self.ctx.config.acl_strict) || granted()
     }
 
-    pub(crate) fn is_admin(&self, session: &Session) -> bool {
-        self.session_user(session).is_some_and(|user| user.permissions.admin)
+    /// Whether the session may do what `role` allows. The admin permission includes every role.
+    pub(crate) fn has_role(&self, session: &Session, role: Role) -> bool {
+        let user = self.session_user(session);
+        user.is_some_and(|user| user.permissions.admin || (session.uses_role && user.role >= Some(role)))
     }
 
-    /// Whether the session may read operator endpoints such as metrics. Administrators and users with any
-    /// role may.
-    pub(crate) fn is_operator(&self, session: &Session) -> bool {
-        self.session_user(session).is_some_and(|user| user.permissions.admin || user.role.is_some())
+    /// The session's current permissions and role, or `None` if it was revoked.
+    #[must_use]
+    pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
+        let user = self.session_user(session)?;
+        Some(UserInfo { name: session.user.clone(), permissions: user.permissions, role: user.role })
+    }
+
+    /// The lockouts in force, sorted by user and address.
+    pub fn locked_users(&self) -> impl Iterator<Item = LockedUser<'_>> {
+        self.ctx.meta.cluster().all_lockouts().filter_map(|(user, address, lockout)| {
+            let until = lockout.locked_until.filter(|until| *until > self.ctx.wall)?;
+            Some(LockedUser {
+                user: user.as_str(),
+                address: address.as_str(),
+                failures: lockout.count,
+                until,
+            })
+        })
     }
 
     /// The current user record, or `None` if the session was revoked.

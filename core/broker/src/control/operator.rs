@@ -24,7 +24,7 @@ use wire::response::{
 use crate::admin::explain::PartialReply;
 use crate::api::action::Reply;
 use crate::api::event::{ClusterRequest, RequestId};
-use crate::auth::Session;
+use crate::auth::{Role, Session};
 use crate::metadata::CLUSTER;
 use crate::node::Node;
 use crate::node::cluster_events;
@@ -51,15 +51,35 @@ pub(crate) struct PendingNodeChange {
     retried: bool,
 }
 
+fn required_role(request: &ClusterRequest) -> Role {
+    let is_read_only = match request {
+        ClusterRequest::Status { .. }
+        | ClusterRequest::Ring { .. }
+        | ClusterRequest::ListFlags
+        | ClusterRequest::Explain(_) => true,
+        // Verification reads whole replicas, which is too much load to allow a viewer.
+        ClusterRequest::Segments { depth, .. } => *depth != wire::request::Depth::Verify,
+        ClusterRequest::ChangeNode { dry_run, .. }
+        | ClusterRequest::Reshard { dry_run, .. }
+        | ClusterRequest::Rebalance { dry_run }
+        | ClusterRequest::EnableFlag { dry_run, .. } => *dry_run,
+    };
+    if is_read_only { Role::Viewer } else { Role::Operator }
+}
+
 impl Node {
-    /// Handles a cluster request. Requires admin permission.
+    /// Authorizes and handles a cluster request.
     pub(crate) fn handle_cluster_request(
         &mut self,
         id: RequestId,
         session: &Session,
         request: &ClusterRequest,
     ) {
-        let reply = if self.is_admin(session) {
+        let reply = if self.has_role(session, required_role(request)) {
+            // Only HTTP sessions use roles. Clients of the wire protocol find the leader themselves.
+            if session.uses_role && self.forward_to_leader(id, request) {
+                return;
+            }
             self.dispatch_cluster_request(id, request)
         } else {
             Err(Reason::PermissionDenied)
@@ -282,7 +302,7 @@ impl Node {
         memberships
     }
 
-    fn reshard(&mut self, to: u32, dry_run: bool) -> Result<Reply, Reason> {
+    pub(crate) fn reshard(&mut self, to: u32, dry_run: bool) -> Result<Reply, Reason> {
         let topology = self.ctx.meta.cluster().topology().ok_or(Reason::NoRing)?;
         // Plan from the ring that any pending change will produce.
         let ring = topology.ring_after();

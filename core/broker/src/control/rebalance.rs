@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Returns the plan and, unless this is a dry run, starts it.
-    pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Reply, Reason> {
+    pub(crate) fn rebalance(&mut self, dry_run: bool) -> Result<Reply, Reason> {
         if self.ctx.meta.cluster().topology().is_none() {
             return Err(Reason::NoRing);
         }

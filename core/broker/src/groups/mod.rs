@@ -106,7 +106,7 @@ impl Member {
 #[derive(Clone, Debug)]
 pub(crate) struct MemberStatus {
     pub(crate) name: MemberName,
-    pub(crate) ranges: usize,
+    pub(crate) ranges: Vec<types::RangeSeq>,
     pub(crate) idle: Duration,
     /// Number of its pending requests and open streams on this node.
     pub(crate) waiting: u32,
@@ -488,7 +488,7 @@ impl Node {
         let ranges = group.assignment.by_member();
         let status = |(name, member): (&MemberName, &Member)| MemberStatus {
             name: name.clone(),
-            ranges: ranges.get(name).map_or(0, Vec::len),
+            ranges: ranges.get(name).cloned().unwrap_or_default(),
             idle: now.since(member.last_seen),
             waiting: member.waiting,
             waiting_at: member.waiting_at.map(|(node, _)| node).filter(|_| member.waiting == 0),

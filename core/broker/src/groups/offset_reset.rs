@@ -17,7 +17,7 @@ use wire::request::ResetGroup;
 use super::GroupKey;
 use crate::api::action::Reply;
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
+use crate::auth::{Operation, Role, Session};
 use crate::groups::lag::LagRequester;
 use crate::metadata::MetadataError;
 use crate::node::Node;
@@ -176,7 +176,7 @@ impl Node {
         group: Option<&Bytes>,
     ) -> Result<GroupKey, Reason> {
         let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name) {
+        if !self.is_authorized(session, Operation::Consume, name) && !self.has_role(session, Role::Operator) {
             return Err(Reason::PermissionDenied);
         }
         let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;

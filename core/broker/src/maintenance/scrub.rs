@@ -28,6 +28,8 @@ const FINDINGS_MAX: usize = 10_000;
 /// The scrubber's progress and findings.
 #[derive(Debug, Default)]
 pub(crate) struct Scrubber {
+    /// Replicas found since startup that are intact but differ from the metadata, which the store cannot see.
+    pub(crate) mismatches: u64,
     /// When the next pass starts. `None` until the node is serving.
     due: Option<Instant>,
     /// Number of replicas still to verify in this pass.
@@ -162,10 +164,13 @@ impl Node {
                 Some(format!("{:?} at position {} (offset {})", damage.class, damage.position, damage.offset))
             }
             Ok(report) if (report.records, report.bytes) == (records, bytes) => None,
-            Ok(report) => Some(format!(
-                "found {} records in {} bytes, expected {records} records in {bytes} bytes",
-                report.records, report.bytes
-            )),
+            Ok(report) => {
+                self.scrub.mismatches += u64::from(!self.scrub.findings.contains_key(&segment));
+                Some(format!(
+                    "found {} records in {} bytes, expected {records} records in {bytes} bytes",
+                    report.records, report.bytes
+                ))
+            }
             // The replica was removed or the store is overloaded, so the check is inconclusive.
             Err(store::Error::NoSuchSegment | store::Error::Overloaded) => {
                 return self

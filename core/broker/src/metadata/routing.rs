@@ -58,6 +58,18 @@ impl Metadata {
         vnodes.chain(self.in_transit().map(|state| (None, state)))
     }
 
+    /// The lowest `max` topic ids from `first` on.
+    pub(crate) fn topic_ids_from(&self, first: TopicId, max: usize) -> Vec<TopicId> {
+        let in_transit =
+            self.in_transit().flat_map(Vnode::topics).map(|(id, _)| id).filter(|id| *id >= first);
+        let mut ids: Vec<TopicId> =
+            self.topics.range(first..).map(|(id, _)| *id).take(max).chain(in_transit).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids.truncate(max);
+        ids
+    }
+
     /// Every topic exactly once, with the state that contains it.
     pub(crate) fn all_topics(&self) -> impl Iterator<Item = (&Vnode, TopicId, &Topic)> {
         self.all_states().flat_map(move |(vnode, state)| {

@@ -55,6 +55,7 @@ impl Node {
             AdminRequest::MergeRanges { topic, a, b } => {
                 self.merge_ranges(id, session, topic.as_ref(), [*a, *b])
             }
+            AdminRequest::Layout { topic } => self.describe_layout(id, session, topic.as_ref()),
             AdminRequest::SeekTime { topic, at_ms } => self.seek_time(id, session, topic.as_ref(), *at_ms),
             AdminRequest::ListGroups { topic, after, max } => {
                 self.list_groups(id, session, topic.as_ref(), after.as_ref(), *max);

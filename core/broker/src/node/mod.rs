@@ -174,6 +174,7 @@ pub(crate) struct Context {
     pub(crate) disk_health: DiskHealth,
     wake_at: Option<Instant>,
     pub(crate) out: Actions,
+    pub(crate) trace_events: Option<Vec<crate::TraceEvent>>,
 }
 
 impl Node {
@@ -286,6 +287,7 @@ impl Node {
                 self.health.on_disk_completed(volume, &completion);
                 self.ctx.on_disk_completed(volume, completion);
             }
+            Event::VolumeMeasured(volume, space) => self.explains.space[volume as usize] = Some(space),
             Event::VolumeTested(volume, problem) => self.health.volumes.on_tested(volume, problem),
             Event::PeerWithoutHeartbeats(node) => self.on_peer_without_heartbeats(node),
             Event::ForeignCluster(address) => self.on_foreign_cluster(address),
@@ -622,6 +624,7 @@ impl Context {
             disk_health: DiskHealth::default(),
             wake_at: None,
             out: Vec::new(),
+            trace_events: None,
             config,
         }
     }

@@ -122,6 +122,7 @@ fn need_of_admin(request: &AdminRequest) -> Need<'_> {
     match request {
         AdminRequest::ListTopics { .. } => Need::AllStates,
         AdminRequest::DescribeTopic { topic, .. }
+        | AdminRequest::Layout { topic }
         | AdminRequest::ListGroups { topic, .. }
         | AdminRequest::GroupLag { topic, .. } => Need::State(topic),
         AdminRequest::SealTopic { topic }

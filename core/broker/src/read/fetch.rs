@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::read::long_poll::Pollable;
 use crate::read::positions;
 use crate::read::reader::{MemberFetch, ReadLimits, ReadPurpose, Reader};
+use crate::read::scan::Scan;
 
 /// Why a fetch was refused or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -125,9 +126,11 @@ impl Node {
             Ok(FetchStart::Ready { topic, group, positions, member }) => {
                 let count = match request.max {
                     0 => limits::FETCH_RECORDS_DEFAULT,
+                    max if request.scan.is_some() => max.min(Scan::RECORDS_MAX),
                     max => max.min(limits::FETCH_RECORDS_MAX),
                 };
-                let read_limits = ReadLimits { count, frame_bytes: self.ctx.config.frame_bytes_max };
+                let frame_bytes = request.scan.map_or(self.ctx.config.frame_bytes_max, |_| Scan::BYTES_MAX);
+                let read_limits = ReadLimits { count, frame_bytes };
                 // Rotate the starting range so that a busy range cannot starve the others.
                 self.read_rotation = self.read_rotation.wrapping_add(1);
                 let wait = request.wait_ms.min(limits::FETCH_WAIT_MS_MAX);
@@ -136,6 +139,7 @@ impl Node {
                 let mut reader =
                     Reader::new(topic, positions, self.read_rotation, read_limits, purpose).for_group(group);
                 let can_wait = deadline > self.ctx.now;
+                reader.scan = request.scan.unwrap_or_default();
                 reader.ticket = self.watermarks.next_ticket();
                 let reader = if can_wait { reader } else { reader.without_waiting() };
                 self.continue_read(id, reader);
@@ -171,7 +175,8 @@ impl Node {
             (None, None) => Vec::new(),
         };
         let full_span = self.ctx.meta.state_for(topic).full_span_of(topic);
-        let positions = positions::resolve(&saved, &[], full_span.as_slice());
+        let span = request.scan.and_then(|scan| scan.span).or(full_span);
+        let positions = positions::resolve(&saved, &[], span.as_slice());
         Ok(FetchStart::Ready { topic: (name, topic), group, positions, member: None })
     }
 
@@ -215,7 +220,9 @@ impl Node {
             return self.defer_until_fresh(id, DeferredRequest::Fetch(request, self.ctx.now));
         }
         let cursor = request.cursor.unwrap_or_else(|| Cursor::for_missing_topic().encode());
-        self.ctx.reply(id, Reply::Fetched(Fetched { count: 0, slices: Vec::new(), cursor, lost: 0 }));
+        let topic = request.topic.unwrap_or_default();
+        let fetched = Fetched { topic, count: 0, slices: Vec::new(), cursor, lost: 0, expired: 0 };
+        self.ctx.reply(id, Reply::Fetched(fetched));
     }
 
     /// Replies or starts a long poll after the reader hit the end of the data, a limit or an error.

@@ -13,6 +13,7 @@ pub(crate) mod partial_batch_cache;
 pub(crate) mod positions;
 pub(crate) mod readahead;
 pub(crate) mod reader;
+pub(crate) mod scan;
 pub(crate) mod seek;
 pub(crate) mod skipped_records;
 pub(crate) mod stream;

@@ -18,7 +18,7 @@ use wire::Reason;
 
 use crate::api::action::{LogEvent, Reply};
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Session};
+use crate::auth::{Operation, Role, Session};
 use crate::node::{Node, StoreWaiter};
 use crate::read::positions;
 use crate::read::reader::Location;
@@ -56,7 +56,7 @@ impl Node {
     /// Replies with a cursor at the first record appended at or after `at_ms`.
     pub(crate) fn seek_time(&mut self, id: RequestId, session: &Session, topic: Option<&Bytes>, at_ms: u64) {
         let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name) {
+        if !self.is_authorized(session, Operation::Consume, name) && !self.has_role(session, Role::Operator) {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         let Some(topic) = topic.and_then(|name| self.topic(name)) else {

@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Moves a reader from `position` to `to`, over offsets that are in no segment. Returns `false` if it must
-    /// stop there instead, in which case it has gone on to its next range.
+    /// stop there instead, in which case it has gone on to its next range, or if its scan ends there.
     pub(crate) fn skip_absent_records(
         &mut self,
         reader: &mut Reader,
@@ -135,8 +135,9 @@ impl Node {
         to: Offset,
     ) -> bool {
         let range = RangeId { topic: reader.id(), seq: position.range };
+        let to = reader.scan.until.map_or(to, |until| to.min(until));
         let gaps = Gaps::between(self.ctx.meta.state_for(range.topic), range, position.next..to);
-        self.skip_or_stop(reader, position, to, gaps)
+        self.skip_or_stop(reader, position, to, gaps) && reader.scan.until != Some(to)
     }
 
     fn skip_or_stop(&mut self, reader: &mut Reader, position: SpanPosition, to: Offset, gaps: Gaps) -> bool {
@@ -163,6 +164,7 @@ impl Node {
         match reader.current() {
             Some((range, position)) if range == segment.range && position.next == from && to > from => {
                 self.skips.record_corruption(segment, from, to);
+                let to = reader.scan.until.map_or(to, |until| to.min(until));
                 self.skip_or_stop(reader, position, to, Gaps { records: to.since(from), reserved: 0 });
             }
             // The reader has moved, or there is no later offset to resume at.
@@ -183,6 +185,11 @@ impl Node {
         let range = RangeId { topic, seq: position.range };
         let lost = if gaps.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gaps.records };
         reader.lost_offsets = reader.lost_offsets.saturating_add(lost);
+        reader.expired_offsets += to.since(position.next).saturating_sub(gaps.offsets());
+        if reader.scan.until.is_some() {
+            // Someone is browsing. No consumer has missed these records, so no alert should fire.
+            return;
+        }
         let span = (position.span.start(), position.span.end());
         let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
         let (skips_max, interval) =

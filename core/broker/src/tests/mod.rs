@@ -238,7 +238,7 @@ impl TestBroker {
 
     /// A session at the user's current revision, or an invalid one if the node does not know the user yet.
     fn session(&self, user: &str) -> Session {
-        self.node.ctx.session_of(user).unwrap_or(Session { user: user.into(), revision: 0 })
+        self.node.ctx.session_of(user).unwrap_or(Session { user: user.into(), revision: 0, uses_role: false })
     }
 
     fn send(&mut self, request: Request) -> RequestId {
@@ -406,6 +406,7 @@ fn fetch(topic: &'static str) -> Fetch {
         max: 0,
         wait_ms: 0,
         format: FetchFormat::Records,
+        scan: None,
     }
 }
 

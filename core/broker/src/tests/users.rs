@@ -152,7 +152,6 @@ fn only_administrators_see_and_change_users() {
         Request::Users(UserRequest::ListRoles),
         page(None, 0),
         set_role("ann", Some("viewer")),
-        Request::Users(UserRequest::CheckOperator),
         grant("ann", "produce", "*"),
         revoke("ann", "produce", "*"),
         list_grants("ann"),
@@ -206,16 +205,18 @@ fn changing_own_password_renews_the_current_session() {
 }
 
 #[test]
-fn role_grants_only_monitoring_access() {
+fn viewer_role_reads_only_metadata_and_only_over_http() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(create_user("ann", NO_PERMISSIONS)), Reply::Done);
     let ann = broker.session("ann");
-    let monitor = || Request::Users(UserRequest::CheckOperator);
+    let (on_client_port, ann) = (ann.clone(), Session { uses_role: true, ..ann });
+    let monitor = || Request::Policies(crate::PolicyRequest::List);
     assert_eq!(broker.call_in_session(&ann, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(set_role("ann", Some("owner"))), failed(Reason::InvalidRole));
     assert_eq!(broker.call(set_role("bob", Some("viewer"))), failed(Reason::UserNotFound));
     assert_eq!(broker.call(set_role("ann", Some("viewer"))), Reply::Done);
-    assert_eq!(broker.call_in_session(&ann, monitor()), Reply::Done);
+    assert_eq!(broker.call_in_session(&ann, monitor()), Reply::Policies(Vec::new()));
+    assert_eq!(broker.call_in_session(&on_client_port, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(
         broker.call_in_session(&ann, Request::Users(UserRequest::CheckAdmin)),
         failed(Reason::PermissionDenied)

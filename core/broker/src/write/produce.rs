@@ -167,7 +167,7 @@ impl From<MetadataError> for Error {
 
 /// The party waiting for records to become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Requester {
+pub enum Requester {
     /// A client of this node.
     Client(RequestId),
     /// A peer that forwarded a sub-batch on behalf of its client.

@@ -178,6 +178,15 @@ impl Context {
         }
     }
 
+    /// Counts the topic's segments that violate `min_domains`, if that is set.
+    pub(crate) fn topic_domain_violations(&self, topic: TopicId) -> usize {
+        let Some(MinDomains { count: required, .. }) = self.config.placement.min_domains else { return 0 };
+        let Some(domains) = self.segment_domains(topic) else { return 0 };
+        let vnode = self.meta.state_for(topic);
+        let segments = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
+        segments.filter(|(_, segment)| domains.count(&segment.replicas) < required).count()
+    }
+
     /// Counts violations of `min_domains`, if set, in the vnodes that this node leads. Linear in the number
     /// of segments.
     pub(crate) fn domain_violations(&self) -> DomainViolations {

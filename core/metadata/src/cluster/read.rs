@@ -84,6 +84,11 @@ impl Cluster {
         self.lockouts.get(user, address)
     }
 
+    /// All lockout entries, sorted by user and address. They may have expired.
+    pub fn all_lockouts(&self) -> impl Iterator<Item = (&UserName, &Address, &Lockout)> {
+        self.lockouts.iter()
+    }
+
     /// A user's lockout entries, sorted by address.
     pub fn lockouts_of(&self, user: &str) -> impl Iterator<Item = (&Address, &Lockout)> {
         self.lockouts.for_user(user)
@@ -93,6 +98,12 @@ impl Cluster {
     #[must_use]
     pub fn lockout_count(&self) -> usize {
         self.lockouts.len()
+    }
+
+    /// Number of lockout entries that refuse logins at `at`. O(lockouts).
+    #[must_use]
+    pub fn locked_count(&self, at: WallTime) -> usize {
+        self.lockouts.iter().filter(|(_, _, lockout)| lockout.locked_until > Some(at)).count()
     }
 
     /// Whether any lockout entry has expired by `at`. O(lockouts).

@@ -1,14 +1,14 @@
 //! Topic summaries and details for administrative queries.
 //!
-//! Both are computed on demand, in time proportional to the data they describe. The caller handles
-//! authorization.
+//! A summary comes from running totals, and a detail takes time proportional to the topic's ranges and
+//! segments. The caller handles authorization.
 
 use std::collections::BTreeMap;
 
 use types::{GroupName, KeySpan, RangeId, RangeSeq, SegmentSeq, TopicId, TopicName};
 
 use super::range::Ranges;
-use super::{RangeState, Segment, SegmentState, TopicState, Vnode};
+use super::{RangeState, Segment, TopicState, Vnode};
 use crate::cluster::PolicyName;
 
 /// A topic's state and totals.
@@ -68,31 +68,31 @@ impl Vnode {
     /// Summarizes every topic, sorted bytewise by name.
     #[must_use]
     pub fn overview(&self) -> Vec<TopicOverview> {
-        let overview = |(id, topic): (TopicId, &super::Topic)| {
-            let segments = || self.tables.segments.of_topic(id).map(|(_, segment)| segment);
-            let bytes = |segment: &Segment| match segment.state {
-                SegmentState::Active => 0,
-                SegmentState::Sealed(sealed) => sealed.byte_size,
-            };
-            TopicOverview {
-                id,
-                name: topic.name.clone(),
-                state: topic.state,
-                keyspace_size: topic.keyspace.size(),
-                policy: topic.policy.clone(),
-                range_count: self.ranges_of(id).count(),
-                active_range_count: match topic.state {
-                    TopicState::Active => self.tables.ranges.leaf_count(id),
-                    TopicState::Sealed => 0,
-                },
-                segment_count: segments().count(),
-                active_segment_count: segments().filter(|segment| segment.is_active()).count(),
-                // Proposed sizes are not validated, so saturate instead of overflowing.
-                total_bytes: segments().map(bytes).fold(0, u64::saturating_add),
-                groups: self.groups_of(id).cloned().collect(),
-            }
-        };
-        self.topics().map(overview).collect()
+        self.topics().filter_map(|(id, _)| self.topic_overview(id)).collect()
+    }
+
+    /// Returns `None` for an unknown topic.
+    #[must_use]
+    pub fn topic_overview(&self, id: TopicId) -> Option<TopicOverview> {
+        let topic = self.topic(id)?;
+        let segments = self.tables.segments.totals(id);
+        Some(TopicOverview {
+            id,
+            name: topic.name.clone(),
+            state: topic.state,
+            keyspace_size: topic.keyspace.size(),
+            policy: topic.policy.clone(),
+            // Ranges are numbered from 0 and never deleted.
+            range_count: usize::try_from(topic.next_range_seq.0).unwrap_or(usize::MAX),
+            active_range_count: match topic.state {
+                TopicState::Active => self.tables.ranges.leaf_count(id),
+                TopicState::Sealed => 0,
+            },
+            segment_count: segments.count,
+            active_segment_count: segments.active,
+            total_bytes: u64::try_from(segments.sealed_bytes).unwrap_or(u64::MAX),
+            groups: self.groups_of(id).cloned().collect(),
+        })
     }
 
     /// Returns `None` for an unknown topic.

@@ -156,6 +156,17 @@ pub(super) struct Segments {
     by_id: BTreeMap<SegmentId, Segment>,
     by_start: BTreeSet<(RangeId, Offset, SegmentSeq)>,
     active: BTreeSet<SegmentId>,
+    /// Has an entry for exactly the topics that have segments.
+    totals: BTreeMap<TopicId, Totals>,
+}
+
+/// Running totals over a topic's segments, so that monitoring need not visit them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) count: usize,
+    pub(super) active: usize,
+    /// Proposed sizes are not validated, so their sum could overflow a `u64`.
+    pub(super) sealed_bytes: u128,
 }
 
 const SEQ_MAX: SegmentSeq = SegmentSeq(u64::MAX);
@@ -223,7 +234,16 @@ impl Segments {
         before.or_else(after)
     }
 
+    pub(super) fn totals(&self, topic: TopicId) -> Totals {
+        self.totals.get(&topic).copied().unwrap_or_default()
+    }
+
     pub(super) fn insert(&mut self, id: SegmentId, segment: Segment) {
+        self.remove(id);
+        let totals = self.totals.entry(id.range.topic).or_default();
+        totals.count += 1;
+        totals.active += usize::from(segment.is_active());
+        totals.sealed_bytes += u128::from(segment.sealed_bytes());
         self.by_start.insert((id.range, segment.start, id.seq));
         self.active.extend(segment.is_active().then_some(id));
         self.by_id.insert(id, segment);
@@ -233,6 +253,13 @@ impl Segments {
         let segment = self.by_id.remove(&id)?;
         self.by_start.remove(&(id.range, segment.start, id.seq));
         self.active.remove(&id);
+        let totals = self.totals.entry(id.range.topic).or_default();
+        totals.count -= 1;
+        totals.active -= usize::from(segment.is_active());
+        totals.sealed_bytes -= u128::from(segment.sealed_bytes());
+        if totals.count == 0 {
+            self.totals.remove(&id.range.topic);
+        }
         Some(segment)
     }
 
@@ -331,6 +358,9 @@ impl Tables {
         let end = end.ok_or(Refusal::InvalidLength)?;
         segment.state = SegmentState::Sealed(Sealed { length, byte_size, lost, at });
         self.segments.active.remove(&seal.segment);
+        let totals = self.segments.totals.entry(seal.segment.range.topic).or_default();
+        totals.active -= 1;
+        totals.sealed_bytes += u128::from(byte_size);
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
         range.sealed_end = end;
         // A replaced or sealed range gets no more segments.

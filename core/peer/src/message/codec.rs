@@ -96,6 +96,7 @@ impl Message {
             Self::ClockProbe(sent_at) => out.fields().put_u64(sent_at.0),
             Self::ClockSample(sample) => sample.encode(out.fields()),
             Self::Heartbeat(heartbeat) => heartbeat.encode(out.fields()),
+            Self::TraceParent(parent) => parent.encode(out),
         }
     }
 
@@ -165,6 +166,7 @@ impl Message {
             Kind::ClockProbe => Self::ClockProbe(Instant(reader.u64()?)),
             Kind::ClockSample => Self::ClockSample(ClockSample::read(reader)?),
             Kind::Heartbeat => Self::Heartbeat(Heartbeat::read(reader)?),
+            Kind::TraceParent => Self::TraceParent(primary::TraceParent::read(reader)?),
         })
     }
 }

@@ -53,10 +53,11 @@ pub enum Kind {
     ClockProbe,
     ClockSample,
     Heartbeat,
+    TraceParent,
 }
 
 impl Kind {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Raft,
         Self::RaftBulk,
         Self::Attributes,
@@ -85,6 +86,7 @@ impl Kind {
         Self::ClockProbe,
         Self::ClockSample,
         Self::Heartbeat,
+        Self::TraceParent,
     ];
 
     /// The number on the wire.
@@ -119,6 +121,7 @@ impl Kind {
             Self::ClockProbe => ONE_WAY | 6,
             Self::ClockSample => ONE_WAY | 7,
             Self::Heartbeat => ONE_WAY | 12,
+            Self::TraceParent => ONE_WAY | 16,
         }
     }
 
@@ -184,6 +187,7 @@ impl Message {
             Self::ClockProbe(_) => Kind::ClockProbe,
             Self::ClockSample(_) => Kind::ClockSample,
             Self::Heartbeat(_) => Kind::Heartbeat,
+            Self::TraceParent(_) => Kind::TraceParent,
         }
     }
 }

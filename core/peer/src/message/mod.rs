@@ -73,6 +73,7 @@ pub enum Message {
     ClockProbe(Instant),
     ClockSample(ClockSample),
     Heartbeat(Heartbeat),
+    TraceParent(primary::TraceParent),
 }
 
 /// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.
@@ -287,6 +288,7 @@ impl Message {
             Self::ReadIndex { vnode } => request_stream(*vnode),
             Self::Replica(request) => StreamId::for_key(if request.bulk { Class::Bulk } else { Class::Request }, request.lane()),
             Self::Append(append) => StreamId::for_key(Class::Request, primary::lane(append.range)),
+            Self::TraceParent(parent) => StreamId::for_key(Class::Request, primary::lane(parent.range)),
             Self::Watermark(request) => StreamId::for_key(Class::Request, primary::lane(request.segment.range)),
             Self::ForwardReply(_)
             | Self::ObserveReply(_)

@@ -4,6 +4,7 @@
 //! append          = range list<sub_batch>
 //! sub_batch       = compression:u8 count:u32 crc:u32 records:blob sequence:opt<sequence>
 //! sequence        = producer:u64 epoch:u32 first:u32 resolved_below:u32 first_sent_at:u64 after:u32 (`first` for none)
+//! trace_parent    = range index:u32 crc:u32 trace:u128 span:u64
 //! append_reply    = list<outcome>
 //! outcome         = 0 count:u32 | 1 refusal | 2 cause:u8
 //! refusal         = 0 hint:opt<u128> | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 now_ms:u64 | 10
@@ -49,6 +50,21 @@ pub struct SubBatch {
     pub compression: Compression,
     /// Set for an idempotent producer. The decoder checks that it is valid for `count` records.
     pub sequence: Option<ProducerSequence>,
+}
+
+/// Names the trace of one sub-batch in the range's next [`Append`]. It is a message of its own, on the same
+/// stream, so that untraced appends carry nothing extra and older builds can drop it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TraceParent {
+    pub range: RangeId,
+    /// Zero-based index of the sub-batch.
+    pub index: u32,
+    /// The sub-batch's checksum. It keeps the trace from attaching to other records if that append is dropped.
+    pub crc: u32,
+    /// The W3C trace id.
+    pub trace: u128,
+    /// The id of the sender's span.
+    pub span: u64,
 }
 
 /// One outcome per sub-batch, in request order.
@@ -151,6 +167,22 @@ impl Append {
     pub(super) fn read(reader: &mut Reader) -> Result<Self, CodecError> {
         let range = range(reader)?;
         Ok(Self { range, sub_batches: read_non_empty(reader, SUB_BATCH_BYTES_MIN, SubBatch::read)? })
+    }
+}
+
+impl TraceParent {
+    pub(super) fn encode(&self, out: &mut Rope) {
+        let fields = out.fields();
+        put_range(fields, self.range);
+        fields.put_u32(self.index);
+        fields.put_u32(self.crc);
+        fields.put_u128(self.trace);
+        fields.put_u64(self.span);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Self, CodecError> {
+        let (range, index, crc) = (range(reader)?, reader.u32()?, reader.u32()?);
+        Ok(Self { range, index, crc, trace: reader.u128()?, span: reader.u64()? })
     }
 }
 

@@ -1,7 +1,7 @@
-//! Point-in-time store metrics for operators. No store logic depends on them.
+//! Store metrics for operators. No store logic depends on them.
 
 use super::replica::Replica;
-use super::{State, Status, Store};
+use super::{DamageClass, State, Status, Store};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
@@ -41,7 +41,46 @@ pub struct Gauges {
     pub preallocated_files: usize,
 }
 
+/// Counters since startup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Appended records that became durable, in the journal or in a log file.
+    pub flushed_records: u64,
+    /// Bytes of the frames that hold those records.
+    pub flushed_bytes: u64,
+    pub damaged: DamageCounts,
+}
+
+/// Replicas found corrupt, by the [`DamageClass`] of the first finding. A torn tail is not corruption.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DamageCounts {
+    pub header: u64,
+    pub payload: u64,
+    pub order: u64,
+    pub truncated: u64,
+    pub unsupported: u64,
+    pub meta: u64,
+}
+
+impl DamageCounts {
+    pub(super) fn add(&mut self, class: DamageClass) {
+        match class {
+            DamageClass::Header => self.header += 1,
+            DamageClass::Payload => self.payload += 1,
+            DamageClass::Order => self.order += 1,
+            DamageClass::Truncated => self.truncated += 1,
+            DamageClass::Unsupported => self.unsupported += 1,
+            DamageClass::Meta => self.meta += 1,
+        }
+    }
+}
+
 impl Store {
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        self.shared.totals
+    }
+
     /// Current gauges. Takes time linear in the number of replicas and performs no I/O.
     #[must_use]
     pub fn gauges(&self) -> Gauges {

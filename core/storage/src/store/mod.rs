@@ -31,7 +31,7 @@ use types::{Instant, SegmentId};
 
 pub use config::Config;
 pub use flush_interval::Interval;
-pub use gauges::Gauges;
+pub use gauges::{DamageCounts, Gauges, Totals};
 pub use request::{
     Action, Damage, DamageClass, Error, Extent, FailReason, LogEvent, Reply, Report, Request, RequestId,
     State, Status,

@@ -96,6 +96,7 @@ pub(super) struct SharedState {
     pub(super) starting: bool,
     /// In-flight quarantine writes that startup must wait for.
     pub(super) pending_quarantines: usize,
+    pub(super) totals: super::Totals,
     /// Replicas with data to flush.
     pub(super) dirty: BTreeSet<SegmentId>,
     /// Round-robin cursor: the last replica of a flush group that could not include all dirty replicas.
@@ -139,6 +140,7 @@ impl SharedState {
             journal,
             starting: true,
             pending_quarantines: 0,
+            totals: super::Totals::default(),
             dirty: BTreeSet::new(),
             flushed_last: None,
             journaled_last: None,

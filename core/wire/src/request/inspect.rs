@@ -16,11 +16,13 @@ pub enum Depth {
     Replicas,
     /// Have each node read and verify its whole replica.
     Verify,
+    /// List only each range's first and last segment, and query only the primary of an active one.
+    Bounds,
 }
 
 impl Depth {
     /// All variants, indexed by wire number.
-    pub const ALL: [Self; 3] = [Self::Metadata, Self::Replicas, Self::Verify];
+    pub const ALL: [Self; 4] = [Self::Metadata, Self::Replicas, Self::Verify, Self::Bounds];
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let number = usize::from(reader.u8()?);
@@ -32,6 +34,7 @@ impl Depth {
             Self::Metadata => 0,
             Self::Replicas => 1,
             Self::Verify => 2,
+            Self::Bounds => 3,
         }
     }
 }

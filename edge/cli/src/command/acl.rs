@@ -2,8 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::Grant;
-use serde_json::{Value, json};
+use views::access;
 
 use crate::connect::{self, ConnectArgs};
 use crate::print;
@@ -58,20 +57,17 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let grants = client.list_acls(&args.name).await?;
-    let text = |string: client::Str| print::lossy(&string.unwrap_or_default());
-    let pair = |Grant { operation, pattern }| (text(operation), text(pattern));
-    let mut entries: Vec<(String, String)> = grants.into_iter().map(pair).collect();
+    let mut entries: Vec<_> = grants.into_iter().map(access::AclEntry::from).collect();
     entries.sort();
     if args.json {
-        let to_json = |(operation, pattern)| json!({ "operation": operation, "pattern": pattern });
-        return Ok(print::line(&entries.into_iter().map(to_json).collect::<Value>())?);
+        return Ok(print::json(&entries)?);
     }
     if entries.is_empty() {
         return print::empty_placeholder("(no acls)");
     }
     let separator = print::separator();
-    for (operation, pattern) in &entries {
-        let (operation, pattern) = (print::printable(operation), print::printable(pattern));
+    for access::AclEntry { operation, resource } in &entries {
+        let (operation, pattern) = (print::printable(operation), print::printable(resource));
         print::line(&format_args!("{operation}{separator}{pattern}"))?;
     }
     Ok(())

@@ -171,7 +171,7 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
     let write = || -> io::Result<_> {
         let mut out = BufWriter::new(file);
         let segments =
-            data.read(&topic, Depth::All, &mut |record| writeln!(out, "{}", crate::json::encode(record)))?;
+            data.read(&topic, Depth::All, &mut |record| writeln!(out, "{}", views::record::encode(record)))?;
         // The operator may erase the source next.
         out.into_inner()?.sync_all()?;
         File::open(&parent)?.sync_all()?;

@@ -2,17 +2,14 @@
 
 use std::process::ExitCode;
 
-use client::{Client, ClusterStatus, Depth, Explanation, SegmentInfo};
-use serde_json::{Value, json};
+use client::{ClusterStatus, Explanation};
+use views::cluster::NodeNames;
+use views::explain::explain_range;
 
-use super::cluster::{NodeNames, find_node};
-use super::segment;
+use super::cluster::find_node;
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
-
-/// Maximum number of a range's segments whose replicas are queried.
-const SEGMENTS_CHECKED_MAX: u32 = 256;
-const SEGMENTS_REPORTED_MAX: usize = 16;
+use crate::source::Remote;
 
 /// Subcommands of `explain`.
 #[derive(Debug, clap::Subcommand)]
@@ -70,9 +67,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Range(Range { topic, range, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
             let status = client.cluster().await?;
-            let mut explanation = client.explain_range(&topic, range).await?;
-            let degraded = degraded_segments(&client, &topic, range, &NodeNames::from_status(&status)).await;
-            explanation.facts.extend(degraded.into_iter().map(|text| ("degraded".into(), text.into())));
+            let names = NodeNames::from_status(&status);
+            let explanation = explain_range(&mut Remote(&client), &topic, range, &names).await?;
             show(&explanation, &status, json)
         }
         Command::Node(Node { node, json, connect }) => {
@@ -91,32 +87,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Describes the range's oldest sealed segments that have an unhealthy replica, one per line.
-async fn degraded_segments(client: &Client, topic: &str, range: u64, names: &NodeNames) -> Vec<String> {
-    let page = match client.list_segments(topic, (range, 0), SEGMENTS_CHECKED_MAX, Depth::Replicas).await {
-        Ok(page) => page,
-        Err(error) => return vec![format!("cannot check sealed segments: {error}")],
-    };
-    let line = |info: &SegmentInfo| {
-        let unhealthy = info.replicas.iter().filter(|replica| !replica.health.is_healthy());
-        let unhealthy: Vec<String> = unhealthy
-            .map(|replica| format!("{} on {}", replica.health.name(), names.name_of(replica.node)))
-            .collect();
-        (!unhealthy.is_empty()).then(|| format!("segment {}: {}", info.segment, unhealthy.join(", ")))
-    };
-    let sealed = page.segments.iter().filter(|info| info.range == range && info.end.is_some());
-    let mut lines: Vec<String> = sealed.filter_map(line).take(SEGMENTS_REPORTED_MAX).collect();
-    let truncated = page.more && page.segments.last().is_some_and(|last| last.range == range);
-    if truncated || lines.len() == SEGMENTS_REPORTED_MAX {
-        lines.push("later segments omitted; see `malachi segment ls`".to_owned());
-    }
-    lines
-}
-
 fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
     let names = NodeNames::from_status(status);
     if as_json {
-        return Ok(print::line(&to_json(explanation, &names))?);
+        return Ok(print::json(&views::explain::Explanation::new(explanation, &names))?);
     }
     let field = |name: &str, text: &str| {
         print::line(&format_args!("{name}{}{}", print::separator(), print::printable(text)))
@@ -143,22 +117,4 @@ fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> any
         ]);
     }
     Ok(table.print("(no replicas)")?)
-}
-
-fn to_json(explanation: &Explanation, names: &NodeNames) -> Value {
-    let facts: Vec<Value> = explanation
-        .facts
-        .iter()
-        .map(|(name, text)| json!([print::lossy(name), print::lossy(text)]))
-        .collect();
-    json!({
-        "verdict": explanation.verdict.name(),
-        "cause": print::lossy(&explanation.cause),
-        "detail": print::lossy(&explanation.text),
-        "duration_ms": explanation.since_ms,
-        "next": print::lossy(&explanation.next),
-        "reported_by": names.name_of(explanation.reported_by),
-        "facts": facts,
-        "segment": explanation.segment.as_ref().map(|info| segment::to_json(info, names)),
-    })
 }

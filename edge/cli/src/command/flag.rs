@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use client::{Client, Reason};
-use serde_json::{Value, json};
+use views::change::{FlagEnabled, Flags};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
@@ -54,19 +54,7 @@ async fn list(args: List) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let flags = client.list_flags().await?;
     if args.json {
-        let flags: Vec<Value> = flags
-            .flags
-            .iter()
-            .map(|flag| {
-                json!({
-                    "name": print::lossy(&flag.name),
-                    "supported": flag.known,
-                    "enabled": flag.enabled,
-                    "unsupported_by": names(&flag.unsupported_by),
-                })
-            })
-            .collect();
-        print::line(&json!({ "flags": flags }))?;
+        print::json(&Flags::from(&flags))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut table = Table::new(&["FLAG", "ENABLED", "SUPPORTED", "UNSUPPORTED BY"]);
@@ -88,12 +76,7 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let check = client.enable_flag(&args.flag, true).await?;
     if args.json {
-        print::line(&json!({
-            "flag": args.flag,
-            "dry_run": args.dry_run,
-            "refusal": check.refusal.as_ref().map(|reason| print::lossy(reason)),
-            "unsupported_by": names(&check.unsupported_by),
-        }))?;
+        print::json(&FlagEnabled::new(&args.flag, args.dry_run, &check))?;
     }
     if check.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes()) {
         let nodes = names(&check.unsupported_by).join(", ");

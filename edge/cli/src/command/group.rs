@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use client::{Error, GroupLag, GroupReset, RangeLag, Reason, ResetTarget};
-use serde_json::json;
+use views::group::{Group, per_second};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
 use crate::print::{self, Table};
+use crate::source::Remote;
 
 /// Subcommands of `group`.
 #[derive(Debug, clap::Subcommand)]
@@ -111,7 +112,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     let names = client.groups(&args.topic).await?;
     let names = names.iter().map(|name| print::lossy(name));
     if args.json {
-        return Ok(print::line(&serde_json::Value::from(names.collect::<Vec<_>>()))?);
+        return Ok(print::json(&names.collect::<Vec<_>>())?);
     }
     let mut table = Table::new(&["GROUP"]);
     names.for_each(|name| table.row(vec![name]));
@@ -129,20 +130,9 @@ async fn describe(args: Describe) -> anyhow::Result<()> {
         lag => lag?,
     };
     if args.json {
-        let member = |member: &client::MemberInfo| json!({ "member": print::lossy(&member.name), "ranges": member.ranges, "idle_ms": member.idle_ms });
-        let range = |range: &RangeLag| json!({ "range": range.range, "lag": range.records, "lag_exact": range.exact, "oldest_age_ms": range.oldest_ms, "retention_headroom_ms": range.retention_headroom_ms });
-        return Ok(print::line(&json!({
-            "topic": args.topic,
-            "group": args.group,
-            "generation": group.generation,
-            "lag": lag.records,
-            "lag_exact": lag.exact,
-            "oldest_age_ms": lag.oldest_ms,
-            "committed_records_per_s": lag.commit_rate.map(per_second),
-            "retention_headroom_ms": lag.retention_headroom_ms,
-            "members": group.members.iter().map(member).collect::<Vec<_>>(),
-            "ranges": lag.ranges.iter().map(range).collect::<Vec<_>>(),
-        }))?);
+        let view =
+            Group::gather(&mut Remote(&client), &args.topic, args.group.as_bytes(), &group, &lag).await;
+        return Ok(print::json(&view)?);
     }
     let bound = if lag.exact { "" } else { "at most " };
     print::line(&format_args!("lag\t{bound}{}", lag.records))?;
@@ -181,11 +171,6 @@ async fn describe(args: Describe) -> anyhow::Result<()> {
     Ok(table.print("")?)
 }
 
-/// Converts the wire unit, thousandths of a record per second, to records per second.
-fn per_second(rate: u64) -> f64 {
-    f64::from(u32::try_from(rate).unwrap_or(u32::MAX)) / 1000.0
-}
-
 async fn reset(args: Reset) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let at_ms = args.to_time.unwrap_or(if args.to_end { u64::MAX } else { 0 });
@@ -201,13 +186,8 @@ async fn reset(args: Reset) -> anyhow::Result<()> {
     let request = GroupReset { to, force: args.force, dry_run: args.dry_run };
     let (lag_before, lag_after) = client.reset_group(&args.topic, args.group.as_bytes(), request).await?;
     if args.json {
-        return Ok(print::line(&json!({
-            "topic": args.topic,
-            "group": args.group,
-            "lag_before": lag_before,
-            "lag_after": lag_after,
-            "dry_run": args.dry_run,
-        }))?);
+        let Reset { topic, group, dry_run, .. } = args;
+        return Ok(print::json(&views::group::GroupReset { topic, group, lag_before, lag_after, dry_run })?);
     }
     let verb = if args.dry_run { "would reset" } else { "reset" };
     Ok(print::line(&format_args!(

@@ -8,8 +8,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 
 use client::{Page, Record};
 use types::record::RecordScanner;
-
-use crate::json;
+use views::record as json;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::{Map, Value, json};
+use views::policy::{Policies, TopicPolicy};
 
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
@@ -143,7 +144,7 @@ async fn get(args: Get) -> anyhow::Result<()> {
     let response = client.topic_policy(&args.topic).await?;
     let response: Value = serde_json::from_slice(&response)?;
     if args.json {
-        return Ok(print::line(&response)?);
+        return Ok(print::json(&serde_json::from_value::<TopicPolicy>(response)?)?);
     }
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
     for (name, setting) in response["settings"].as_object().into_iter().flatten() {
@@ -164,7 +165,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     let response = client.list_policies().await?;
     let response: Value = serde_json::from_slice(&response)?;
     if args.json {
-        return Ok(print::line(&response["policies"])?);
+        return Ok(print::json(&serde_json::from_value::<Policies>(response)?.policies)?);
     }
     let mut table = Table::new(&["POLICY", "SETTINGS"]);
     for policy in response["policies"].as_array().into_iter().flatten() {

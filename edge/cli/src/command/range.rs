@@ -2,11 +2,12 @@
 
 use std::process::ExitCode;
 
-use client::{RangeInfo, RangeState};
-use serde_json::{Value, json};
+use client::RangeState;
+use views::topic::{Range, RangeSplit, RangesMerged};
 
 use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
+use crate::source::Remote;
 
 /// Subcommands of `range`.
 #[derive(Debug, clap::Subcommand)]
@@ -81,11 +82,11 @@ async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let (_, mut ranges) = client.topic(&args.topic).await?;
     ranges.retain(|range| args.all || range.state != RangeState::Replaced);
+    let mut ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
     // Keyspace order is more useful than id order, which only reflects creation time.
     ranges.sort_by_key(|range| (range.key_start, range.range));
     if args.json {
-        let ranges: Vec<Value> = ranges.iter().map(to_json).collect();
-        return Ok(print::line(&Value::from(ranges))?);
+        return Ok(print::json(&ranges)?);
     }
     let headings =
         ["RANGE", "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", "RECORDS", "SEALED BYTES"];
@@ -100,23 +101,10 @@ async fn list(args: List) -> anyhow::Result<()> {
             parents.join(","),
             range.segments.to_string(),
             range.records.to_string(),
-            range.bytes.to_string(),
+            range.sealed_bytes.to_string(),
         ]);
     }
     Ok(table.print("(no ranges)")?)
-}
-
-pub(super) fn to_json(range: &RangeInfo) -> Value {
-    json!({
-        "range": range.range,
-        "state": range.state.name(),
-        "key_start": range.key_start,
-        "key_end": range.key_end,
-        "parents": range.parents,
-        "segments": range.segments,
-        "records": range.records,
-        "sealed_bytes": range.bytes,
-    })
 }
 
 async fn split(args: Split) -> anyhow::Result<()> {
@@ -128,7 +116,7 @@ async fn split(args: Split) -> anyhow::Result<()> {
     };
     let (left, right) = client.split_range(topic, range).await?;
     if args.json {
-        return Ok(print::line(&json!({ "topic": topic, "range": range, "left": left, "right": right }))?);
+        return Ok(print::json(&RangeSplit { topic: args.topic, range, left, right })?);
     }
     Ok(print::line(&format_args!("Range {range} of \"{topic}\" split into {left} and {right}"))?)
 }
@@ -136,9 +124,9 @@ async fn split(args: Split) -> anyhow::Result<()> {
 async fn merge(args: Merge) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let child = client.merge_ranges(&args.topic, args.range, args.other_range).await?;
-    let Merge { topic, range: a, other_range: b, .. } = &args;
+    let Merge { topic, range: a, other_range: b, .. } = args;
     if args.json {
-        return Ok(print::line(&json!({ "topic": topic, "a": a, "b": b, "child": child }))?);
+        return Ok(print::json(&RangesMerged { topic, a, b, child })?);
     }
     Ok(print::line(&format_args!("Ranges {a} and {b} of \"{topic}\" merged into {child}"))?)
 }

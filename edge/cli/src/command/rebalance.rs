@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use client::{ClusterStatus, Rebalancing};
-use serde_json::{Value, json};
-use types::NodeId;
+use views::change::{RebalancePlan, Rebalanced};
+use views::cluster::NodeNames;
 
-use super::cluster::{NodeNames, lease_holder};
+use super::cluster::lease_holder;
 use crate::connect::{self, ConnectArgs};
 use crate::print;
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         tokio::time::sleep(interval).await;
     }
     if args.json {
-        print::line(&json!({ "moved": total }))?;
+        print::json(&Rebalanced { moved: total })?;
     } else {
         print::line(&format_args!(
             "rebalanced: {total} vnode(s) reassigned; new members join as they catch up (see `malachi \
@@ -78,34 +78,18 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn print_plan(args: &Args, plan: &Rebalancing, status: &ClusterStatus) -> anyhow::Result<()> {
-    let names = NodeNames::from_status(status);
-    let names_of = |nodes: &[NodeId]| nodes.iter().map(|node| names.name_of(*node)).collect::<Vec<_>>();
+    let plan = RebalancePlan::new(plan, &NodeNames::from_status(status));
     if args.json {
-        let moves: Vec<Value> = plan
-            .moves
-            .iter()
-            .map(|vnode_move| {
-                json!({
-                    "vnode": vnode_move.vnode.0,
-                    "add": names_of(&vnode_move.add),
-                    "remove": names_of(&vnode_move.remove),
-                })
-            })
-            .collect();
-        return Ok(print::line(&json!({
-            "move_count": plan.move_count,
-            "moves": moves,
-            "refusal": plan.refusal.as_ref().map(|reason| print::lossy(reason)),
-        }))?);
+        return Ok(print::json(&plan)?);
     }
     print::line(&format_args!("{} vnode(s) would be reassigned", plan.move_count))?;
     for vnode_move in &plan.moves {
-        let or_none = |names: Vec<String>| if names.is_empty() { "none".to_owned() } else { names.join(",") };
+        let or_none = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(",") };
         print::line(&format_args!(
             "vnode {}: add {}, then remove {}",
             vnode_move.vnode,
-            or_none(names_of(&vnode_move.add)),
-            or_none(names_of(&vnode_move.remove))
+            or_none(&vnode_move.add),
+            or_none(&vnode_move.remove)
         ))?;
     }
     let omitted = (plan.move_count as usize).saturating_sub(plan.moves.len());

@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use client::{Client, Options, Resharding};
-use serde_json::json;
+use views::change::{ReshardPlan, Resharded};
 
-use super::cluster::{describe_step, lease_holder, step_json};
+use super::cluster::{describe_step, lease_holder};
 use crate::connect::{self, ConnectArgs};
 use crate::print;
 
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if args.json {
-        print::line(&json!({ "vnodes": args.to }))?;
+        print::json(&Resharded { vnodes: args.to })?;
     } else {
         print::line(&format_args!("resharded: the ring now has {} vnodes", args.to))?;
     }
@@ -73,13 +73,7 @@ async fn request_reshard(
 
 fn print_plan(args: &Args, plan: &Resharding) -> anyhow::Result<()> {
     if args.json {
-        return Ok(print::line(&json!({
-            "from": plan.from,
-            "to": plan.to,
-            "step_count": plan.step_count,
-            "steps": plan.steps.iter().copied().map(step_json).collect::<Vec<_>>(),
-            "refusal": plan.refusal.as_ref().map(|reason| print::lossy(reason)),
-        }))?);
+        return Ok(print::json(&ReshardPlan::from(plan))?);
     }
     print::line(&format_args!("{} to {} vnodes in {} step(s)", plan.from, plan.to, plan.step_count))?;
     for step in &plan.steps {

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use client::{ClusterStatus, Depth, ReplicaHealth, SegmentInfo};
-use serde_json::{Value, json};
+use client::{ClusterStatus, Depth, SegmentInfo};
+use views::cluster::NodeNames;
+use views::segment::Segment;
 
-use super::cluster::NodeNames;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Table};
@@ -119,8 +119,8 @@ fn parse_segment_id(text: &str) -> anyhow::Result<(u64, u64)> {
 fn show(segments: &[SegmentInfo], status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
     let names = NodeNames::from_status(status);
     if as_json {
-        let segments: Vec<Value> = segments.iter().map(|segment| to_json(segment, &names)).collect();
-        return Ok(print::line(&Value::from(segments))?);
+        let segments: Vec<Segment> = segments.iter().map(|segment| Segment::new(segment, &names)).collect();
+        return Ok(print::json(&segments)?);
     }
     let mut table =
         Table::new(&["SEGMENT", "STATE", "START", "END", "BYTES", "NODE", "HEALTH", "REPLICA END", "DETAIL"]);
@@ -144,33 +144,6 @@ fn show(segments: &[SegmentInfo], status: &ClusterStatus, as_json: bool) -> anyh
 
 fn state(segment: &SegmentInfo) -> &'static str {
     if segment.end.is_some() { "sealed" } else { "active" }
-}
-
-pub(super) fn to_json(segment: &SegmentInfo, names: &NodeNames) -> Value {
-    let replicas: Vec<Value> = segment
-        .replicas
-        .iter()
-        .map(|replica| {
-            json!({
-                "node": replica.node.to_string(),
-                "name": names.name_of(replica.node),
-                "health": replica.health.name(),
-                "healthy": replica.health != ReplicaHealth::NotChecked && replica.health.is_healthy(),
-                "end": replica.end,
-                "bytes": replica.bytes,
-                "detail": print::lossy(&replica.detail),
-            })
-        })
-        .collect();
-    json!({
-        "range": segment.range,
-        "segment": segment.segment,
-        "state": state(segment),
-        "start": segment.start,
-        "end": segment.end,
-        "bytes": segment.bytes,
-        "replicas": replicas,
-    })
 }
 
 #[cfg(test)]

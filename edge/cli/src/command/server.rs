@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+/// The web console, listed by `build.rs`. Empty if it was not built.
+static CONSOLE: server::EmbeddedFiles = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+
 /// Arguments of `server`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -12,5 +15,5 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    server::run(server::Options { config_file: args.config_file })
+    server::run(server::Options { config_file: args.config_file, console: CONSOLE })
 }

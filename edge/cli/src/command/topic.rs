@@ -3,12 +3,13 @@
 use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
-use client::{Error, Reason, TopicSummary};
-use serde_json::{Value, json};
+use client::{Error, Reason};
+use views::topic::{Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicWithRanges};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Table};
+use crate::source::Remote;
 
 /// Subcommands of `topic`.
 #[derive(Debug, clap::Subcommand)]
@@ -98,8 +99,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let topics = client.topics(&args.prefix).await?;
     if args.json {
-        let topics: Vec<Value> = topics.iter().map(summary).collect();
-        return Ok(print::line(&Value::from(topics))?);
+        return Ok(print::json(&topics.iter().map(Topic::from).collect::<Vec<_>>())?);
     }
     let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SEALED BYTES", "GROUPS"]);
     for topic in &topics {
@@ -112,26 +112,12 @@ async fn list(args: List) -> anyhow::Result<()> {
     Ok(table.print("(no topics)")?)
 }
 
-fn summary(topic: &TopicSummary) -> Value {
-    json!({
-        "topic": print::lossy(&topic.name),
-        "state": topic.state.name(),
-        "keyspace_bits": topic.keyspace_bits,
-        "ranges": topic.ranges,
-        "active_ranges": topic.active_ranges,
-        "segments": topic.segments,
-        "sealed_bytes": topic.bytes,
-        "groups": topic.groups,
-    })
-}
-
 async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let (topic, ranges) = client.topic(&args.topic).await?;
+    let ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
     if args.json {
-        let mut value = summary(&topic);
-        value["range_list"] = ranges.iter().map(super::range::to_json).collect();
-        return Ok(print::line(&value)?);
+        return Ok(print::json(&TopicWithRanges { topic: Topic::from(&topic), range_list: ranges })?);
     }
     let mut table = Table::new(&["FIELD", "VALUE"]);
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
@@ -155,7 +141,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
         Err(error) => return Err(error.into()),
     };
     if args.json {
-        print::line(&json!({ "topic": args.topic, "created": created }))?;
+        print::json(&TopicCreated { topic: args.topic, created })?;
     } else if created {
         print::line(&format_args!("Topic \"{}\" created", args.topic))?;
     } else {
@@ -167,7 +153,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
 async fn seal(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.seal_topic(&args.topic).await?;
-    print_result(&args, "sealed")
+    print_result(&args, "sealed", &TopicSealed { topic: args.topic.clone(), sealed: true })
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
@@ -180,12 +166,12 @@ async fn delete(args: Delete) -> anyhow::Result<()> {
     }
     let client = target.connect.open(connect::ADMIN).await?;
     client.delete_topic(&target.topic).await?;
-    print_result(&target, "deleted")
+    print_result(&target, "deleted", &TopicDeleted { topic: target.topic.clone(), deleted: true })
 }
 
-fn print_result(args: &TopicArgs, action: &str) -> anyhow::Result<()> {
+fn print_result(args: &TopicArgs, action: &str, view: &impl serde::Serialize) -> anyhow::Result<()> {
     if args.json {
-        return Ok(print::line(&json!({ "topic": args.topic, action: true }))?);
+        return Ok(print::json(view)?);
     }
     Ok(print::line(&format_args!("Topic \"{}\" {action}", args.topic))?)
 }

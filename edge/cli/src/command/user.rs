@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use client::{UserV2, features};
-use serde_json::{Value, json};
+use views::access::User;
 
 use crate::connect::{self, ConnectArgs};
 use crate::print;
@@ -20,7 +20,7 @@ pub(crate) enum Command {
     Passwd(Passwd),
     /// Delete a user with their ACL entries and sessions
     Delete(Delete),
-    /// Set a user's role for the HTTP metrics endpoint
+    /// Set a user's role for the web console and HTTP API
     Role(Role),
     /// Unlock a user who is locked out after failed logins
     Unlock(Unlock),
@@ -46,7 +46,7 @@ pub(crate) struct Create {
     /// Comma-separated cluster-wide permissions: admin, produce, consume
     #[arg(long, value_delimiter = ',', default_value = "produce,consume")]
     perms: Vec<String>,
-    /// Role for the HTTP metrics endpoint: viewer, operator or admin
+    /// Role for the web console and HTTP API: viewer, operator or admin
     #[arg(long)]
     role: Option<String>,
     #[command(flatten)]
@@ -108,58 +108,30 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A listed user, independent of which API version returned it.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct UserRow {
-    name: String,
-    permissions: Vec<String>,
-    role: Option<String>,
-}
-
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let text = |string: &client::Str| print::lossy(string.as_deref().unwrap_or_default());
-    let texts = |strings: &[client::Str]| strings.iter().map(text).collect();
     let features = client.server_info().map_or(0, |server| server.features);
-    let with_roles = |users: Vec<UserV2>| {
-        let rows = users.iter().map(|user| UserRow {
-            name: text(&user.username),
-            permissions: texts(&user.permissions),
-            role: user.role.as_ref().map(|role| print::lossy(role)),
-        });
-        rows.collect()
-    };
-    let rows: Result<Vec<UserRow>, client::Error> = if features & features::USER_ADMIN != 0 {
-        client.users().await.map(with_roles)
+    let users = if features & features::USER_ADMIN != 0 {
+        client.users().await?
     } else if features & features::ROLES != 0 {
-        client.list_users_v2().await.map(with_roles)
+        client.list_users_v2().await?
     } else {
-        client.list_users().await.map(|users| {
-            let rows = users.iter().map(|user| UserRow {
-                name: text(&user.username),
-                permissions: texts(&user.permissions),
-                role: None,
-            });
-            rows.collect()
-        })
+        let users = client.list_users().await?.into_iter();
+        users
+            .map(|user| UserV2 { username: user.username, permissions: user.permissions, role: None })
+            .collect()
     };
-    let mut users = rows?;
+    let mut users: Vec<_> = users.into_iter().map(User::from).collect();
     users.sort();
-    show(&users, args.json)
-}
-
-fn show(users: &[UserRow], as_json: bool) -> anyhow::Result<()> {
-    if as_json {
-        let user =
-            |user: &UserRow| json!({ "user": user.name, "permissions": user.permissions, "role": user.role });
-        return Ok(print::line(&users.iter().map(user).collect::<Value>())?);
+    if args.json {
+        return Ok(print::json(&users)?);
     }
     let separator = print::separator();
     if users.is_empty() {
         return print::empty_placeholder("(no users)");
     }
     for user in users {
-        let name = print::printable(&user.name);
+        let name = print::printable(&user.username);
         let permissions = print::printable(&user.permissions.join(", "));
         let role = user
             .role

@@ -12,8 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::{Buf, Bytes, BytesMut};
 use client::{Batch, Record};
 use memchr::{memchr, memchr_iter};
-
-use crate::json;
+use views::record as json;
 
 /// The format of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

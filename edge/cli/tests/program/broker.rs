@@ -217,7 +217,7 @@ fn users_and_acls() {
     run_ok(&fixture, &["acl", "grant", "bob", "produce", "orders"]);
     assert_eq!(run_ok(&fixture, &["acl", "list", "bob"]), "produce\torders\n");
     let users = json(&fixture, &["user", "list"]);
-    assert!(users.as_array().unwrap().iter().any(|user| user["user"] == "bob"), "{users}");
+    assert!(users.as_array().unwrap().iter().any(|user| user["username"] == "bob"), "{users}");
 
     let as_bob = |args: &[&str], password: &str| {
         malachi(&fixture, args).env("MALACHI_USER", "bob").env("MALACHI_PASS", password).output().unwrap()

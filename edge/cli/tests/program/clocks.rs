@@ -11,7 +11,7 @@ const SKEW_WARNING: &str = "wall clock is skewed";
 const HOLD_WARNING: &str = "retention by age is held";
 const STEP_WARNING: &str = "time moved ahead";
 const HELD: &str = "malachi_retention_held";
-const EXPIRED: &str = "malachi_retention_segments_expired_total";
+const EXPIRED: &str = r#"malachi_retention_segments_expired_total{topic="t"}"#;
 
 /// Gives the node an adjustable wall clock, a week of retention and one segment per batch.
 fn with_fake_clock(node: Node) -> Node {
@@ -61,7 +61,8 @@ fn wait_for_saved_time(node: &Node) {
 }
 
 fn total(nodes: &[Node], metric: &str) -> u64 {
-    nodes.iter().map(|node| node.metric(metric).unwrap()).sum()
+    // A node exports a topic's series only once it knows the topic.
+    nodes.iter().filter_map(|node| node.metric(metric)).sum()
 }
 
 fn assert_sweeps_expire_nothing(nodes: &[Node]) {

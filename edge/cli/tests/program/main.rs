@@ -32,6 +32,8 @@ mod explain;
 #[cfg(feature = "server")]
 mod fuzz;
 #[cfg(feature = "server")]
+mod http;
+#[cfg(feature = "server")]
 mod idempotence;
 mod loadtest;
 mod nodes;

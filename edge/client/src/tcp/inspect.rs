@@ -30,7 +30,7 @@ impl Client {
     ) -> Result<SegmentPage, Error> {
         let extra_timeout = match depth {
             Depth::Metadata => Duration::ZERO,
-            Depth::Replicas => REPLICA_QUERY_TIMEOUT,
+            Depth::Replicas | Depth::Bounds => REPLICA_QUERY_TIMEOUT,
             Depth::Verify => VERIFY_TIMEOUT,
         };
         let request = Request::ListSegments { topic: text(topic), from_range, from_segment, max, depth };
@@ -75,7 +75,8 @@ impl Client {
         self.explain(Subject::Group { topic: text(topic), group: string(group) }).await
     }
 
-    async fn explain(&self, subject: Subject) -> Result<Explanation, Error> {
+    /// Diagnoses a range, node or consumer group.
+    pub async fn explain(&self, subject: Subject) -> Result<Explanation, Error> {
         let payload = self.call_with_extra_timeout(Request::Explain(subject), REPLICA_QUERY_TIMEOUT).await?;
         let Payload::Explanation(explanation) = payload else { return Err(unexpected_payload()) };
         Ok(*explanation)

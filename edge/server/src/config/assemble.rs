@@ -14,8 +14,7 @@ use types::limits;
 use super::{
     BindAddresses, Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values,
 };
-use super::{cluster, maintenance, peer, tls};
-use crate::http::HeadLimits;
+use super::{cluster, http, maintenance, monitoring, peer, tls};
 use crate::identity::{self, Rate};
 
 /// Cap on the segment age, so that deadlines cannot overflow the clock.
@@ -29,14 +28,19 @@ pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
     refuse_unsupported(values);
     refuse_contradictions(values);
     let (ports, peer) = (ports(values), peer::peer(values, environment));
+    let tls = tls::tls(values, environment);
     Config {
+        settings: values.resolved.iter().map(super::report::view).collect(),
         log_format: if values.text("LOG_FORMAT") == Some("json") { LogFormat::Json } else { LogFormat::Text },
         cluster: cluster::cluster(values, &peer, ports.tcp),
         ports,
+        metrics: monitoring::metrics(values),
+        traces: monitoring::traces(values),
         bind: bind_addresses(values),
         connections: connections(values),
         connection_threads: connection_threads(values),
-        tls: tls::tls(values, environment),
+        http: http::http(values, environment, tls.is_some()),
+        tls,
         peer,
         storage: storage(values, environment),
         identity: identity(values, environment),
@@ -131,9 +135,13 @@ fn connections(values: &Values) -> Connections {
 }
 
 fn rate(values: &Values, action: &str) -> Option<Rate> {
+    Some(configured_rate(values, action)).filter(|rate| values.flag("RATE_LIMIT_ENABLED") && rate.limit > 0)
+}
+
+pub(super) fn configured_rate(values: &Values, action: &str) -> Rate {
     let limit = u32::try_from(values.number(&format!("{action}_RATE_LIMIT"))).unwrap_or(u32::MAX);
     let window = values.millis(&format!("{action}_RATE_WINDOW_MS"));
-    (values.flag("RATE_LIMIT_ENABLED") && limit > 0).then_some(Rate { limit, window })
+    Rate { limit, window }
 }
 
 fn identity(values: &mut Values, environment: Environment) -> Identity {
@@ -149,11 +157,6 @@ fn identity(values: &mut Values, environment: Environment) -> Identity {
         login_rate: login_rate(values, environment),
         http_login_rate: rate(values, "DASHBOARD_AUTH"),
         sweep_interval: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
-        http_login: http_login(values, environment),
-        head_limits: HeadLimits {
-            headers_max: values.count("DASHBOARD_MAX_HEADER_COUNT"),
-            bytes_max: values.count("DASHBOARD_MAX_HEADER_BYTES"),
-        },
         acl_strict: values.flag("ACL_STRICT"),
     }
 }
@@ -163,22 +166,12 @@ fn attempts(number: u64) -> NonZeroU32 {
 }
 
 /// The development default is higher because all local clients share one address.
-fn login_rate(values: &Values, environment: Environment) -> Option<Rate> {
+pub(super) fn login_rate(values: &Values, environment: Environment) -> Option<Rate> {
     let rate = rate(values, "AUTH");
     if environment == Environment::Development && !values.is_set("AUTH_RATE_LIMIT") {
         return rate.map(|rate| Rate { limit: DEV_LOGIN_RATE_LIMIT, ..rate });
     }
     rate
-}
-
-fn http_login(values: &mut Values, environment: Environment) -> bool {
-    let required = values.flag("DASHBOARD_AUTH_ENABLED");
-    if !required && environment == Environment::Production {
-        values
-            .warnings
-            .push("MALACHI_DASHBOARD_AUTH_ENABLED: /metrics is served without authentication".to_owned());
-    }
-    required
 }
 
 fn storage(values: &mut Values, environment: Environment) -> Storage {
@@ -292,7 +285,7 @@ mod tests {
         assert_eq!(config.storage.segment_bytes, 64 * 1024 * 1024);
         assert!(config.storage.log_dir.is_absolute() && config.storage.log_dir.ends_with("data/log"));
         assert_eq!(config.identity.login_rate, Some(Rate { limit: 1000, window: Duration::from_secs(60) }));
-        assert!(config.identity.http_login && !config.identity.acl_strict);
+        assert!(config.http.requires_login && !config.identity.acl_strict);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 
@@ -352,6 +345,10 @@ mod tests {
     #[test]
     fn values_that_contradict_each_other_are_refused() {
         assert!(load_error(&[("DASHBOARD_PORT", "4040")]).contains("both"));
+        assert!(load_error(&[("CONSOLE_PORT", "4041")]).contains("conflicts with MALACHI_DASHBOARD_PORT"));
+        assert!(load_error(&[("DASHBOARD_CSP", "a\nb")]).contains("line breaks"));
+        assert!(load_error(&[("METRICS_TOKEN", "short")]).contains("at least 16"));
+        assert!(load_error(&[("HTTP_TLS_KEYFILE", "key.pem")]).contains("needs MALACHI_HTTP_TLS_CERTFILE"));
         assert!(load_error(&[("LEASE_RENEW_DEADLINE_MS", "15000")]).contains("LEASE_DURATION_MS"));
         assert!(load_error(&[("LEASE_RETRY_PERIOD_MS", "12000")]).contains("LEASE_RENEW_DEADLINE_MS"));
         assert!(load_error(&[("CLUSTER_STRATEGY", "epmd")]).contains("LOG_NODES"));

@@ -31,6 +31,7 @@ pub(crate) const SECTIONS: &[Section] = &[
     Section { title: "Users, passwords, sessions", settings: USERS },
     Section { title: "Rate limits", settings: RATES },
     Section { title: "HTTP endpoint", settings: DASHBOARD },
+    Section { title: "Metrics and traces", settings: MONITORING },
     Section { title: "Audit", settings: AUDIT },
     Section { title: "Storage", settings: STORAGE },
     Section { title: "Retention", settings: RETENTION },
@@ -55,6 +56,7 @@ const MILLIS_FROM_1: ValueType = Lenient(1, MILLIS_MAX);
 const STRICT_FROM_1: ValueType = Strict(1, u64::MAX);
 const STRICT_MILLIS: ValueType = Strict(1, MILLIS_MAX);
 const RECV_BUDGET: ValueType = Lenient(limits::FRAME_BYTES_MIN as u64, u64::MAX >> 32);
+const LABELS: ValueType = Strict(0, 100_000);
 const LAG_GROUPS: ValueType = Lenient(0, limits::LAG_GROUPS_NAMED_MAX as u64);
 const FRAME: ValueType = Lenient(limits::FRAME_BYTES_MIN as u64, limits::FRAME_BYTES_MAX as u64);
 
@@ -67,12 +69,12 @@ const GENERAL: &[Setting] = &[
     active("TCP_PORT", Port, "4040", "Port for client connections."),
     active("BIND_ADDRESS", Text, "", "IP address that the client port listens on, and the default for the HTTP and peer ports. If unset, they listen on all interfaces."),
     active("ADVERTISED_ADDRESS", Text, "", "Address at which clients reach this node, as `host` or `host:port`. Defaults to the host of the peer address, with `MALACHI_TCP_PORT`."),
-    active("DASHBOARD_BIND_ADDRESS", Text, "", "IP address that the HTTP port listens on. Defaults to `MALACHI_BIND_ADDRESS`."),
+    active("DASHBOARD_BIND_ADDRESS", Text, "", "IP address that both HTTP ports listen on. Defaults to `MALACHI_BIND_ADDRESS`."),
     active("DASHBOARD_PORT", Port, "4041", "HTTP port for health checks and metrics. Must differ from the client port."),
     active("CONNECTION_THREADS", Strict(0, 1024), "", "Worker threads for client connections. With 0, connections run on the core thread. Defaults to one per CPU, or to 0 with one or two CPUs, where cross-thread handoff costs more than it saves."),
-    planned("CONSOLE_ENABLED", OptOut, "true", "Enables the web console."),
-    planned("CONSOLE_PORT", Port, "4042", "Port of the web console."),
-    planned("CONSOLE_DIR", Dir, "", "Directory with the web console's static files."),
+    active("CONSOLE_ENABLED", Bool, "true", "Serves the web console and `/api/v1`."),
+    active("CONSOLE_PORT", Port, "4042", "Port of the web console and `/api/v1`. If it is taken, the node starts anyway and retries every second."),
+    active("CONSOLE_DIR", Dir, "", "Directory with a built web console, to serve instead of the embedded one. Read once, at startup."),
     active("AUTH_TIMEOUT_MS", STRICT_MILLIS, "10000", "Time a new connection has to send its first complete frame, in ms."),
     active("TCP_RECV_TIMEOUT", STRICT_MILLIS, "30000", "Idle time after which a connection is closed, in ms. Connections with an open stream are exempt."),
     active("TCP_SEND_TIMEOUT", STRICT_MILLIS, "30000", "Time a write to a client may stall before the connection is closed, in ms."),
@@ -146,18 +148,28 @@ const RATES: &[Setting] = &[
 
 #[rustfmt::skip]
 const DASHBOARD: &[Setting] = &[
-    active("DASHBOARD_AUTH_ENABLED", Bool, "true", "Requires authentication for `/metrics`."),
+    active("DASHBOARD_AUTH_ENABLED", Bool, "true", "Requires authentication for `/metrics`, `/stream`, `/topic` and `/rate_limits`. Administration and `/api/v1` always require it."),
+    active("METRICS_TOKEN", Text, "", "A bearer token of at least 16 characters that allows `GET /metrics` and nothing else. It never expires and costs no password hash.").secret(),
+    active("HTTP_TLS_CERTFILE", Text, "", "PEM certificate chain. If set, both HTTP ports serve only HTTPS. Reloaded on SIGHUP."),
+    active("HTTP_TLS_KEYFILE", Text, "", "PEM private key for `MALACHI_HTTP_TLS_CERTFILE`."),
     ignored("DASHBOARD_REQUIRE_ADMIN", Bool, "true", "Superseded by user roles."),
-    planned("DASHBOARD_CORS_ENABLED", OptIn, "false", "Enables CORS on `/metrics` and `/stream`."),
-    planned("DASHBOARD_CORS_ORIGINS", List, "*", "Origins allowed by CORS."),
-    planned("DASHBOARD_CSP", Text, "", "Value of the Content-Security-Policy header."),
-    planned("HSTS_ENABLED", Bool, "true", "Sends the HSTS header when the client port uses TLS."),
-    planned("HSTS_MAX_AGE", ANY, "31536000", "HSTS `max-age`, in seconds."),
-    planned("HSTS_INCLUDE_SUBDOMAINS", OptOut, "true", "Adds `includeSubDomains` to the HSTS header."),
+    active("DASHBOARD_CORS_ENABLED", Bool, "false", "Enables CORS on `/metrics` and `/stream`."),
+    active("DASHBOARD_CORS_ORIGINS", List, "*", "Origins allowed by CORS."),
+    active("DASHBOARD_CSP", Text, "", "Content-Security-Policy header of the dashboard port. The default allows only the same origin and inline code."),
+    active("HSTS_ENABLED", Bool, "true", "Sends the HSTS header when the client port or the HTTP ports use TLS."),
+    active("HSTS_MAX_AGE", Strict(0, u64::MAX), "31536000", "HSTS `max-age`, in seconds."),
+    active("HSTS_INCLUDE_SUBDOMAINS", Bool, "true", "Adds `includeSubDomains` to the HSTS header."),
     active("DASHBOARD_MAX_HEADER_COUNT", Lenient(1, 10_000), "100", "Maximum number of headers in an HTTP request."),
     active("DASHBOARD_MAX_HEADER_BYTES", Lenient(1, 16 * 1024 * 1024), "16384", "Maximum size of an HTTP request line and headers, in bytes. Values below 8192 are raised to 8192."),
     ignored("DASHBOARD_USER", Text, "", "Separate HTTP username. The HTTP endpoint uses broker users instead."),
     ignored("DASHBOARD_PASS", Text, "", "Separate HTTP password. The HTTP endpoint uses broker users instead.").secret(),
+];
+
+#[rustfmt::skip]
+const MONITORING: &[Setting] = &[
+    active("METRICS_MAX_TOPICS", LABELS, "1000", "Number of topics with their own series in each metric. The rest are summed under `topic=\"(other)\"`."),
+    active("TRACES_ENDPOINT", Text, "", "URL of an OpenTelemetry collector's OTLP/HTTP receiver, such as `http://localhost:4318`. If unset, tracing is off."),
+    active("TRACES_SAMPLE_ONE_IN", STRICT_FROM_1, "1", "Traces one request in this many, chosen at random."),
 ];
 
 #[rustfmt::skip]
@@ -208,7 +220,7 @@ const RETENTION: &[Setting] = &[
     active("RETENTION_MAX_BYTES", Strict(0, u64::MAX), "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy overrides it."),
     active("RETENTION_INTERVAL_MS", FROM_1, "60000", "Interval between retention sweeps, in ms."),
     active("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", Strict(0, u64::MAX), "", "Age limit for topics bound to an undefined policy, in ms. If unset, such topics keep all data."),
-    ignored("RETENTION_METRICS_MAX_GROUPS", ANY, "1000", "Limit on consumer group labels in retention metrics. This broker reports the group in the log instead."),
+    active("RETENTION_METRICS_MAX_GROUPS", LABELS, "1000", "Number of (topic, consumer group) pairs with their own series of retention skips. Later pairs count under `reader=\"other\"`."),
     active("RETENTION_SKIP_LEDGER_MAX", FROM_1, "10000", "Number of consumer skips over expired records to remember, so that each is counted once."),
     active("RETENTION_SKIP_LOG_WINDOW_MS", ANY, "600000", "Minimum time between log lines about one consumer skipping expired records, in ms."),
     active("RETENTION_ORPHAN_SWEEP", Choice(&["delete", "known", "report", "off"]), "known", "Handling of orphans: segment replicas that the metadata does not reference. `known` deletes orphans of topics that the metadata has a record of and only reports the rest."),

@@ -11,8 +11,10 @@ mod assemble;
 pub(crate) mod cluster;
 #[cfg(test)]
 mod docs;
+pub(crate) mod http;
 mod list;
 mod maintenance;
+mod monitoring;
 pub(crate) mod peer;
 mod report;
 mod setting;
@@ -27,7 +29,6 @@ use std::time::Duration;
 
 use broker::OrphanPolicy;
 
-use crate::http::HeadLimits;
 use crate::identity::{DefaultUsers, PasswordPolicy, Rate, SessionPolicy};
 
 use maintenance::Maintenance;
@@ -66,6 +67,9 @@ pub(crate) enum Environment {
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
+    pub(crate) metrics: crate::metrics::Settings,
+    /// `None` while tracing is off.
+    pub(crate) traces: Option<crate::traces::Settings>,
     pub(crate) ports: Ports,
     pub(crate) bind: BindAddresses,
     pub(crate) connections: Connections,
@@ -73,6 +77,7 @@ pub(crate) struct Config {
     pub(crate) connection_threads: usize,
     /// `None` serves clients in plaintext.
     pub(crate) tls: Option<crate::tls::Settings>,
+    pub(crate) http: http::Http,
     /// Peer port and peer authentication.
     pub(crate) peer: peer::Peer,
     /// Node identity, seed nodes and replication.
@@ -81,6 +86,8 @@ pub(crate) struct Config {
     pub(crate) identity: Identity,
     /// Time allowed for in-flight requests after the listener closes.
     pub(crate) shutdown_grace: Duration,
+    /// Every setting as it was read at startup, with secrets masked.
+    pub(crate) settings: Vec<views::setting::Setting>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,10 +179,6 @@ pub(crate) struct Identity {
     pub(crate) http_login_rate: Option<Rate>,
     /// Interval between evictions of idle rate-limit buckets.
     pub(crate) sweep_interval: Duration,
-    /// Whether `/metrics` needs a login.
-    pub(crate) http_login: bool,
-    /// Limits on HTTP request headers.
-    pub(crate) head_limits: HeadLimits,
     /// Whether topic access requires an ACL grant, ignoring global permissions.
     pub(crate) acl_strict: bool,
 }

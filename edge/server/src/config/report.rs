@@ -6,11 +6,11 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde_json::json;
+use views::setting::{Setting, SettingEffect, SettingOrigin};
 
 use super::list::{SECTIONS, Section};
 use super::setting::Effect;
-use super::sources::Sources;
+use super::sources::{Origin, Sources};
 use super::values::Resolved;
 use super::{environment_variables, load_from, resolve};
 
@@ -46,7 +46,7 @@ pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCo
 pub fn show(file: Option<&Path>, as_json: bool, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     let (values, _) = resolve(Sources::read(environment_variables(), file));
     if as_json {
-        let settings: Vec<_> = values.resolved.iter().map(to_json).collect();
+        let settings: Vec<_> = values.resolved.iter().map(view).collect();
         serde_json::to_writer_pretty(&mut *out, &settings)?;
         writeln!(out)?;
     } else {
@@ -58,25 +58,29 @@ pub fn show(file: Option<&Path>, as_json: bool, out: &mut dyn Write) -> std::io:
     Ok(if values.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn to_json(resolved: &Resolved) -> serde_json::Value {
+pub(super) fn view(resolved: &Resolved) -> Setting {
     let setting = resolved.setting;
     let owns = |section: &&Section| section.settings.iter().any(|listed| listed.name == setting.name);
     let section = SECTIONS.iter().find(owns).expect("every setting is in a section");
-    json!({
-        "name": setting.variable(),
-        "value": resolved.display_value(),
-        "origin": resolved.origin.as_str(),
-        "default": setting.default,
-        "accepts": setting.value_type.accepts(),
-        "secret": setting.secret,
-        "section": section.title,
-        "description": setting.doc,
-        "effect": match setting.effect {
-            Effect::Active => "active",
-            Effect::NotImplemented => "not_implemented",
-            Effect::Ignored => "ignored",
+    Setting {
+        name: setting.variable(),
+        value: resolved.display_value(),
+        origin: match resolved.origin {
+            Origin::Default => SettingOrigin::Default,
+            Origin::File => SettingOrigin::File,
+            Origin::Environment => SettingOrigin::Environment,
         },
-    })
+        default: setting.default.map(str::to_owned),
+        accepts: setting.value_type.accepts(),
+        secret: setting.secret,
+        section: section.title.to_owned(),
+        description: setting.doc.to_owned(),
+        effect: match setting.effect {
+            Effect::Active => SettingEffect::Active,
+            Effect::NotImplemented => SettingEffect::NotImplemented,
+            Effect::Ignored => SettingEffect::Ignored,
+        },
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! TLS settings for the client port.
+//! TLS settings for the client port and the HTTP ports.
 //!
-//! TLS is on by default in production and opt-in elsewhere. Certificate problems that are errors in
+//! Client TLS is on by default in production and opt-in elsewhere. Certificate problems that are errors in
 //! production are warnings in development, provided the certificate is usable at all.
 
 use std::path::PathBuf;
@@ -33,19 +33,43 @@ pub(super) fn tls(values: &mut Values, environment: Environment) -> Option<Setti
     }
     let settings =
         Settings { certificate: certificate?, key: key?, client_auth: client_auth?, versions: versions? };
-    match check(&settings, SystemTime::now()) {
+    report_findings(values, "TLS_CERTFILE", &settings, production);
+    Some(settings)
+}
+
+/// Returns the TLS settings of both HTTP ports, or `None` for plain HTTP.
+pub(super) fn http_tls(values: &mut Values, environment: Environment) -> Option<Settings> {
+    let production = environment == Environment::Production;
+    let [certificate, key] = ["HTTP_TLS_CERTFILE", "HTTP_TLS_KEYFILE"].map(|name| path(values, name));
+    match (&certificate, &key) {
+        (Some(_), None) => values.refuse("HTTP_TLS_CERTFILE", "needs MALACHI_HTTP_TLS_KEYFILE"),
+        (None, Some(_)) => values.refuse("HTTP_TLS_KEYFILE", "needs MALACHI_HTTP_TLS_CERTFILE"),
+        (Some(_), Some(_)) | (None, None) => {}
+    }
+    let settings = Settings {
+        certificate: certificate?,
+        key: key?,
+        client_auth: None,
+        versions: versions(values, production)?,
+    };
+    report_findings(values, "HTTP_TLS_CERTFILE", &settings, production);
+    Some(settings)
+}
+
+/// Checks the certificate, and reports its problems under the setting `name`.
+fn report_findings(values: &mut Values, name: &str, settings: &Settings, production: bool) {
+    match check(settings, SystemTime::now()) {
         Ok(findings) => {
             for (severity, detail) in findings {
                 if production && severity == Severity::Fatal {
-                    values.refuse("TLS_CERTFILE", &format!("cannot be used: {detail}"));
+                    values.refuse(name, &format!("cannot be used: {detail}"));
                 } else {
                     values.warnings.push(format!("TLS: {detail}"));
                 }
             }
         }
-        Err(error) => values.refuse("TLS_CERTFILE", &format!("cannot be used: {error}")),
+        Err(error) => values.refuse(name, &format!("cannot be used: {error}")),
     }
-    Some(settings)
 }
 
 fn versions(values: &mut Values, production: bool) -> Option<Vec<Version>> {
@@ -90,6 +114,6 @@ fn client_auth(values: &mut Values) -> Option<Option<ClientAuth>> {
     Some(Some(ClientAuth { ca, required }))
 }
 
-fn path(values: &Values, name: &str) -> Option<PathBuf> {
+pub(super) fn path(values: &Values, name: &str) -> Option<PathBuf> {
     values.text(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }

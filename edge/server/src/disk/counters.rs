@@ -1,18 +1,31 @@
 //! Disk I/O counters. The disk threads update them and the metrics endpoint reads them.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Number of buckets of [`Durations`].
-pub const DURATION_BUCKETS: usize = 25;
+use storage::disk::{Error, ErrorKind};
 
-/// A latency histogram with power-of-two buckets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Number of buckets of [`Durations`].
+pub const DURATION_BUCKETS: usize = 86;
+
+/// Inclusive upper bounds in seconds, four per doubling from 8 µs to 16.8 s.
+pub static DURATION_BOUNDS: LazyLock<[f64; DURATION_BUCKETS - 1]> =
+    LazyLock::new(|| std::array::from_fn(|k| 8e-6 * 2_f64.powf(k as f64 / 4.0)));
+
+/// A latency histogram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Durations {
-    /// Bucket `n` counts samples below `2^n` µs that no lower bucket counts. The last bucket is unbounded.
+    /// The samples between each two [`DURATION_BOUNDS`]. The last bucket is unbounded.
     pub buckets: [u64; DURATION_BUCKETS],
     /// The sum of all samples.
     pub sum: Duration,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Self { buckets: [0; DURATION_BUCKETS], sum: Duration::ZERO }
+    }
 }
 
 impl Durations {
@@ -23,18 +36,24 @@ impl Durations {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Histogram {
     buckets: [AtomicU64; DURATION_BUCKETS],
     micros: AtomicU64,
 }
 
+impl Default for Histogram {
+    fn default() -> Self {
+        Self { buckets: std::array::from_fn(|_| AtomicU64::new(0)), micros: AtomicU64::new(0) }
+    }
+}
+
 impl Histogram {
     fn observe(&self, elapsed: Duration) {
         let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        let bits = usize::try_from(u64::BITS - micros.leading_zeros()).unwrap_or(usize::MAX);
+        let bucket = DURATION_BOUNDS.partition_point(|bound| *bound < elapsed.as_secs_f64());
         add(&self.micros, micros);
-        add(&self.buckets[bits.min(DURATION_BUCKETS - 1)], 1);
+        add(&self.buckets[bucket], 1);
     }
 
     fn snapshot(&self) -> Durations {
@@ -74,7 +93,7 @@ pub struct Snapshot {
     pub flush_durations: Durations,
     pub reads: u64,
     pub read_bytes: u64,
-    /// Jobs that failed.
+    /// Jobs that failed because of the device or the operating system.
     pub failures: u64,
 }
 
@@ -111,8 +130,16 @@ impl Counters {
         add(&self.read_bytes, u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
-    pub(super) fn record_failure(&self) {
-        add(&self.failures, 1);
+    pub(super) fn record_failure(&self, error: &Error) {
+        match error.kind {
+            ErrorKind::Full | ErrorKind::Io | ErrorKind::ReadOnly | ErrorKind::Other => {
+                add(&self.failures, 1)
+            }
+            // A healthy disk gives these answers: the store tries to open optional files and to create directories.
+            ErrorKind::NotFound | ErrorKind::Exists | ErrorKind::NotEmpty => {}
+            // These only repeat an earlier result.
+            ErrorKind::Poisoned | ErrorKind::NotOpen => {}
+        }
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
@@ -140,7 +167,7 @@ mod tests {
     fn sync_duration_lands_in_the_right_bucket() {
         let counters = Counters::default();
         for (micros, bucket) in
-            [(0, 0), (1, 1), (2, 2), (3, 2), (4, 3), (1023, 10), (1024, 11), (1 << 40, 24)]
+            [(0, 0), (8, 0), (9, 1), (16, 4), (1024, 28), (1025, 29), (16_777_215, 84), (1 << 40, 85)]
         {
             let before = counters.snapshot().sync_durations.buckets[bucket];
             counters.record_sync(Duration::from_micros(micros));

@@ -78,8 +78,8 @@ fn run_alone(volume: &Volume, job: &Job) -> Completion {
     let mut result = Ok(Output::Done);
     for (index, step) in job.steps.iter().enumerate() {
         result = volume.run(step).map_err(|failure| failure.in_step(index));
-        if result.is_err() {
-            volume.shared.counters.record_failure();
+        if let Err(error) = &result {
+            volume.shared.counters.record_failure(error);
             break;
         }
     }
@@ -183,8 +183,8 @@ impl Flush {
             counters.record_durable_flush(started.elapsed());
         }
         for job in self.jobs {
-            if job.result.is_err() {
-                counters.record_failure();
+            if let Err(error) = &job.result {
+                counters.record_failure(error);
             }
             on_complete(Completion { job: job.id, result: job.result.map(|()| Output::Done) });
         }

@@ -13,6 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use broker::VolumeSpace;
 use storage::disk::ErrorKind;
 
 use super::RealDisk;
@@ -33,6 +34,7 @@ const HUNG_AFTER: u32 = 10;
 pub struct VolumeHealth {
     dir: PathBuf,
     problem: Arc<RwLock<Option<Problem>>>,
+    space: Arc<RwLock<Option<VolumeSpace>>>,
 }
 
 /// Why a data directory is unusable.
@@ -67,7 +69,12 @@ struct Problem {
 
 impl VolumeHealth {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, problem: Arc::default() }
+        Self { dir, problem: Arc::default(), space: Arc::default() }
+    }
+
+    /// The file system's size at the last probe, or `None` if it is unknown.
+    pub(crate) fn space(&self) -> Option<VolumeSpace> {
+        *self.space.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Names the directory and what is wrong with it, or returns `None` while it is healthy.
@@ -141,6 +148,11 @@ fn probe(shared: &Shared, lock: Inode) -> Result<(), Failure> {
     let root = shared.root();
     lock.check_at(&root.path.join(LOCK_NAME))?;
     shared.links.check_raft_log()?;
+    let space = rustix::fs::fstatvfs(&root.lock).ok().map(|volume| VolumeSpace {
+        total_bytes: volume.f_blocks.saturating_mul(volume.f_frsize),
+        free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
+    });
+    *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;
     let written = root.lock.write_all_at(b"\n", 0).and_then(|()| root.lock.sync_data());
     written.map_err(|error| Failure::from_io("test write", &error))
 }

@@ -46,7 +46,7 @@ use std::thread::JoinHandle;
 use storage::disk::{Completion, Job, Step};
 
 pub use channel::ChannelDisk;
-pub use counters::{DURATION_BUCKETS, Durations, Snapshot};
+pub use counters::{DURATION_BOUNDS, DURATION_BUCKETS, Durations, Snapshot};
 
 use metadata_io::MetadataIo;
 use queue::Queue;

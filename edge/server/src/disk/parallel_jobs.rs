@@ -84,8 +84,8 @@ pub(super) fn run(
         run_round(volume, entries.make_contiguous());
         let finished = entries.iter().take_while(|entry| entry.is_finished()).count();
         for RunningJob { job, result, .. } in entries.drain(..finished) {
-            if result.is_err() {
-                volume.shared.counters.record_failure();
+            if let Err(error) = &result {
+                volume.shared.counters.record_failure(error);
             }
             on_complete(Completion { job: job.id, result });
         }

@@ -121,8 +121,8 @@ pub(super) fn read_job(shared: &Shared, job: &Job) -> Completion {
     let mut result = Ok(Output::Done);
     for (index, step) in job.steps.iter().enumerate() {
         result = shared.read_step(step).map_err(|failure| failure.in_step(index));
-        if result.is_err() {
-            shared.counters.record_failure();
+        if let Err(error) = &result {
+            shared.counters.record_failure(error);
             break;
         }
     }

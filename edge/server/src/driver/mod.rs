@@ -10,6 +10,7 @@
 
 mod clock_sync;
 mod event_batch;
+mod inspect;
 mod leadership;
 mod reporter;
 
@@ -41,6 +42,7 @@ use crate::log_events::{self, EventLogger};
 use crate::metrics::{CoreStats, Metrics};
 use crate::peer::PeerEvent;
 use crate::readiness::Readiness;
+use crate::traces::Traces;
 
 /// Capacity of the client queue, in batches of events.
 const INPUTS_MAX: usize = 1024;
@@ -48,19 +50,16 @@ const INPUTS_MAX: usize = 1024;
 const PEER_BATCHES_MAX: usize = 8;
 /// Capacity of the completion queue. A disk thread blocks when it is full.
 const COMPLETIONS_MAX: usize = 16 * 1024;
-/// How long a metrics scrape waits for the core.
-const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum items taken from a queue at once.
 const BATCH_MAX: usize = 256;
 
 /// Input from client connections.
-#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "boxing an event would cost an allocation per request")]
 enum Input {
     Connect(ConnectionId, Sender<ClientEvent>),
     Event(Event),
     Events(Vec<Event>),
-    /// A metrics scrape requests a snapshot.
-    GetStats(oneshot::Sender<CoreStats>),
+    Inspect(inspect::Inspection),
 }
 
 /// Input about other nodes.
@@ -122,17 +121,6 @@ impl WeakCoreHandle {
             inputs: self.inputs.upgrade()?,
             next_connection_id: self.next_connection_id.clone(),
         })
-    }
-
-    /// Requests core and disk statistics. Returns `None` if the core has stopped or does not reply within
-    /// `STATS_TIMEOUT`.
-    pub(crate) async fn stats(&self) -> Option<CoreStats> {
-        let (reply_tx, reply_rx) = oneshot::channel();
-        let request = async {
-            self.inputs.upgrade()?.send(Input::GetStats(reply_tx)).await.ok()?;
-            reply_rx.await.ok()
-        };
-        tokio::time::timeout(STATS_TIMEOUT, request).await.ok().flatten()
     }
 }
 
@@ -227,6 +215,8 @@ pub(crate) struct DriverDeps {
     pub(crate) clock: Clock,
     pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
+    /// `None` while tracing is off.
+    pub(crate) traces: Option<Traces>,
     pub(crate) peer_router: PeerRouter,
     pub(crate) readiness: Readiness,
     /// The directory to poll for free space if the Raft log fails.
@@ -251,6 +241,7 @@ pub(crate) fn start(
     let (state_tx, state) = watch::channel(State::Recovering);
     let driver = Driver {
         reporter: Reporter::new(deps.readiness.clone(), deps.raft_dir.as_deref()),
+        reported_space: [None; 2],
         volumes: disks.health().map(|health| (health, None)),
         node,
         disks,
@@ -302,6 +293,7 @@ struct Driver {
     reporter: Reporter,
     /// The monitor of each data directory, and the problem that the node last received from it.
     volumes: [(VolumeHealth, Option<String>); 2],
+    reported_space: [Option<broker::VolumeSpace>; 2],
     /// Log-disk jobs buffered until the end of the current batch.
     log_jobs: Vec<Job>,
     connections: HashMap<ConnectionId, Client>,
@@ -384,6 +376,9 @@ impl Driver {
             }
         }
         self.logger.flush(&self.node);
+        if let Some(traces) = self.deps.traces.take() {
+            drop(tokio::task::spawn_blocking(|| traces.shut_down()).await);
+        }
         self.disks
     }
 
@@ -423,9 +418,14 @@ impl Driver {
         client_inputs.extend(remaining);
     }
 
-    /// Passes changes in the results of the test writes to the node.
+    /// Passes changes in free space and in the results of the test writes to the node.
     fn report_volumes(&mut self) {
         for (volume, (health, reported)) in [Volume::Log, Volume::Raft].into_iter().zip(&mut self.volumes) {
+            if let Some(space) = health.space()
+                && self.reported_space[volume as usize].replace(space) != Some(space)
+            {
+                self.node.step(self.now, Event::VolumeMeasured(volume, space), &mut self.actions);
+            }
             let problem = health.problem();
             if problem != *reported {
                 reported.clone_from(&problem);
@@ -463,14 +463,16 @@ impl Driver {
                 self.step_all([event]);
             }
             Input::Events(events) => self.step_all(events),
-            // The scrape may have timed out.
-            Input::GetStats(reply_tx) => drop(reply_tx.send(self.stats())),
+            Input::Inspect(read) => read(self),
         }
     }
 
     fn step_all(&mut self, events: impl IntoIterator<Item = Event>) {
         for event in events {
             self.batch.record(&event);
+            if let Some(traces) = &mut self.deps.traces {
+                traces.on_event(&event);
+            }
             self.node.step(self.now, event, &mut self.actions);
         }
         self.perform_all();
@@ -489,6 +491,9 @@ impl Driver {
     fn end_batch(&mut self) {
         self.node.flush(&mut self.actions);
         self.perform_all();
+        if let Some(traces) = &mut self.deps.traces {
+            traces.on_batch_end();
+        }
         self.reporter.tick(&self.node, &mut self.deps.peer_router);
         self.deps.peer_router.flush();
         self.disks.log.submit_all(self.log_jobs.drain(..));
@@ -496,12 +501,18 @@ impl Driver {
     }
 
     fn perform_all(&mut self) {
+        if let Some(traces) = &mut self.deps.traces {
+            traces.on_stepped(&mut self.node);
+        }
         let mut actions = std::mem::take(&mut self.actions);
         actions.drain(..).for_each(|action| self.perform(action));
         self.actions = actions;
     }
 
     fn perform(&mut self, action: Action) {
+        if let Some(traces) = &mut self.deps.traces {
+            traces.on_action(&action, &mut self.deps.peer_router);
+        }
         match action {
             Action::Disk(Volume::Log, job) => self.log_jobs.push(job),
             Action::Disk(Volume::Raft, job) => self.disks.raft.submit(job),

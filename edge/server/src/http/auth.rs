@@ -1,64 +1,44 @@
-//! Authenticates and authorizes HTTP requests.
+//! Authenticates HTTP requests by session token or Basic credentials, and audits the result.
 //!
-//! Administrators and users with a role are allowed, by session token or by HTTP Basic credentials. Only
-//! failures count against the per-address rate limit.
+//! Only failures count against the per-address rate limit. The console polls, so `/api/v1` differs from the
+//! dashboard in two ways:
+//! - Cookies bypass the limit. Otherwise a page whose session has expired would block its own next login. A
+//!   token has 256 random bits, so the limit is not what prevents guessing.
+//! - A repeated request is audited once per interval. Every change also has an audit record of its own.
 
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
 
+use axum::extract::{ConnectInfo, FromRequestParts};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use broker::{Event, Reply, Request, Session, UserRequest};
+use broker::Session;
 use bytes::Bytes;
 use tokio::time::Instant;
 use wire::Reason;
 
-use super::{Shared, json};
+use super::Shared;
+use super::error::ApiError;
 use crate::audit::{AuditRecord, Kind};
 use crate::core_client::CoreClient;
 use crate::identity::{LoginAttempt, LoginLimit, TokenError, log_in};
+use crate::telemetry::{to_bounded_string, truncate};
 
 /// Name of the cookie that carries a token.
-const COOKIE: &str = "malachi_token";
+pub(super) const COOKIE: &str = "malachi_token";
 
-/// Why a request was denied.
-#[derive(Debug)]
-pub(super) enum Refusal {
-    /// The request has no credentials.
-    Unauthenticated,
-    /// Too many failures from this address. Holds the time until it may retry.
-    RateLimited(Duration),
-    /// The credentials are invalid or lack permission. Holds the reason code.
-    Forbidden(&'static str),
-    /// The core cannot check the credentials right now.
-    Unavailable,
-}
-
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        match self {
-            Self::Unauthenticated => {
-                let challenge = [(header::WWW_AUTHENTICATE, r#"Bearer realm="Malachi Dashboard""#)];
-                (challenge, error(StatusCode::UNAUTHORIZED, "authentication_required")).into_response()
-            }
-            Self::RateLimited(wait) => {
-                let millis = u64::try_from(wait.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1);
-                let retry = [(header::RETRY_AFTER, millis.div_ceil(1000).to_string())];
-                let body =
-                    format!(r#"{{"s":"err","reason":"rate_limit_exceeded","retry_after_ms":{millis}}}"#);
-                (retry, json(StatusCode::TOO_MANY_REQUESTS, body)).into_response()
-            }
-            Self::Forbidden(reason) => error(StatusCode::FORBIDDEN, reason),
-            Self::Unavailable => error(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-        }
-    }
-}
-
-fn error(status: StatusCode, reason: &str) -> Response {
-    json(status, format!(r#"{{"s":"err","reason":"{reason}"}}"#))
+/// The sender of a request, before authentication.
+pub(super) struct Visitor {
+    pub(super) shared: Shared,
+    pub(super) address: IpAddr,
+    credential: Option<Credential>,
+    agent: Vec<u8>,
+    /// The method and path, for the audit log.
+    action: String,
+    is_api: bool,
+    has_cookie: bool,
 }
 
 /// The credential carried by a request.
@@ -67,89 +47,171 @@ enum Credential {
     Password(LoginAttempt),
 }
 
-/// Checks that the request may read metrics, and audits the result.
-pub(super) async fn authorize(shared: &Shared, client: IpAddr, headers: &HeaderMap) -> Result<(), Refusal> {
-    let result = check_access(shared, client, headers).await;
-    audit(shared, client, &result);
-    result.map(drop)
-}
+impl FromRequestParts<Shared> for Visitor {
+    type Rejection = Infallible;
 
-/// Writes the audit record. A request without credentials does not count as an attempt.
-fn audit(shared: &Shared, client: IpAddr, result: &Result<Arc<str>, Refusal>) {
-    let failure = match result {
-        Ok(_) => None,
-        Err(Refusal::Unauthenticated) => return,
-        Err(Refusal::RateLimited(_)) => Some(Reason::RateLimitExceeded.as_str()),
-        Err(Refusal::Forbidden(reason)) => Some(*reason),
-        Err(Refusal::Unavailable) => Some(Reason::Unavailable.as_str()),
-    };
-    let kind = if failure.is_some() { Kind::DashboardAuthFailure } else { Kind::DashboardAccess };
-    shared.metrics.record_audit_event(kind);
-    let actor = result.as_deref().unwrap_or_default();
-    let action = "http_GET_/metrics";
-    AuditRecord { kind, actor, client: Some(client), action, failure, object: "", detail: "" }.write();
-}
-
-/// Returns the username if access is allowed.
-async fn check_access(shared: &Shared, client: IpAddr, headers: &HeaderMap) -> Result<Arc<str>, Refusal> {
-    let credential = extract_credential(headers).ok_or(Refusal::Unauthenticated)?;
-    check_rate_limit(shared, client)?;
-    let core = shared.core.upgrade().ok_or(Refusal::Unavailable)?;
-    let mut core_client = CoreClient::open(&core, 1).await.ok_or(Refusal::Unavailable)?;
-    let session = match credential {
-        Credential::Token(token) => validate_token(shared, client, headers, &token)?,
-        Credential::Password(attempt) => verify_password(shared, client, &mut core_client, attempt).await?,
-    };
-    let (user, request) = (Arc::clone(&session.user), Request::Users(UserRequest::CheckOperator));
-    match core_client.request(|id| Event::Request { id, session, request }).await {
-        Some(Reply::Done) => Ok(user),
-        Some(Reply::Failed(Reason::PermissionDenied)) => Err(Refusal::Forbidden("insufficient_permissions")),
-        Some(_) | None => Err(Refusal::Unavailable),
+    async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Infallible> {
+        let peer: &ConnectInfo<SocketAddr> = parts.extensions.get().expect("the listener adds the address");
+        Ok(Self {
+            shared: shared.clone(),
+            address: peer.ip().to_canonical(),
+            credential: extract_credential(&parts.headers),
+            agent: header_bytes(&parts.headers, &header::USER_AGENT).to_vec(),
+            action: format!("http_{}_{}", parts.method, truncate(parts.uri.path())),
+            is_api: parts.uri.path().starts_with("/api/"),
+            has_cookie: cookie(&parts.headers).is_some(),
+        })
     }
 }
 
-fn check_rate_limit(shared: &Shared, client: IpAddr) -> Result<(), Refusal> {
-    let Some(buckets) = &shared.auth.http_login_limiter else { return Ok(()) };
-    buckets.check(&client, Instant::now()).map_err(|wait| {
-        shared.metrics.record_http_login(Err(Reason::RateLimitExceeded));
-        Refusal::RateLimited(wait)
-    })
+impl Visitor {
+    /// Verifies the request's credential. A request without one does not count as an attempt.
+    pub(super) async fn authenticate(&self) -> Result<Session, ApiError> {
+        let result = match &self.credential {
+            Some(Credential::Token(token)) => self.verify_token(token),
+            Some(Credential::Password(attempt)) => self.verify_password(attempt.clone()).await,
+            None => {
+                let message = "Log in with POST /api/v1/login, and send the token as a bearer token.";
+                return Err(ApiError::new(
+                    StatusCode::UNAUTHORIZED,
+                    "auth",
+                    "authentication_required",
+                    message,
+                ));
+            }
+        };
+        result.inspect_err(|error| self.audit_access("", Some(error)))
+    }
+
+    /// Verifies a password and returns the token of a new session.
+    pub(super) async fn log_in(&self, username: String, password: String) -> Result<String, ApiError> {
+        let actor = to_bounded_string(username.as_bytes());
+        let attempt = LoginAttempt { username: Some(username.into()), password: Some(password.into()) };
+        let result = self.verify_password(attempt).await;
+        let kind = if result.is_ok() { Kind::DashboardLoginSuccess } else { Kind::DashboardAuthFailure };
+        self.audit(kind, &actor, "login", result.as_ref().err().map(|error| error.name));
+        let token = self.shared.auth.sessions.create(result?, self.address, &self.agent, Instant::now());
+        let token = token.map_err(|_| Reason::InternalError)?;
+        self.audit(Kind::SessionCreated, &actor, "create_session", None);
+        Ok(token)
+    }
+
+    /// Revokes the request's token, if it has one.
+    pub(super) fn log_out(&self) {
+        if let Some(session) = self.token().and_then(|token| self.shared.auth.sessions.remove(token)) {
+            self.audit(Kind::SessionRevoked, &session.user, "revoke_session", None);
+        }
+    }
+
+    /// Whether the request carries `MALACHI_METRICS_TOKEN`. Always false while the address is rate limited.
+    pub(super) fn is_scraper(&self) -> bool {
+        let tokens = self.shared.config.http.metrics_token.as_ref().zip(self.token());
+        tokens.is_some_and(|(expected, token)| expected.matches(token)) && self.login_delay().is_none()
+    }
+
+    /// When the request's token expires, or `None` for Basic credentials. Fails if it is no longer valid.
+    pub(super) fn expires_at(&self) -> Result<Option<Instant>, ApiError> {
+        let Some(token) = self.token() else { return Ok(None) };
+        let sessions = &self.shared.auth.sessions;
+        sessions.validate(token, self.address, &self.agent, Instant::now())?;
+        Ok(sessions.expires_at(token))
+    }
+
+    fn token(&self) -> Option<&[u8]> {
+        match self.credential.as_ref()? {
+            Credential::Token(token) => Some(token),
+            Credential::Password(_) => None,
+        }
+    }
+
+    fn login_delay(&self) -> Option<std::time::Duration> {
+        self.shared.auth.http_login_limiter.as_ref()?.delay(&self.address, Instant::now())
+    }
+
+    fn verify_token(&self, token: &[u8]) -> Result<Session, ApiError> {
+        let (Shared { auth, metrics, .. }, now) = (&self.shared, Instant::now());
+        let limiter = auth.http_login_limiter.as_ref().filter(|_| !(self.is_api && self.has_cookie));
+        if let Some(Err(wait)) = limiter.map(|limiter| limiter.check(&self.address, now)) {
+            metrics.record_http_login(Err(Reason::RateLimitExceeded));
+            return Err(ApiError::from(Reason::RateLimitExceeded).retry_after(wait));
+        }
+        let result = auth.sessions.validate(token, self.address, &self.agent, now);
+        metrics.record_http_login(result.as_ref().map(drop).map_err(|_| Reason::PermissionDenied));
+        result.map_err(|error| {
+            if let Some(limiter) = limiter {
+                // The request is denied either way, so an empty bucket needs no handling.
+                let _ = limiter.acquire(&self.address, now);
+            }
+            let kind = match error {
+                TokenError::Unknown => return error.into(),
+                TokenError::Expired => Kind::SessionExpired,
+                TokenError::BindingMismatch => Kind::SessionHijackAttempt,
+            };
+            self.audit(kind, "", "validate_session", Some(error.as_str()));
+            error.into()
+        })
+    }
+
+    async fn verify_password(&self, attempt: LoginAttempt) -> Result<Session, ApiError> {
+        let Shared { auth, metrics, .. } = &self.shared;
+        let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
+        let result = log_in(auth, &mut self.shared.connect().await?, self.address, limit, attempt).await;
+        metrics.record_http_login(result.as_ref().map(drop).map_err(|reason| *reason));
+        result.map_err(|reason| match reason {
+            Reason::RateLimitExceeded => {
+                ApiError::from(reason).retry_after(self.login_delay().unwrap_or_default())
+            }
+            _ => reason.into(),
+        })
+    }
+
+    /// Audits an allowed or denied request. `actor` is empty if authentication failed.
+    pub(super) fn audit_access(&self, actor: &str, error: Option<&ApiError>) {
+        let failure = error.map(|error| error.name);
+        // Every wrong password is audited.
+        if self.is_api && (failure.is_none() || self.token().is_some()) {
+            // Without the path, an anonymous client cannot fill the table.
+            let action = if actor.is_empty() { "" } else { &self.action };
+            let key = format!("{actor} {} {action} {failure:?}", self.address);
+            if self.shared.auth.is_recently_audited(&key) {
+                return;
+            }
+        }
+        let kind = if failure.is_some() { Kind::DashboardAuthFailure } else { Kind::DashboardAccess };
+        self.audit(kind, actor, &self.action, failure);
+    }
+
+    fn audit(&self, kind: Kind, actor: &str, action: &str, failure: Option<&str>) {
+        self.shared.metrics.record_audit_event(kind);
+        AuditRecord { kind, actor, client: Some(self.address), action, failure, object: "", detail: "" }
+            .write();
+    }
 }
 
-fn validate_token(
-    shared: &Shared,
-    client: IpAddr,
-    headers: &HeaderMap,
-    token: &[u8],
-) -> Result<Session, Refusal> {
-    let (agent, now) = (header_bytes(headers, &header::USER_AGENT), Instant::now());
-    let validated = shared.auth.sessions.validate(token, client, agent, now);
-    shared.metrics.record_http_login(validated.as_ref().map(drop).map_err(|_| Reason::PermissionDenied));
-    validated.map_err(|error: TokenError| {
-        if let Some(buckets) = &shared.auth.http_login_limiter {
-            // The request is denied either way, so an empty bucket needs no handling.
-            let _ = buckets.acquire(&client, now);
-        }
-        Refusal::Forbidden(error.as_str())
-    })
+impl Shared {
+    /// Registers a client that has one request in flight at a time.
+    pub(super) async fn connect(&self) -> Result<CoreClient, Reason> {
+        let core = self.core.upgrade().ok_or(Reason::ServerShutdown)?;
+        CoreClient::open(&core, 1).await.ok_or(Reason::ServerShutdown)
+    }
+
+    /// The header that stores `token` in the browser, or that deletes the cookie for `None`.
+    pub(super) fn set_cookie(&self, token: Option<&str>) -> [(HeaderName, String); 1] {
+        let (token, expiry) = token.map_or(("", "; Max-Age=0"), |token| (token, ""));
+        let secure = if self.config.http.secure_cookie { "; Secure" } else { "" };
+        [(header::SET_COOKIE, format!("{COOKIE}={token}; HttpOnly; Path=/; SameSite=Strict{expiry}{secure}"))]
+    }
 }
 
-async fn verify_password(
-    shared: &Shared,
-    client: IpAddr,
-    core_client: &mut CoreClient,
-    attempt: LoginAttempt,
-) -> Result<Session, Refusal> {
-    let limit = LoginLimit { limiter: shared.auth.http_login_limiter.as_ref() };
-    let session = log_in(&shared.auth, core_client, client, limit, attempt).await;
-    shared.metrics.record_http_login(session.as_ref().map(drop).map_err(|reason| *reason));
-    session.map_err(|reason| {
-        if reason == Reason::InvalidCredentials || reason == Reason::AccountLocked {
-            Refusal::Forbidden(reason.as_str())
-        } else {
-            Refusal::Unavailable
-        }
-    })
+impl From<TokenError> for ApiError {
+    fn from(error: TokenError) -> Self {
+        let cause = match error {
+            TokenError::Unknown => "The session has ended, or it belongs to another node.",
+            TokenError::Expired => "The session has expired.",
+            TokenError::BindingMismatch => "The session belongs to another address or browser.",
+        };
+        Self::new(StatusCode::UNAUTHORIZED, "auth", error.as_str(), format!("{cause} Log in again."))
+    }
 }
 
 /// Reads the credential from the cookie, or else from the `Authorization` header.
@@ -182,7 +244,7 @@ fn cookie(headers: &HeaderMap) -> Option<Bytes> {
     pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| Bytes::copy_from_slice(token.as_bytes()))
 }
 
-fn header_bytes<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a [u8] {
+pub(super) fn header_bytes<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a [u8] {
     headers.get(name).map(axum::http::HeaderValue::as_bytes).unwrap_or_default()
 }
 
@@ -222,12 +284,5 @@ mod tests {
         for bad in ["Basic !!!", "Basic YWRtaW4=", "Digest x"] {
             assert!(extract_credential(&headers(&[(header::AUTHORIZATION, bad)])).is_none(), "{bad}");
         }
-    }
-
-    #[test]
-    fn retry_after_is_rounded_up() {
-        let response = Refusal::RateLimited(Duration::from_micros(1500)).into_response();
-        assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
-        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
     }
 }

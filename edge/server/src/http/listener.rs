@@ -1,27 +1,33 @@
-//! Accepts HTTP connections: a bounded number, one request each, with a timeout on the headers.
+//! Accepts HTTP connections: a bounded number, with optional TLS and timeouts for slow clients.
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::ConnectInfo;
-use axum::{Extension, Router};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+use super::{Shared, stopped};
 use crate::tcp::conn_limits::ConnectionLimiter;
+use crate::tcp::socket::{self, Socket};
 
 /// Maximum concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 1024;
 /// Maximum connections per address. Further ones are closed, so that one client cannot block health checks.
 const CONNECTIONS_PER_ADDRESS_MAX: usize = 128;
-/// Time allowed from accept to the end of the request headers.
+/// Time allowed from accept, or from the previous response, to the end of the request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_millis(5000);
+/// A connection closes if its client accepts no data for this long.
+const SEND_TIMEOUT_MS: u32 = 60_000;
 /// Delay after a failed accept, typically caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The smallest header buffer that hyper accepts.
@@ -39,13 +45,12 @@ pub(crate) struct HeadLimits {
 pub(super) async fn serve(
     listener: TcpListener,
     router: Router,
-    limits: HeadLimits,
-    mut stop: watch::Receiver<bool>,
+    shared: Shared,
+    stop: watch::Receiver<bool>,
 ) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let limiter = ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), None);
     let mut tasks = JoinSet::new();
-    let connection_stop = stop.clone();
     loop {
         let accept = async {
             let permit = permits.clone().acquire_owned().await;
@@ -56,10 +61,10 @@ pub(super) async fn serve(
                 Ok((stream, peer)) => {
                     let slot = limiter.acquire(peer.ip().to_canonical());
                     let Ok(slot) = slot else { continue };
-                    let (router, stop) = (router.clone(), connection_stop.clone());
+                    let (router, shared, stop) = (router.clone(), shared.clone(), stop.clone());
                     tasks.spawn(crate::panics::isolated(async move {
                         let _guards = (permit, slot);
-                        connection(stream, peer, router, limits, stop).await;
+                        connection(stream, peer, router, shared, stop).await;
                     }));
                 }
                 Err(error) => {
@@ -68,38 +73,46 @@ pub(super) async fn serve(
                 }
             },
             Some(_) = tasks.join_next() => {}
-            () = stopped(&mut stop) => break,
+            () = stopped(stop.clone()) => break,
         }
     }
     drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 
-/// Waits for shutdown.
-async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // A dropped sender also means shutdown.
-    drop(stop.wait_for(|stop| *stop).await);
-}
-
 async fn connection(
     stream: TcpStream,
     peer: SocketAddr,
     router: Router,
-    limits: HeadLimits,
-    mut stop: watch::Receiver<bool>,
+    shared: Shared,
+    stop: watch::Receiver<bool>,
 ) {
-    let service = TowerToHyperService::new(router.layer(Extension(ConnectInfo(peer))));
+    socket::configure(&stream);
+    // This fails only if the connection has already closed.
+    let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
+    let stream = match &shared.tls {
+        None => Socket::Plain(stream),
+        Some(tls) => match tls.accept(stream).await {
+            Ok(stream) => Socket::Tls(Box::new(stream)),
+            Err(error) => return tracing::debug!(client = %peer.ip(), %error, "TLS handshake failed"),
+        },
+    };
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(peer));
+        router.call(request)
+    });
+    let limits = shared.config.http.head_limits;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
-        .keep_alive(false)
         .max_headers(limits.headers_max)
         .max_buf_size(limits.bytes_max.max(HEAD_BYTES_MIN))
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = stopped(&mut stop) => {
+        () = stopped(stop.clone()) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

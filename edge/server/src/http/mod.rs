@@ -1,118 +1,91 @@
-//! The HTTP endpoint (`MALACHI_DASHBOARD_PORT`): health, readiness and metrics.
+//! The two HTTP ports: the dashboard (probes, metrics, administration) and the console (web UI, `/api/v1`).
 //!
-//! Any other path or method gets a 404 with the standard JSON error body. The port serves plain HTTP and is
-//! meant for an internal network or a reverse proxy.
+//! The `http` thread owns the dashboard's sockets and answers the probes. Everything else runs on the
+//! `http-api` thread, so neither a stuck core nor an expensive request delays `/health` and `/ready`.
 
+mod api;
 mod auth;
+mod caller;
+mod console;
+mod dashboard;
+mod error;
+mod events;
+mod extract;
 mod listener;
+mod metrics;
+mod middleware;
 
-use std::net::SocketAddr;
+use std::io;
 use std::sync::Arc;
-use std::time::Instant;
 
-use axum::Router;
-use axum::extract::{ConnectInfo, State};
-use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
+use crate::config::Config;
 use crate::driver::WeakCoreHandle;
 use crate::identity::Auth;
-use crate::metrics::{self, Metrics};
-use crate::readiness::{Problem, Readiness};
+use crate::metrics::Metrics;
+use crate::readiness::Readiness;
+use crate::tls::Tls;
+pub use console::EmbeddedFiles;
+pub(crate) use events::StreamSlots;
 pub(crate) use listener::HeadLimits;
 
 /// State shared by the route handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
+    pub(crate) config: Arc<Config>,
     pub(crate) ready: Readiness,
     pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) core: WeakCoreHandle,
-    /// Whether `/metrics` requires authentication.
-    pub(crate) requires_login: bool,
-    pub(crate) limits: HeadLimits,
+    /// Set once the node has formed or found its cluster.
+    pub(crate) cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
+    /// `None` serves plain HTTP.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) streams: StreamSlots,
+    /// Set when shutdown begins. Streams and long polls must then end, because the core waits for them.
+    pub(crate) draining: watch::Receiver<bool>,
 }
 
-/// Serves HTTP until `stop` is set, on its own thread so that probes are answered while the core is stuck.
-/// The returned channel closes when the last request has finished.
+/// Serves both ports until `stop` is set. The returned future resolves when the last request has finished.
 pub(crate) async fn start(
     listener: TcpListener,
+    console_files: EmbeddedFiles,
     shared: Shared,
     stop: watch::Receiver<bool>,
-) -> std::io::Result<oneshot::Receiver<()>> {
+) -> io::Result<impl Future<Output = ()>> {
     let listener = listener.into_std()?;
-    // Not in an async context, where dropping the runtime after an error would panic.
-    let spawn = move || -> std::io::Result<_> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // Not in an async context, where dropping a runtime after an error would panic.
+    let spawn = move || -> io::Result<_> {
+        let (probes, probes_guard) = spawn_runtime("http")?;
+        let (workers, workers_guard) = spawn_runtime("http-api")?;
         let listener = {
-            let _context = runtime.enter();
+            let _context = probes.enter();
             TcpListener::from_std(listener)?
         };
-        let (close, closed) = oneshot::channel();
-        std::thread::Builder::new().name("http".to_owned()).spawn(move || {
-            runtime.block_on(serve(listener, shared, stop));
-            drop(close);
-        })?;
-        Ok(closed)
+        let console = workers.spawn(console::serve(console_files, shared.clone(), stop.clone()));
+        let router = dashboard::router(&shared, workers);
+        let dashboard = probes.spawn(listener::serve(listener, router, shared, stop));
+        Ok(async move {
+            let _guards = (probes_guard, workers_guard);
+            drop(tokio::join!(console, dashboard));
+        })
     };
     tokio::task::spawn_blocking(spawn).await?
 }
 
-async fn serve(listener: TcpListener, shared: Shared, stop: watch::Receiver<bool>) {
-    let limits = shared.limits;
-    let router = Router::new()
-        .route("/health", any(liveness))
-        .route("/ready", any(readiness))
-        .route("/metrics", get(metrics_text).fallback(not_found))
-        .fallback(not_found)
-        .with_state(shared);
-    listener::serve(listener, router, limits, stop).await;
+/// Runs a runtime on a new thread until the returned sender is dropped.
+fn spawn_runtime(name: &str) -> io::Result<(Handle, oneshot::Sender<()>)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let (guard, dropped) = oneshot::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(dropped))?;
+    Ok((handle, guard))
 }
 
-async fn not_found() -> Response {
-    json(StatusCode::NOT_FOUND, r#"{"s":"err","reason":"not_found"}"#)
-}
-
-async fn readiness(State(shared): State<Shared>) -> Response {
-    match shared.ready.problem(Instant::now()) {
-        None => json(StatusCode::OK, r#"{"status":"ready"}"#),
-        Some(problem) => unavailable("not_ready", problem),
-    }
-}
-
-async fn liveness(State(shared): State<Shared>) -> Response {
-    match shared.ready.liveness_problem(Instant::now()) {
-        None => json(StatusCode::OK, r#"{"status":"ok"}"#),
-        Some(problem) => unavailable("failed", problem),
-    }
-}
-
-fn unavailable(status: &str, Problem { cause, detail }: Problem) -> Response {
-    let detail = serde_json::Value::String(detail);
-    let body = format!(r#"{{"status":"{status}","cause":"{cause}","detail":{detail}}}"#);
-    json(StatusCode::SERVICE_UNAVAILABLE, body)
-}
-
-async fn metrics_text(
-    State(shared): State<Shared>,
-    ConnectInfo(peer): ConnectInfo<SocketAddr>,
-    headers: HeaderMap,
-) -> Response {
-    if shared.requires_login
-        && let Err(refusal) = auth::authorize(&shared, peer.ip().to_canonical(), &headers).await
-    {
-        return refusal.into_response();
-    }
-    let stats = shared.core.stats().await;
-    let text = shared.metrics.render(stats, shared.auth.sessions.count());
-    let headers = [(header::CONTENT_TYPE, metrics::CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
-    (headers, text).into_response()
-}
-
-fn json(status: StatusCode, body: impl Into<String>) -> Response {
-    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
-    (status, headers, body.into()).into_response()
+/// Waits until `signal` is set or its sender is dropped.
+async fn stopped(mut signal: watch::Receiver<bool>) {
+    drop(signal.wait_for(|stop| *stop).await);
 }

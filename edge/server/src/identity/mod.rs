@@ -29,6 +29,9 @@ use types::limits;
 
 use crate::config::Identity;
 
+/// How often the same `/api/v1` request is audited.
+const REPEATED_AUDIT_RATE: Rate = Rate { limit: 1, window: std::time::Duration::from_secs(15 * 60) };
+
 /// Authentication state shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Auth {
@@ -41,6 +44,7 @@ pub(crate) struct Auth {
     pub(crate) http_login_limiter: Option<RateLimiter<IpAddr>>,
     /// Limits produce requests, per user.
     pub(crate) produce_limiter: Option<RateLimiter<Arc<str>>>,
+    audit_limiter: RateLimiter<String>,
 }
 
 impl Auth {
@@ -56,7 +60,19 @@ impl Auth {
             login_limiter: config.login_rate.map(RateLimiter::new),
             http_login_limiter: config.http_login_rate.map(RateLimiter::new),
             produce_limiter: produce_rate.map(RateLimiter::new),
+            audit_limiter: RateLimiter::new(REPEATED_AUDIT_RATE),
         })
+    }
+
+    /// Whether `request` was audited recently. If not, the caller must audit it now.
+    pub(crate) fn is_recently_audited(&self, request: &str) -> bool {
+        let now = tokio::time::Instant::now();
+        let is_recent = self.audit_limiter.delay(request, now).is_some();
+        if !is_recent {
+            // If the table is full, the request is simply audited again next time.
+            let _ = self.audit_limiter.acquire(request, now);
+        }
+        is_recent
     }
 
     /// Evicts idle rate-limit buckets and expired sessions. Called periodically.
@@ -68,6 +84,7 @@ impl Auth {
         if let Some(limiter) = &self.produce_limiter {
             limiter.sweep(now);
         }
+        self.audit_limiter.sweep(now);
         self.sessions.sweep(now);
     }
 }

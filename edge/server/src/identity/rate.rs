@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 /// Maximum tracked keys. At the limit, new keys are rejected until some buckets refill.
 const KEYS_MAX: usize = 65_536;
+/// Maximum keys whose refusals are counted. At the limit, those with the fewest are evicted.
+const REFUSED_KEYS_MAX: usize = 1024;
 
 /// `limit` attempts per `window`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +37,12 @@ impl Rate {
 pub(crate) struct RateLimiter<K> {
     rate: Rate,
     full_at: Mutex<HashMap<K, Instant>>,
+    refusals: Mutex<HashMap<K, u64>>,
 }
 
 impl<K: Clone + Eq + Hash> RateLimiter<K> {
     pub(crate) fn new(rate: Rate) -> Self {
-        Self { rate, full_at: Mutex::default() }
+        Self { rate, full_at: Mutex::default(), refusals: Mutex::default() }
     }
 
     /// Takes a token, or returns the time until one is available.
@@ -50,7 +53,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
     {
         let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
         let current = full_at.get(key).copied();
-        self.check_deficit(current, now)?;
+        self.check_deficit(current, now).inspect_err(|_| self.count_refusal(key.to_owned()))?;
         if current.is_none() && full_at.len() >= KEYS_MAX {
             full_at.retain(|_, full_at| *full_at > now);
             if full_at.len() >= KEYS_MAX {
@@ -69,10 +72,36 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
     pub(crate) fn check<Q>(&self, key: &Q, now: Instant) -> Result<(), Duration>
     where
         K: Borrow<Q>,
+        Q: ?Sized + Eq + Hash + ToOwned<Owned = K>,
+    {
+        self.delay(key, now).map_or(Ok(()), Err).inspect_err(|_| self.count_refusal(key.to_owned()))
+    }
+
+    /// The time until a token is available, if none is now. Does not count as a refusal.
+    pub(crate) fn delay<Q>(&self, key: &Q, now: Instant) -> Option<Duration>
+    where
+        K: Borrow<Q>,
         Q: ?Sized + Eq + Hash,
     {
         let current = self.full_at.lock().unwrap_or_else(PoisonError::into_inner).get(key).copied();
-        self.check_deficit(current, now)
+        self.check_deficit(current, now).err()
+    }
+
+    /// The number of refusals per key, highest first.
+    pub(crate) fn refusals(&self) -> Vec<(K, u64)> {
+        let mut refusals =
+            Vec::from_iter(self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        refusals.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        refusals
+    }
+
+    fn count_refusal(&self, key: K) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.len() >= REFUSED_KEYS_MAX && !refusals.contains_key(&key) {
+            let fewest = refusals.values().copied().min();
+            refusals.retain(|_, count| Some(*count) != fewest);
+        }
+        *refusals.entry(key).or_default() += 1;
     }
 
     /// Evicts full buckets.

@@ -140,11 +140,7 @@ impl Sessions {
         agent: &[u8],
         now: Instant,
     ) -> Result<Session, TokenError> {
-        let mut bytes = [0; TOKEN_BYTES];
-        match URL_SAFE_NO_PAD.decode_slice(token, &mut bytes) {
-            Ok(TOKEN_BYTES) => {}
-            Ok(_) | Err(_) => return Err(TokenError::Unknown),
-        }
+        let bytes = decode(token).ok_or(TokenError::Unknown)?;
         let mut table = self.lock();
         let entry = table.entries.get(&bytes).ok_or(TokenError::Unknown)?;
         if entry.expires_at < now {
@@ -154,6 +150,15 @@ impl Sessions {
         let same_address = entry.address.is_none_or(|bound| bound == address);
         let same_agent = entry.agent.as_ref().is_none_or(|bound| bound == truncate(agent));
         if same_address && same_agent { Ok(entry.session.clone()) } else { Err(TokenError::BindingMismatch) }
+    }
+
+    pub(crate) fn expires_at(&self, token: &[u8]) -> Option<Instant> {
+        self.lock().entries.get(&decode(token)?).map(|entry| entry.expires_at)
+    }
+
+    /// Revokes one token and returns its session.
+    pub(crate) fn remove(&self, token: &[u8]) -> Option<Session> {
+        self.lock().entries.remove(&decode(token)?).map(|entry| entry.session)
     }
 
     /// Revokes the user's sessions with a revision below `revision`.
@@ -189,6 +194,11 @@ impl Table {
     }
 }
 
+fn decode(text: &[u8]) -> Option<Token> {
+    let mut token = [0; TOKEN_BYTES];
+    (URL_SAFE_NO_PAD.decode_slice(text, &mut token) == Ok(TOKEN_BYTES)).then_some(token)
+}
+
 fn truncate(agent: &[u8]) -> &[u8] {
     &agent[..agent.len().min(AGENT_BYTES_MAX)]
 }
@@ -204,7 +214,7 @@ mod tests {
     }
 
     fn session(user: &str, revision: u64) -> Session {
-        Session { user: user.into(), revision }
+        Session { user: user.into(), revision, uses_role: false }
     }
 
     const CLIENT_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use prometheus::core::Desc;
 
-use super::sampled::DURATIONS;
-use super::{Metrics, lag};
+use super::sampled::{FLUSHES, SYNCS};
+use super::{Metrics, lag, topics};
 
 /// One row of the metrics reference.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,32 +37,25 @@ Core, store and Raft log metrics are sampled at scrape time. If the core is too 
 sample is served, and `malachi_core_sample_age_seconds` gives its age. The `volume` label is `log` for the
 segment directory and `raft` for the Raft directory.
 
-Label cardinality is bounded. Only the consumer lag metrics carry client-chosen names, for at most
-`MALACHI_LAG_METRICS_MAX_GROUPS` consumer groups. For the ranges, segments and size of one topic, use
-`malachi topic describe`.
+The number of `topic` and `group` labels is [capped](../operators/monitoring.md#labels). Every node exports
+the same per-topic gauges, so take their `max`. Counters count one node's work, so take their `sum`.
 
 | Metric | Labels | Description |
 |---|---|---|
 ";
 
 fn page() -> String {
-    let mut all = Metrics::new().descriptions;
-    all.extend(DURATIONS.map(|(name, help, _)| MetricDescription {
-        name: name.to_owned(),
-        labels: vec!["volume".to_owned()],
-        help: help.to_owned(),
-    }));
-    let labels: Vec<String> = lag::LABELS.map(str::to_owned).to_vec();
-    all.extend(lag::PER_GROUP.iter().map(|(name, help, _)| MetricDescription {
-        name: (*name).to_owned(),
-        labels: labels.clone(),
-        help: (*help).to_owned(),
-    }));
-    all.extend(lag::AGGREGATES.iter().map(|(name, help, _)| MetricDescription {
-        name: (*name).to_owned(),
-        labels: Vec::new(),
-        help: (*help).to_owned(),
-    }));
+    let mut all = Metrics::default().descriptions;
+    let mut add = |name: &str, help: &str, labels: &[&str]| {
+        let labels = labels.iter().map(|label| (*label).to_owned()).collect();
+        all.push(MetricDescription { name: name.to_owned(), labels, help: help.to_owned() });
+    };
+    add(SYNCS.0, SYNCS.1, &["volume"]);
+    add(FLUSHES.0, FLUSHES.1, &[]);
+    lag::PER_GROUP.iter().for_each(|(name, help, _)| add(name, help, &lag::LABELS));
+    lag::AGGREGATES.iter().for_each(|(name, help, _)| add(name, help, &[]));
+    topics::COUNTERS.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
+    topics::GAUGES.iter().for_each(|(name, help, _)| add(name, help, &["topic"]));
     all.sort();
     let mut page = INTRO.to_owned();
     for MetricDescription { name, labels, help } in all {

@@ -5,7 +5,9 @@
 //! `MALACHI_LAG_METRICS_MAX_GROUPS` bounds the cardinality.
 
 use broker::{GroupLags, LaggingGroup};
-use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{MetricFamily, MetricType};
+
+use super::family::{family, gauge};
 
 /// A per-group metric: name, help text and accessor.
 type Series = (&'static str, &'static str, fn(&LaggingGroup) -> Option<f64>);
@@ -61,39 +63,14 @@ pub(super) const AGGREGATES: [AggregateSeries; 2] = [
 pub(super) fn families(lags: &GroupLags) -> Vec<MetricFamily> {
     let per_group = PER_GROUP.iter().map(|(name, help, value)| {
         let metrics = lags.groups.iter().filter_map(|group| {
-            let labels = LABELS.into_iter().zip([&group.topic, &group.group]);
-            Some(metric(labels.map(|(name, value)| label(name, value)).collect(), value(group)?))
+            Some(gauge(&[(LABELS[0], &group.topic), (LABELS[1], &group.group)], value(group)?))
         });
-        family(name, help, metrics.collect())
+        family(name, help, MetricType::GAUGE, metrics.collect())
     });
     let aggregates = AGGREGATES
         .iter()
-        .map(|(name, help, value)| family(name, help, vec![metric(Vec::new(), value(lags))]));
+        .map(|(name, help, value)| family(name, help, MetricType::GAUGE, vec![gauge(&[], value(lags))]));
     per_group.chain(aggregates).filter(|family| !family.get_metric().is_empty()).collect()
-}
-
-fn family(name: &str, help: &str, metrics: Vec<Metric>) -> MetricFamily {
-    let mut family = MetricFamily::default();
-    family.set_name(name.to_owned());
-    family.set_help(help.to_owned());
-    family.set_field_type(MetricType::GAUGE);
-    family.set_metric(metrics);
-    family
-}
-
-fn label(name: &str, value: &str) -> LabelPair {
-    let mut label = LabelPair::default();
-    label.set_name(name.to_owned());
-    label.set_value(value.to_owned());
-    label
-}
-
-fn metric(labels: Vec<LabelPair>, value: f64) -> Metric {
-    let mut metric = Metric::from_label(labels);
-    let mut gauge = Gauge::default();
-    gauge.set_value(value);
-    metric.set_gauge(gauge);
-    metric
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]

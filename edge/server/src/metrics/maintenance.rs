@@ -1,9 +1,15 @@
 //! Metrics for retention, orphan collection, scrubbing and automatic split/merge.
 
+use std::collections::HashSet;
+use std::hash::Hash;
+use std::sync::{Mutex, PoisonError};
+
 use broker::api::maintenance_config::{ExpiryRefusal, LogEvent, ScrubResult, SkipOrigin, SplitLimit};
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge};
 
-use super::Registrar;
+use super::topics::{Count, OTHER, TopicSeries};
+use super::{Registrar, Settings};
+use crate::disk::DURATION_BOUNDS;
 
 #[derive(Debug)]
 pub(crate) struct MaintenanceSeries {
@@ -11,25 +17,36 @@ pub(crate) struct MaintenanceSeries {
     pub(crate) retention_held: IntGauge,
     sweep_seconds: Histogram,
     sweeps_skipped: IntCounter,
-    expired: IntCounter,
-    expired_bytes: IntCounter,
     expire_failures: IntCounterVec,
-    unresolved_policies: IntCounter,
     skips: IntCounterVec,
     offsets_skipped: IntCounterVec,
+    skip_topics: CappedSet<String>,
+    skip_groups: CappedSet<(String, String)>,
     lost_skips: IntCounter,
     lost_offsets_skipped: IntCounter,
-    orphans_left: IntCounter,
     orphans_removed: IntCounter,
     scrubbed: IntCounterVec,
-    integrity_failures: IntCounter,
     splits_and_merges: IntCounterVec,
     splits_refused: IntCounterVec,
 }
 
+/// The first `max` label values that were seen.
+#[derive(Debug)]
+struct CappedSet<T> {
+    values: Mutex<HashSet<T>>,
+    max: usize,
+}
+
+impl<T: Eq + Hash> CappedSet<T> {
+    fn admits(&self, value: T) -> bool {
+        let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+        values.contains(&value) || values.len() < self.max && values.insert(value)
+    }
+}
+
 impl MaintenanceSeries {
-    pub(super) fn new(registrar: &Registrar<'_>) -> Self {
-        let skip_labels = ["reader", "origin", "span"];
+    pub(super) fn new(registrar: &Registrar<'_>, settings: Settings) -> Self {
+        let skip_labels = ["topic", "reader", "group", "origin", "span"];
         let series = Self {
             clock_skew: registrar.float_gauge(
                 "malachi_clock_skew_seconds",
@@ -40,26 +57,20 @@ impl MaintenanceSeries {
                 "1 while this node expires nothing by age, because no majority of clocks agrees or a single \
                  node's clock has jumped",
             ),
-            sweep_seconds: registrar.latency_histogram(
+            sweep_seconds: registrar.histogram(
                 "malachi_retention_sweep_duration_seconds",
                 "Duration of retention sweeps over the vnodes this node leads, excluding skipped sweeps",
+                DURATION_BOUNDS.to_vec(),
             ),
             sweeps_skipped: registrar.counter(
                 "malachi_retention_sweeps_skipped_total",
                 "Retention sweeps skipped because the current policies could not be read",
             ),
-            expired: registrar
-                .counter("malachi_retention_segments_expired_total", "Segments deleted by retention"),
-            expired_bytes: registrar
-                .counter("malachi_retention_bytes_expired_total", "Bytes of segments deleted by retention"),
-            expire_failures: registrar.counters(
+            expire_failures: registrar.fixed_counters(
                 "malachi_retention_expire_failures_total",
                 "Segment expirations that the metadata rejected, by reason; the next sweep retries them",
-                &["reply"],
-            ),
-            unresolved_policies: registrar.counter(
-                "malachi_retention_unresolved_policy_sweeps_total",
-                "Times a retention sweep found a topic bound to an undefined policy",
+                "reply",
+                &["migrating", "segment_active", "other"],
             ),
             skips: registrar.counters(
                 "malachi_retention_skips_total",
@@ -73,6 +84,8 @@ impl MaintenanceSeries {
                  consumer read only part of the range and may have missed fewer",
                 &skip_labels,
             ),
+            skip_topics: CappedSet { values: Mutex::default(), max: settings.topics_max },
+            skip_groups: CappedSet { values: Mutex::default(), max: settings.groups_max },
             lost_skips: registrar.counter(
                 "malachi_damaged_skips_total",
                 "Times a consumer skipped records that have no intact replica",
@@ -80,10 +93,6 @@ impl MaintenanceSeries {
             lost_offsets_skipped: registrar.counter(
                 "malachi_damaged_offsets_skipped_total",
                 "Upper bound on the offsets that consumers skipped because no replica was intact",
-            ),
-            orphans_left: registrar.counter(
-                "malachi_retention_orphan_directories_left_total",
-                "Replicas of expired segments left behind on unreachable nodes",
             ),
             orphans_removed: registrar.counter(
                 "malachi_retention_orphan_directories_removed_total",
@@ -94,10 +103,6 @@ impl MaintenanceSeries {
                 "Sealed replicas scrubbed, by result; for replicated segments, the node that runs the \
                  repair counts `repaired` and `unrepairable`",
                 &["result"],
-            ),
-            integrity_failures: registrar.counter(
-                "malachi_storage_integrity_failures_total",
-                "Sealed replicas that failed verification",
             ),
             splits_and_merges: registrar.counters(
                 "malachi_auto_split_changes_total",
@@ -127,12 +132,14 @@ impl MaintenanceSeries {
     }
 
     /// Updates the metrics for a maintenance event.
-    pub(crate) fn record(&self, event: &LogEvent) {
+    pub(super) fn record(&self, event: &LogEvent, topics: &TopicSeries) {
         match event {
-            LogEvent::SegmentExpired { bytes, unreachable_replicas, .. } => {
-                self.expired.inc();
-                self.expired_bytes.inc_by(*bytes);
-                self.orphans_left.inc_by(*unreachable_replicas as u64);
+            LogEvent::SegmentExpired { topic, bytes, unreachable_replicas, .. } => {
+                let left = (Count::OrphansLeft, *unreachable_replicas as u64);
+                topics.add(
+                    topic.as_bytes(),
+                    &[(Count::SegmentsExpired, 1), (Count::BytesExpired, *bytes), left],
+                );
             }
             LogEvent::ExpiryRefused { reason, .. } => {
                 let reply = match reason {
@@ -143,20 +150,21 @@ impl MaintenanceSeries {
             }
             LogEvent::RetentionSkipped => self.sweeps_skipped.inc(),
             LogEvent::RetentionSwept { elapsed } => self.sweep_seconds.observe(elapsed.as_secs_f64()),
-            LogEvent::PolicyUnresolved { .. } => self.unresolved_policies.inc(),
+            LogEvent::PolicyUnresolved { topic, .. } => {
+                topics.add(topic.as_bytes(), &[(Count::UnresolvedSweeps, 1)])
+            }
             LogEvent::Scrubbed { result, .. } => {
                 self.scrubbed.with_label_values(&[scrub_result_label(*result)]).inc();
             }
-            LogEvent::ReplicaDamaged { .. } => self.integrity_failures.inc(),
             LogEvent::OrphanRemoved { .. } => self.orphans_removed.inc(),
-            LogEvent::OrphanSweepSkipped { .. } => {}
+            LogEvent::OrphanSweepSkipped { .. } | LogEvent::ReplicaDamaged { .. } => {}
             LogEvent::RangeSplit { .. } => self.splits_and_merges.with_label_values(&["split"]).inc(),
             LogEvent::RangesMerged { .. } => self.splits_and_merges.with_label_values(&["merge"]).inc(),
             LogEvent::RangeLimited { limit, .. } => {
                 self.splits_refused.with_label_values(&[limit.label()]).inc()
             }
             LogEvent::AutoSplitRefused { .. } => self.splits_refused.with_label_values(&["metadata"]).inc(),
-            LogEvent::Skipped { group, offsets, lost, lost_unknown, origin, exact, .. } => {
+            LogEvent::Skipped { topic, group, offsets, lost, lost_unknown, origin, exact, .. } => {
                 if *lost > 0 || *lost_unknown {
                     self.lost_skips.inc();
                     self.lost_offsets_skipped.inc_by(*lost);
@@ -165,12 +173,19 @@ impl MaintenanceSeries {
                 if expired == 0 {
                     return;
                 }
-                let reader = if group.is_some() { "group" } else { "none" };
+                let topic = if self.skip_topics.admits(topic.clone()) { topic.as_str() } else { OTHER };
+                let (reader, group) = match group {
+                    Some(group) if self.skip_groups.admits((topic.to_owned(), group.clone())) => {
+                        ("group", group.as_str())
+                    }
+                    Some(_) => ("other", ""),
+                    None => ("none", ""),
+                };
                 let origin = match origin {
                     SkipOrigin::Cursor => "cursor",
                     SkipOrigin::Start => "start",
                 };
-                let labels = [reader, origin, if *exact { "exact" } else { "upper_bound" }];
+                let labels = [topic, reader, group, origin, if *exact { "exact" } else { "upper_bound" }];
                 self.skips.with_label_values(&labels).inc();
                 self.offsets_skipped.with_label_values(&labels).inc_by(expired);
             }

@@ -1,29 +1,45 @@
 //! Prometheus metrics: names, help texts and recording.
 //!
-//! Recording on the hot path takes one or two atomic operations and no lock. Statistics kept by the core and
-//! the disks are sampled at scrape time (see `sampled`).
+//! Recording on the hot path takes a few atomic operations and one shared lock, for the topic's counters.
+//! Statistics kept by the core and the disks are sampled on demand (see `sampled` and `totals`).
 
 #[cfg(test)]
 mod docs;
+mod family;
+pub(crate) mod history;
+mod json;
 mod lag;
 mod maintenance;
 mod process;
+mod registrar;
 mod sampled;
 mod series;
+mod topic_list;
+mod topics;
+mod totals;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use broker::{Reply, SealCause, Volume};
+use broker::{Produce, Reply, SealCause, Volume};
+use bytes::Bytes;
 use prometheus::{
-    Counter, Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    Opts, Registry, TextEncoder,
+    Counter, Encoder, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
+use rustls::ProtocolVersion;
+use tokio::runtime::Handle;
+use types::record::RecordScanner;
 use wire::{ApiKey, Reason};
 
+use self::history::History;
 pub(crate) use self::maintenance::scrub_result_label;
+use self::registrar::Registrar;
+use self::topic_list::{TopicListCache, TopicRow};
+use self::topics::{Count, TopicSeries};
+use self::totals::TotalSeries;
 use crate::audit::Kind;
 use crate::tcp::recv_budget::Gauges;
 
+pub(crate) use json::JsonSnapshot;
 pub(crate) use maintenance::MaintenanceSeries;
 pub(crate) use sampled::{CoreStats, SampledMetrics};
 
@@ -68,7 +84,17 @@ pub(crate) struct Metrics {
     pub(crate) recv_budget: Gauges,
     pause_seconds: Histogram,
     roll_seconds: Histogram,
+    produce_refused: IntCounterVec,
+    lockout_blocks: IntCounter,
+    tls_versions: IntCounterVec,
+    pub(crate) spans_exported: IntCounterVec,
     sampled: SampledMetrics,
+    totals: TotalSeries,
+    topics: TopicSeries,
+    topic_list: TopicListCache,
+    pub(crate) history: History,
+    /// The runtime that serves clients and peers, for the number of its tasks.
+    runtime: Option<Handle>,
     /// Every registered metric, for generating the reference document.
     #[cfg(test)]
     descriptions: Vec<docs::MetricDescription>,
@@ -95,62 +121,42 @@ impl Drop for GaugeGuard {
     }
 }
 
-/// Creates and registers metrics.
-struct Registrar<'a> {
-    registry: &'a Registry,
-    #[cfg(test)]
-    descriptions: std::cell::RefCell<Vec<docs::MetricDescription>>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    /// Topics with a label of their own.
+    pub(crate) topics_max: usize,
+    /// (topic, consumer group) pairs with their own series of retention skips.
+    pub(crate) groups_max: usize,
+    /// `MALACHI_REQUIRE_TLS`, which the JSON form reports.
+    pub(crate) tls_required: bool,
 }
 
-const VALID_NAME: &str = "metric names are valid and unique";
+/// What to count once a produce request is acknowledged.
+#[derive(Debug)]
+pub(crate) struct Produced {
+    topic: Bytes,
+    value_bytes: u64,
+}
 
-impl Registrar<'_> {
-    fn register<C: prometheus::core::Collector + Clone + 'static>(
-        &self,
-        collector: prometheus::Result<C>,
-    ) -> C {
-        let collector = collector.expect(VALID_NAME);
-        #[cfg(test)]
-        self.descriptions
-            .borrow_mut()
-            .extend(collector.desc().into_iter().map(docs::MetricDescription::from_desc));
-        self.registry.register(Box::new(collector.clone())).expect(VALID_NAME);
-        collector
+impl Produced {
+    pub(crate) fn new(produce: &Produce, value_bytes: usize) -> Self {
+        Self { topic: produce.topic.clone().unwrap_or_default(), value_bytes: value_bytes as u64 }
     }
 
-    fn counter(&self, name: &str, help: &str) -> IntCounter {
-        self.register(IntCounter::new(name, help))
+    pub(crate) fn uncompressed(produce: &Produce) -> Self {
+        Self::new(produce, RecordScanner::new(&produce.records).flatten().map(|span| span.value_bytes).sum())
     }
+}
 
-    fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-        self.register(IntCounterVec::new(Opts::new(name, help), labels))
-    }
-
-    fn seconds_counter(&self, name: &str, help: &str) -> Counter {
-        self.register(Counter::new(name, help))
-    }
-
-    fn gauge(&self, name: &str, help: &str) -> IntGauge {
-        self.register(IntGauge::new(name, help))
-    }
-
-    fn float_gauge(&self, name: &str, help: &str) -> Gauge {
-        self.register(Gauge::new(name, help))
-    }
-
-    fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-        self.register(IntGaugeVec::new(Opts::new(name, help), labels))
-    }
-
-    /// A histogram with two buckets per doubling, from 64 µs to about 33 s.
-    fn latency_histogram(&self, name: &str, help: &str) -> Histogram {
-        let bounds = (0..39).map(|k| 64e-6 * 2_f64.powf(f64::from(k) / 2.0)).collect();
-        self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds)))
+#[cfg(test)]
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new(Settings { topics_max: 2, groups_max: 1, tls_required: false })
     }
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         let registry = Registry::new();
         let registrar = Registrar {
             registry: &registry,
@@ -202,32 +208,35 @@ impl Metrics {
                 .counter("malachi_records_produced_total", "Records acknowledged to producers"),
             bytes_produced: registrar.counter(
                 "malachi_bytes_produced_total",
-                "Encoded bytes of records acknowledged to producers",
+                "Value bytes of records acknowledged to producers, before compression",
             ),
             records_consumed: registrar
                 .counter("malachi_records_consumed_total", "Records delivered to consumers by fetch or push"),
             bytes_consumed: registrar
-                .counter("malachi_bytes_consumed_total", "Encoded bytes of records delivered to consumers"),
+                .counter("malachi_bytes_consumed_total", "Stored bytes of records delivered to consumers"),
             auth_ok: auth.with_label_values(&["ok"]),
             auth_error: auth.with_label_values(&["error"]),
             failed_auth: registrar
                 .counter("malachi_failed_auth_total", "Failed logins that count toward an account lockout"),
             lockouts: registrar
                 .counter("malachi_account_lockouts_total", "Account lockouts caused by failed logins"),
-            rate_limited: registrar.counters(
+            rate_limited: registrar.fixed_counters(
                 "malachi_rate_limit_blocked_total",
                 "Requests rejected by a rate limit",
-                &["action"],
+                "action",
+                &["auth", "publish", "subscribe", "dashboard_auth"],
             ),
-            dashboard_auth: registrar.counters(
+            dashboard_auth: registrar.fixed_counters(
                 "malachi_dashboard_auth_total",
                 "Authentication attempts on the HTTP endpoint",
-                &["outcome"],
+                "outcome",
+                &["success", "failed", "blocked"],
             ),
-            handshakes: registrar.counters(
+            handshakes: registrar.fixed_counters(
                 "malachi_tls_handshakes_total",
                 "TLS handshakes on the client port",
-                &["outcome"],
+                "outcome",
+                &["success", "failed"],
             ),
             tls_enabled: registrar.gauge("malachi_tls_enabled", "1 if the client port uses TLS, otherwise 0"),
             core_busy: registrar.seconds_counter(
@@ -241,15 +250,17 @@ impl Metrics {
                 "State changes and failures reported by the node, by kind",
                 &["kind"],
             ),
-            audit_events: registrar.counters(
+            audit_events: registrar.fixed_counters(
                 "malachi_audit_events_total",
                 "Audit log records, by event type",
-                &["event_type"],
+                "event_type",
+                &Kind::ALL.map(Kind::as_str),
             ),
-            segments_sealed: registrar.counters(
+            segments_sealed: registrar.fixed_counters(
                 "malachi_segments_sealed_total",
                 "Segments sealed, by cause",
-                &["cause"],
+                "cause",
+                &["size", "restart", "failure", "age", "replaced", "moved", "lost"],
             ),
             recv_budget: Gauges {
                 bytes: registrar.gauge(
@@ -269,16 +280,37 @@ impl Metrics {
                 "malachi_segment_roll_seconds",
                 "Time from a segment reaching its size or age limit until the next segment accepts writes",
             ),
-            maintenance: MaintenanceSeries::new(&registrar),
+            produce_refused: registrar.fixed_counters(
+                "malachi_produce_refused_total",
+                "Produce requests refused as `overloaded` or `rate_limited`",
+                "reason",
+                &["overloaded", "rate_limited"],
+            ),
+            lockout_blocks: registrar
+                .counter("malachi_lockout_blocked_total", "Logins refused because of an account lockout"),
+            tls_versions: registrar.fixed_counters(
+                "malachi_tls_versions_total",
+                "Successful TLS handshakes on the client port, by negotiated version",
+                "version",
+                &["tlsv1.2", "tlsv1.3"],
+            ),
+            spans_exported: registrar.fixed_counters(
+                "malachi_spans_exported_total",
+                "Trace spans that the collector accepted (`ok`) or that could not be sent (`error`)",
+                "result",
+                &["ok", "error"],
+            ),
+            totals: TotalSeries::new(&registrar),
+            topics: TopicSeries::new(settings.topics_max),
+            topic_list: TopicListCache::default(),
+            history: History::default(),
+            runtime: Handle::try_current().ok(),
+            maintenance: MaintenanceSeries::new(&registrar, settings),
             sampled: SampledMetrics::new(&registrar),
             #[cfg(test)]
             descriptions: registrar.descriptions.take(),
             registry,
         };
-        // Export zeros from the start: an alert cannot detect the first increment of an absent series.
-        for kind in Kind::ALL {
-            metrics.audit_events.with_label_values(&[kind.as_str()]).reset();
-        }
         for state in [ConnectionState::Authenticating, ConnectionState::Serving, ConnectionState::Streaming] {
             metrics.connection_gauge(state).set(0);
         }
@@ -309,6 +341,11 @@ impl Metrics {
     /// Counts an error response from the core or the connection.
     pub(crate) fn record_refusal(&self, operation: ApiKey, reason: Reason) {
         self.responses.with_label_values(&[operation.name(), reason.as_str()]).inc();
+        if matches!(reason, Reason::Overloaded | Reason::RateLimited)
+            && operation.name().starts_with("produce")
+        {
+            self.produce_refused.with_label_values(&[reason.as_str()]).inc();
+        }
     }
 
     /// Counts a reply that the core sent `elapsed` after the request arrived.
@@ -327,8 +364,16 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn record_produced_bytes(&self, bytes: usize) {
-        self.bytes_produced.inc_by(bytes as u64);
+    /// Counts the bytes and the topic of an acknowledged request, which its reply does not carry.
+    pub(crate) fn record_produced(&self, produced: &Produced, records: u32) {
+        self.bytes_produced.inc_by(produced.value_bytes);
+        let amounts =
+            [(Count::RecordsProduced, records.into()), (Count::BytesProduced, produced.value_bytes)];
+        self.topics.add(&produced.topic, &amounts);
+    }
+
+    pub(crate) fn record_maintenance(&self, event: &broker::api::maintenance_config::LogEvent) {
+        self.maintenance.record(event, &self.topics);
     }
 
     /// Counts records delivered to a consumer.
@@ -336,6 +381,12 @@ impl Metrics {
         let bytes: usize = fetched.slices.iter().map(|slice| slice.records.len()).sum();
         self.records_consumed.inc_by(u64::from(fetched.count));
         self.bytes_consumed.inc_by(bytes as u64);
+        // An empty reply may name a topic that does not exist, which must not take a label.
+        if fetched.count > 0 {
+            let amounts =
+                [(Count::RecordsConsumed, fetched.count.into()), (Count::BytesConsumed, bytes as u64)];
+            self.topics.add(&fetched.topic, &amounts);
+        }
     }
 
     /// Counts a login on the client port.
@@ -365,6 +416,8 @@ impl Metrics {
     fn record_login_failure(&self, action: &str, reason: Reason) {
         if reason == Reason::InvalidCredentials {
             self.failed_auth.inc();
+        } else if reason == Reason::AccountLocked {
+            self.lockout_blocks.inc();
         } else if reason == Reason::RateLimitExceeded {
             self.record_rate_limited(action);
         }
@@ -374,8 +427,13 @@ impl Metrics {
         self.tls_enabled.set(i64::from(enabled));
     }
 
-    pub(crate) fn record_tls_handshake(&self, succeeded: bool) {
-        let outcome = if succeeded { "success" } else { "failed" };
+    /// Counts a handshake, which failed if it has no `version`.
+    pub(crate) fn record_tls_handshake(&self, version: Option<ProtocolVersion>) {
+        if let Some(version) = version {
+            let label = if version == ProtocolVersion::TLSv1_2 { "tlsv1.2" } else { "tlsv1.3" };
+            self.tls_versions.with_label_values(&[label]).inc();
+        }
+        let outcome = if version.is_some() { "success" } else { "failed" };
         self.handshakes.with_label_values(&[outcome]).inc();
     }
 
@@ -409,9 +467,12 @@ impl Metrics {
 
     /// Renders all metrics in the Prometheus text format. If `stats` is `None`, the previous core sample is
     /// used.
-    pub(crate) fn render(&self, stats: Option<CoreStats>, sessions: usize) -> String {
+    pub(crate) fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
         let mut families = self.sampled.update(stats, sessions);
         families.extend(self.registry.gather());
+        families.extend(self.topics.families(topics));
+        // The encoder rejects a family without series.
+        families.retain(|family| !family.get_metric().is_empty());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&families, &mut text) {
@@ -419,6 +480,10 @@ impl Metrics {
         }
         String::from_utf8_lossy(&text).into_owned()
     }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn by_operation(counter: impl Fn(&str) -> IntCounter) -> Vec<IntCounter> {
@@ -465,14 +530,14 @@ mod tests {
 
     #[test]
     fn recorded_values_are_rendered_with_one_help_and_type_line() {
-        let metrics = Metrics::new();
+        let metrics = Metrics::default();
         metrics.record_request(ApiKey::Produce);
         metrics.record_reply(ApiKey::Produce, &Reply::Stored(3), Duration::from_millis(2));
         metrics.record_reply(ApiKey::Produce, &Reply::Failed(Reason::Overloaded), Duration::ZERO);
         metrics.record_login(Err(Reason::InvalidCredentials));
         metrics.record_segment_sealed(SealCause::Age);
         let guard = metrics.track_connection(ConnectionState::Streaming);
-        let text = metrics.render(None, 5);
+        let text = metrics.render(None, &[], 5);
         for line in [
             r#"malachi_requests_total{operation="produce"} 1"#,
             r#"malachi_responses_total{operation="produce",result="ok"} 1"#,
@@ -485,6 +550,7 @@ mod tests {
             "malachi_produce_duration_seconds_count 1",
             "malachi_active_sessions 5",
             "malachi_failed_auth_total 1",
+            r#"malachi_produce_refused_total{reason="overloaded"} 1"#,
             "malachi_up 1",
         ] {
             assert!(text.lines().any(|actual| actual == line), "{line}\n{text}");
@@ -501,6 +567,6 @@ mod tests {
             assert_eq!(names.len(), count, "{text}");
         }
         drop(guard);
-        assert!(metrics.render(None, 0).contains(r#"malachi_connections{state="streaming"} 0"#));
+        assert!(metrics.render(None, &[], 0).contains(r#"malachi_connections{state="streaming"} 0"#));
     }
 }

@@ -15,17 +15,22 @@ pub(super) struct ProcessStats {
 
 impl ProcessStats {
     pub(super) fn read() -> Self {
-        let pages = fs::read_to_string("/proc/self/statm").ok();
-        let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok()).unwrap_or(0);
         let descriptors = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
         let limit = fs::read_to_string("/proc/self/limits").ok().and_then(|text| descriptor_limit(&text));
         Self {
-            memory_bytes: pages * rustix::param::page_size() as u64,
+            memory_bytes: memory_bytes(),
             // Exclude the descriptor used to list the directory.
             descriptors: descriptors.saturating_sub(1),
             descriptors_max: limit.unwrap_or(0),
         }
     }
+}
+
+/// Resident memory. Unlike the count of descriptors, it takes constant time to read.
+pub(super) fn memory_bytes() -> u64 {
+    let pages = fs::read_to_string("/proc/self/statm").ok();
+    let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok()).unwrap_or(0);
+    pages * rustix::param::page_size() as u64
 }
 
 fn descriptor_limit(limits: &str) -> Option<u64> {

@@ -7,14 +7,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use broker::{Gauges, GroupLags, Volume};
-use prometheus::proto::{Bucket, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{MetricFamily, MetricType};
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
+use super::family::{family, histogram};
 use super::process::ProcessStats;
 use super::series::{CoreAccessor, core_counters, core_series};
-use super::{Registrar, volume};
+use super::{Registrar, unix_time, volume};
+use crate::disk::Snapshot;
 use crate::disk::health::Cause;
-use crate::disk::{DURATION_BUCKETS, Durations, Snapshot};
 
 /// A snapshot of the core and its disks.
 #[derive(Clone, Debug)]
@@ -39,7 +40,7 @@ type DiskAccessor = fn(&Snapshot) -> u64;
 /// The sampled series and the most recent sample.
 #[derive(Debug)]
 pub(crate) struct SampledMetrics {
-    started: Instant,
+    pub(super) started: Instant,
     last: Mutex<Option<(Instant, CoreStats)>>,
     uptime: Gauge,
     age: Gauge,
@@ -49,8 +50,6 @@ pub(crate) struct SampledMetrics {
     sessions: IntGauge,
     dropped_lines: IntCounter,
     core: Vec<(IntGauge, CoreAccessor)>,
-    /// The gauges for segments and for vnodes.
-    domain_violations: [IntGauge; 2],
     core_counters: Vec<(IntCounter, CoreAccessor)>,
     disks: Vec<(IntCounterVec, DiskAccessor)>,
     unusable: IntGaugeVec,
@@ -58,12 +57,12 @@ pub(crate) struct SampledMetrics {
 
 impl SampledMetrics {
     pub(super) fn new(registrar: &Registrar<'_>) -> Self {
-        let domain_violations = registrar.gauges(
-            "malachi_domain_violations",
-            "Segments and vnodes that span fewer failure domains than MALACHI_LOG_MIN_DOMAINS, in the \
-             vnodes this node leads",
-            &["kind"],
-        );
+        registrar
+            .float_gauge(
+                "malachi_storage_flush_duration_seconds_created",
+                "Unix time at which the flush histogram began; changes only at a restart",
+            )
+            .set(unix_time().as_secs_f64());
         let memory = registrar.gauges("malachi_memory_bytes", "Resident memory of the process", &["kind"]);
         Self {
             started: Instant::now(),
@@ -85,7 +84,6 @@ impl SampledMetrics {
                 "Log and audit lines dropped because standard error failed or was read too slowly",
             ),
             core: core_series(registrar),
-            domain_violations: ["segment", "vnode"].map(|kind| domain_violations.with_label_values(&[kind])),
             core_counters: core_counters(registrar),
             disks: disk_series(registrar),
             unusable: registrar.gauges(
@@ -116,12 +114,6 @@ impl SampledMetrics {
         for (gauge, value) in &self.core {
             set(gauge, value(stats));
         }
-        let domain_violations = stats.gauges.domain_violations;
-        for (gauge, count) in
-            self.domain_violations.iter().zip([domain_violations.segments, domain_violations.vnodes])
-        {
-            set(gauge, count as u64);
-        }
         for (counter, value) in &self.core_counters {
             counter.inc_by(value(stats).saturating_sub(counter.get()));
         }
@@ -140,12 +132,18 @@ impl SampledMetrics {
             }
         }
         let mut families = super::lag::families(&stats.lags);
-        families.extend(DURATIONS.map(|series| durations(series, &disks)));
+        // One bucket per doubling is enough for fsyncs.
+        let syncs =
+            disks.map(|(disk, counters)| histogram(&[("volume", volume(disk))], &counters.sync_durations, 4));
+        let flushes = vec![histogram(&[], &stats.log.flush_durations, 1)];
+        for ((name, help), metrics) in [(SYNCS, syncs.into()), (FLUSHES, flushes)] {
+            families.push(family(name, help, MetricType::HISTOGRAM, metrics));
+        }
         families
     }
 }
 
-fn set(gauge: &IntGauge, value: u64) {
+pub(super) fn set(gauge: &IntGauge, value: u64) {
     gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
 }
 
@@ -167,7 +165,11 @@ fn disk_series(registrar: &Registrar<'_>) -> Vec<(IntCounterVec, DiskAccessor)> 
         ("malachi_disk_write_calls_total", "Write system calls", |s| s.write_calls),
         ("malachi_disk_reads_total", "File read operations", |s| s.reads),
         ("malachi_disk_read_bytes_total", "Bytes read from files", |s| s.read_bytes),
-        ("malachi_disk_failures_total", "Failed disk jobs", |s| s.failures),
+        (
+            "malachi_disk_failures_total",
+            "Disk jobs that failed with an I/O error, a full or read-only volume, or a system error",
+            |s| s.failures,
+        ),
     ];
     series
         .into_iter()
@@ -175,53 +177,13 @@ fn disk_series(registrar: &Registrar<'_>) -> Vec<(IntCounterVec, DiskAccessor)> 
         .collect()
 }
 
-/// A disk histogram: name, help text and accessor.
-type HistogramSeries = (&'static str, &'static str, fn(&Snapshot) -> Durations);
-
-/// Histograms rebuilt from the disk counters on every scrape.
-pub(super) const DURATIONS: [HistogramSeries; 2] = [
-    ("malachi_disk_sync_duration_seconds", "Latency of file and directory fsyncs", |s| s.sync_durations),
-    (
-        "malachi_storage_flush_duration_seconds",
-        "Latency of successful flushes that wrote data, including write and fsync",
-        |s| s.flush_durations,
-    ),
-];
-
-fn durations((name, help, accessor): HistogramSeries, disks: &[(Volume, Snapshot)]) -> MetricFamily {
-    let mut family = MetricFamily::default();
-    family.set_name(name.to_owned());
-    family.set_help(help.to_owned());
-    family.set_field_type(MetricType::HISTOGRAM);
-    let metrics = disks.iter().map(|(disk, snapshot)| {
-        let mut label = LabelPair::default();
-        label.set_name("volume".to_owned());
-        label.set_value(volume(*disk).to_owned());
-        let mut metric = Metric::from_label(vec![label]);
-        metric.set_histogram(histogram(&accessor(snapshot)));
-        metric
-    });
-    family.set_metric(metrics.collect());
-    family
-}
-
-fn histogram(durations: &Durations) -> Histogram {
-    let mut cumulative = 0;
-    // Skip the unbounded last bucket: the encoder derives `+Inf` from the sample count.
-    let buckets = durations.buckets[..DURATION_BUCKETS - 1].iter().zip(0..).map(|(count, power)| {
-        cumulative += count;
-        let mut bucket = Bucket::default();
-        bucket.set_upper_bound(1e-6 * 2_f64.powi(power));
-        bucket.set_cumulative_count(cumulative);
-        bucket
-    });
-    let buckets = buckets.collect();
-    let mut histogram = Histogram::default();
-    histogram.set_bucket(buckets);
-    histogram.set_sample_count(durations.count());
-    histogram.set_sample_sum(durations.sum.as_secs_f64());
-    histogram
-}
+/// Names and help texts of the histograms that are rebuilt from the disk counters on every scrape.
+pub(super) const SYNCS: (&str, &str) =
+    ("malachi_disk_sync_duration_seconds", "Latency of file and directory fsyncs");
+pub(super) const FLUSHES: (&str, &str) = (
+    "malachi_storage_flush_duration_seconds",
+    "Latency of successful flushes that wrote records, including write and fsync",
+);
 
 #[cfg(test)]
 mod tests {
@@ -229,11 +191,15 @@ mod tests {
 
     use super::super::Metrics;
     use super::*;
+    use crate::disk::{DURATION_BUCKETS, Durations};
 
     #[test]
     fn last_sample_is_served_when_the_core_does_not_reply() {
-        let metrics = Metrics::new();
-        assert!(!metrics.render(None, 0).contains("malachi_disk_sync_duration_seconds"), "no sample yet");
+        let metrics = Metrics::default();
+        assert!(
+            !metrics.render(None, &[], 0).contains("malachi_disk_sync_duration_seconds"),
+            "no sample yet"
+        );
         let mut buckets = [0; DURATION_BUCKETS];
         (buckets[3], buckets[DURATION_BUCKETS - 1]) = (2, 1);
         let sync_durations = Durations { buckets, sum: Duration::from_millis(5) };
@@ -263,7 +229,7 @@ mod tests {
             log,
             raft: Snapshot::default(),
         };
-        for text in [metrics.render(Some(stats), 0), metrics.render(None, 0)] {
+        for text in [metrics.render(Some(stats), &[], 0), metrics.render(None, &[], 0)] {
             for line in [
                 "malachi_streams 4",
                 "malachi_produce_bytes_in_flight 100",
@@ -279,12 +245,12 @@ mod tests {
                 r#"malachi_storage_failures_total{reason="eio"} 0"#,
                 "malachi_raft_log_entry_bytes 13",
                 r#"malachi_disk_flushes_total{volume="log"} 7"#,
-                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000004"} 0"#,
-                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000008"} 2"#,
+                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000008"} 0"#,
+                r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="0.000016"} 2"#,
                 r#"malachi_disk_sync_duration_seconds_bucket{volume="log",le="+Inf"} 3"#,
                 r#"malachi_disk_sync_duration_seconds_sum{volume="log"} 0.005"#,
                 r#"malachi_disk_sync_duration_seconds_count{volume="raft"} 0"#,
-                r#"malachi_storage_flush_duration_seconds_sum{volume="log"} 0.008"#,
+                "malachi_storage_flush_duration_seconds_sum 0.008",
             ] {
                 assert!(text.lines().any(|actual| actual == line), "{line}\n{text}");
             }

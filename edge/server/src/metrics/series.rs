@@ -60,6 +60,7 @@ const CLUSTER: &[Series] = &[
     ("malachi_nodes", "Nodes registered in the cluster", |s| count(s.gauges.cluster.nodes)),
     ("malachi_peers_up", "Peers that this node is connected to", |s| count(s.gauges.cluster.peers_up)),
     ("malachi_peers_relayed", "Peers that this node reaches only through another node", |s| count(s.peers_relayed)),
+    ("malachi_vnode_domain_violations", "Vnodes led by this node whose members span fewer failure domains than MALACHI_LOG_MIN_DOMAINS", |s| count(s.gauges.domain_violations.vnodes)),
     ("malachi_raft_groups", "Raft groups with a replica on this node", |s| count(s.gauges.cluster.groups)),
     ("malachi_raft_groups_led", "Raft groups that this node leads", |s| count(s.gauges.cluster.led)),
     ("malachi_raft_groups_leaderless", "Raft groups on this node with no known leader", |s| count(s.gauges.cluster.leaderless)),

@@ -37,7 +37,7 @@ use super::translate::{self, Dispatch};
 use super::{Shared, stopped};
 use crate::audit::Change;
 use crate::core_client::CoreClient;
-use crate::metrics::{ConnectionState, GaugeGuard};
+use crate::metrics::{ConnectionState, GaugeGuard, Produced};
 
 /// Maximum buffer growth per step. A frame's length prefix is untrusted until its bytes arrive.
 const READ_BYTES_MAX: usize = 1024 * 1024;
@@ -289,10 +289,13 @@ impl Connection<'_> {
                     }
                     self.submit(slot, request);
                 }
-                Decoded::Decompress(slot, produce) if may_decompress => {
+                Decoded::Decompress(mut slot, produce) if may_decompress => {
                     self.next = Some(
                         match translate::validate_compressed(&produce, self.shared.limits.frame_bytes_max) {
-                            Ok(()) => Decoded::Request(slot, Request::Produce(produce)),
+                            Ok(value_bytes) => {
+                                slot.produced = Some(Produced::new(&produce, value_bytes));
+                                Decoded::Request(slot, Request::Produce(produce))
+                            }
                             Err(reason) => self.refusal(slot, reason),
                         },
                     );
@@ -375,6 +378,7 @@ impl Connection<'_> {
                         compression::uncompressed_len(produce.compression, &produce.records, usize::MAX)
                             .unwrap_or(0);
                     return if produce.compression.is_none() {
+                        slot.produced = Some(Produced::uncompressed(&produce));
                         Decoded::Request(slot, Request::Produce(produce))
                     } else {
                         Decoded::Decompress(slot, produce)
@@ -439,6 +443,7 @@ impl Connection<'_> {
             operation,
             received_at: self.last_read_at,
             bytes: 0,
+            produced: None,
             continuation,
             change: None,
         }

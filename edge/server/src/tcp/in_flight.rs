@@ -25,6 +25,8 @@ pub(super) struct Slot {
     pub(super) received_at: Instant,
     /// Decompressed size of the request's records.
     pub(super) bytes: usize,
+    /// Set for a produce request.
+    pub(super) produced: Option<crate::metrics::Produced>,
     pub(super) continuation: Continuation,
     /// The change to audit when the reply arrives.
     pub(super) change: Option<Box<Change>>,
@@ -156,6 +158,7 @@ mod tests {
             max: 0,
             wait_ms: 0,
             format,
+            scan: None,
         })
     }
 
@@ -170,6 +173,7 @@ mod tests {
             operation: ApiKey::Produce,
             received_at: Instant::now(),
             bytes,
+            produced: None,
             continuation,
             change: None,
         }

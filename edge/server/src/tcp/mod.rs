@@ -11,7 +11,7 @@ pub(crate) mod recv_budget;
 mod replies;
 pub(crate) mod socket;
 mod streams;
-mod translate;
+pub(crate) mod translate;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -171,7 +171,9 @@ async fn handle_connection(
 async fn tls_handshake(stream: TcpStream, client: IpAddr, shared: &Shared) -> Option<Socket> {
     let Some(tls) = &shared.tls else { return Some(Socket::Plain(stream)) };
     let handshake = tls.accept(stream).await;
-    shared.metrics.record_tls_handshake(handshake.is_ok());
+    shared.metrics.record_tls_handshake(
+        handshake.as_ref().ok().and_then(|stream| stream.get_ref().1.protocol_version()),
+    );
     match handshake {
         Ok(stream) => Some(Socket::Tls(Box::new(stream))),
         Err(error) => {

@@ -54,7 +54,7 @@ impl Connection<'_> {
 
     fn on_reply(&mut self, number: u64, reply: Reply) {
         let Some(slot) = self.in_flight.finish(number) else { return };
-        let Slot { correlation_id, operation, received_at, bytes, continuation, change } = slot;
+        let Slot { correlation_id, operation, received_at, bytes, produced, continuation, change } = slot;
         let target = ReplyTarget { correlation_id, operation };
         match (continuation, reply) {
             (Continuation::Refuse(reason), Reply::Done) => {
@@ -64,7 +64,7 @@ impl Connection<'_> {
             (Continuation::HashPassword(pending, password), Reply::Done) => {
                 let continuation = Continuation::ApplyPassword(pending);
                 self.start_hashing(
-                    Slot { correlation_id, operation, received_at, bytes, continuation, change },
+                    Slot { correlation_id, operation, received_at, bytes, produced, continuation, change },
                     password,
                 );
             }
@@ -76,8 +76,8 @@ impl Connection<'_> {
                 }
                 let metrics = &self.shared.metrics;
                 metrics.record_reply(operation, &reply, self.now.duration_since(received_at));
-                if let Reply::Stored(_) = reply {
-                    metrics.record_produced_bytes(bytes);
+                if let (Reply::Stored(count), Some(produced)) = (&reply, &produced) {
+                    metrics.record_produced(produced, *count);
                 } else if let (Continuation::OpenStream, Reply::Subscribed) = (&continuation, &reply) {
                     self.on_stream_opened(number, target);
                 } else if let (ApiKey::AckStream, Reply::Acked) = (operation, &reply) {

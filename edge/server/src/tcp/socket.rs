@@ -26,7 +26,7 @@ const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration:
 /// Minimum size of the read buffer.
 pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
 
-pub(super) enum Socket {
+pub(crate) enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }

@@ -1,4 +1,4 @@
-//! TLS on the client port.
+//! TLS on the client port and the HTTP ports.
 //!
 //! Certificates are loaded at startup and reloaded on SIGHUP. Established connections keep their
 //! configuration. The `checks` module validates the files before startup.
@@ -26,7 +26,7 @@ use files::CertifiedKey;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(5000);
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// TLS settings of the client port.
+/// TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) certificate: PathBuf,

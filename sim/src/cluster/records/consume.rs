@@ -89,6 +89,7 @@ impl World {
             max,
             wait_ms,
             format: FetchFormat::Records,
+            scan: None,
         };
         self.send_record_request(id, RequestKind::Fetch { reader: index }, wait_ms, Request::Fetch(fetch))
     }

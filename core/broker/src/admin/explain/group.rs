@@ -14,6 +14,8 @@ use crate::read::stream::StreamInfo;
 
 /// Maximum number of items listed for each kind of fact.
 const NAMED_MAX: usize = 64;
+/// Range ids per `assignment` fact, so that its text is never truncated.
+const RANGES_PER_FACT: usize = 128;
 /// An active group that has not committed for this long is reported as `not_committing`.
 const COMMIT_STALE_AFTER: Duration = Duration::from_secs(60);
 /// A member that has not fetched for this long is busy or hung.
@@ -30,6 +32,9 @@ impl Node {
             vec![("generation", generation.to_string()), ("members", members.len().to_string())];
         facts.extend(lag_facts(lag));
         facts.extend(members.iter().take(NAMED_MAX).map(|member| ("member", self.describe_member(member))));
+        facts.extend(
+            members.iter().flat_map(describe_assignment).take(NAMED_MAX).map(|text| ("assignment", text)),
+        );
         facts.extend(self.describe_pending_fetches(key).take(NAMED_MAX).map(|text| ("pending_fetch", text)));
         let streams: Vec<StreamInfo> = self.streams.of_group(key).take(NAMED_MAX).collect();
         facts.extend(streams.iter().map(|stream| ("stream", self.describe_stream(stream))));
@@ -185,7 +190,7 @@ impl Node {
             || "no records delivered yet".to_owned(),
             |ago| format!("last delivery {} ms ago", ago.as_millis()),
         );
-        format!("{name}: {} ranges, {activity}, {delivery}", member.ranges)
+        format!("{name}: {} ranges, {activity}, {delivery}", member.ranges.len())
     }
 
     /// Describes the group's long polls on this node: time waited, time left and reason.
@@ -259,4 +264,12 @@ fn describe_range_lag(range: &RangeLag) -> String {
 fn out_of_credit_since(streams: &[StreamInfo]) -> Option<Instant> {
     let all = streams.iter().all(|stream| stream.is_starved);
     streams.iter().map(|stream| stream.since).max().filter(|_| all)
+}
+
+/// Lines of the form `MEMBER: 3,4,7`. The HTTP API and the CLI's JSON parse them.
+fn describe_assignment(member: &MemberStatus) -> impl Iterator<Item = String> {
+    member.ranges.chunks(RANGES_PER_FACT).map(|ranges| {
+        let ids: Vec<String> = ranges.iter().map(|range| range.0.to_string()).collect();
+        format!("{}: {}", String::from_utf8_lossy(member.name.as_bytes()), ids.join(","))
+    })
 }

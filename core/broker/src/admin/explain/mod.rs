@@ -12,6 +12,7 @@ mod cause;
 mod clock;
 mod gaps;
 mod group;
+mod leader;
 mod node;
 mod raft_status;
 mod range;
@@ -52,6 +53,9 @@ pub(crate) struct Diagnostics {
     inspections: BTreeMap<u64, replicas::Inspection>,
     forwarded: BTreeMap<RpcId, ForwardedExplain>,
     raft_queries: RaftStatusQueries,
+    leader_calls: BTreeMap<RpcId, leader::LeaderCall>,
+    /// The last measurement of each volume, indexed by `Volume`.
+    pub(crate) space: [Option<crate::VolumeSpace>; 2],
     next: u64,
     /// Listed addresses that led to another cluster, and when each report expires.
     foreign_until: BTreeMap<String, Instant>,
@@ -69,12 +73,15 @@ struct ForwardedExplain {
 
 impl Diagnostics {
     pub(crate) fn owns_rpc(&self, rpc_id: RpcId) -> bool {
-        self.forwarded.contains_key(&rpc_id) || self.raft_queries.owns_rpc(rpc_id)
+        self.forwarded.contains_key(&rpc_id)
+            || self.leader_calls.contains_key(&rpc_id)
+            || self.raft_queries.owns_rpc(rpc_id)
     }
 
     /// Drops the requests of a closed connection.
     pub(crate) fn on_connection_closed(&mut self, connection: ConnectionId) {
         self.forwarded.retain(|_, request| request.id.connection != connection);
+        self.leader_calls.retain(|_, call| call.id.connection != connection);
         self.inspections.retain(|_, inspection| !inspection.belongs_to(connection));
         self.raft_queries.on_connection_closed(connection);
     }
@@ -120,6 +127,9 @@ impl Node {
 
     /// Handles a request forwarded by a peer, which has already authorized the client.
     pub(crate) fn handle_forwarded_explain(&mut self, node: NodeId, call: CallId, forward: Forward) {
+        if forward.body.first() == Some(&leader::TAG) {
+            return self.handle_leader_call(node, call, &forward.body);
+        }
         if let Some(groups) = RaftGroupReport::decode_query(forward.body.clone()) {
             return self.handle_raft_status_query(node, call, &groups);
         }
@@ -141,6 +151,9 @@ impl Node {
 
     /// Relays a peer's explanation, or falls back to the local view if the RPC failed.
     pub(crate) fn on_explain_reply(&mut self, rpc_id: RpcId, reply: Option<ForwardReply>) {
+        if let Some(call) = self.explains.leader_calls.remove(&rpc_id) {
+            return self.on_leader_reply(call, reply);
+        }
         let Some(ForwardedExplain { id, to, subject }) = self.explains.forwarded.remove(&rpc_id) else {
             return self.on_raft_status_reply(rpc_id, reply);
         };
@@ -168,6 +181,9 @@ impl Node {
         let failed = self.explains.forwarded.iter().filter(|(_, request)| request.to == node);
         let mut failed: Vec<RpcId> = failed.map(|(rpc_id, _)| *rpc_id).collect();
         failed.extend(self.explains.raft_queries.rpcs_to(node));
+        failed.extend(
+            self.explains.leader_calls.iter().filter(|(_, call)| call.to == node).map(|(rpc_id, _)| *rpc_id),
+        );
         for rpc_id in failed {
             self.on_explain_reply(rpc_id, None);
         }

@@ -296,6 +296,14 @@ impl Node {
         facts.push(("segments_unavailable", self.repair.unavailable().to_string()));
         facts.push(("segments_under_replicated", self.repair.under_replicated().to_string()));
         facts.push(("segments_repairing", self.repair.repairing().to_string()));
+        let names = [
+            ["log_disk_total_bytes", "log_disk_free_bytes"],
+            ["raft_disk_total_bytes", "raft_disk_free_bytes"],
+        ];
+        for ([total, free], space) in names.into_iter().zip(self.explains.space) {
+            let Some(space) = space else { continue };
+            facts.extend([(total, space.total_bytes.to_string()), (free, space.free_bytes.to_string())]);
+        }
         facts.push(("vnodes_led", self.ctx.meta.led_groups().count().to_string()));
         let vnodes =
             self.ctx.meta.cluster().topology().into_iter().flat_map(|topology| topology.placements.keys());

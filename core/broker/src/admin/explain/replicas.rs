@@ -87,7 +87,13 @@ impl Node {
         let vnode = self.ctx.meta.state_for(topic);
         let is_in_page = |segment: &SegmentId| (segment.range.seq.0, segment.seq.0) >= from;
         let ranges = vnode.ranges_of(topic).map(|(range, _)| range).filter(|range| range.seq.0 >= from.0);
-        let entries = ranges.flat_map(|range| vnode.segments_of(range)).filter(|(id, _)| is_in_page(id));
+        let entries = ranges
+            .flat_map(|range| {
+                let mut segments = vnode.segments_of(range);
+                let last = segments.next_back();
+                segments.take(if depth == Depth::Bounds { 1 } else { usize::MAX }).chain(last)
+            })
+            .filter(|(id, _)| is_in_page(id));
         let infos = entries.map(|(id, segment)| info(id, segment));
         let max = if depth == Depth::Verify { max.clamp(1, VERIFIED_MAX) } else { max };
         let budget = self.ctx.config.frame_bytes_max.saturating_sub(PAGE_OVERHEAD_BYTES);
@@ -117,10 +123,14 @@ impl Node {
         explanation: Option<Box<Explanation>>,
     ) -> Result<Option<Reply>, Reason> {
         let slots = page.segments.iter().enumerate().flat_map(|(segment, info)| {
-            (0..info.replicas.len()).map(move |replica| ReplicaSlot { segment, replica })
+            let queried = match depth {
+                Depth::Metadata => 0,
+                Depth::Bounds => usize::from(info.end.is_none()),
+                Depth::Replicas | Depth::Verify => info.replicas.len(),
+            };
+            (0..queried).map(move |replica| ReplicaSlot { segment, replica })
         });
-        let queue: VecDeque<ReplicaSlot> =
-            if depth == Depth::Metadata { VecDeque::new() } else { slots.collect() };
+        let queue: VecDeque<ReplicaSlot> = slots.collect();
         let expected_end = |info: &SegmentInfo| match info.end {
             Some(end) => Some(Offset(end)),
             None => self.high_watermark(RangeId { topic, seq: RangeSeq(info.range) }),

@@ -33,11 +33,7 @@ pub(crate) struct Seeding {
 impl Node {
     /// Authorizes and handles a user administration request.
     pub(crate) fn handle_user_request(&mut self, id: RequestId, session: &Session, request: UserRequest) {
-        let is_allowed = match request {
-            UserRequest::CheckOperator => self.is_operator(session),
-            _ => self.is_admin(session),
-        };
-        if !is_allowed {
+        if !self.has_role(session, Role::Admin) {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         if let Err(reason) = self.dispatch_user_request(id, session, request) {
@@ -52,7 +48,7 @@ impl Node {
         request: UserRequest,
     ) -> Result<(), Reason> {
         match request {
-            UserRequest::CheckAdmin | UserRequest::CheckOperator => self.ctx.reply(id, Reply::Done),
+            UserRequest::CheckAdmin => self.ctx.reply(id, Reply::Done),
             UserRequest::Create { username, hash, permissions } => {
                 UserName::new(&username).map_err(|_| Reason::InvalidUsername)?;
                 self.ctx.create_user(username, parse_hash(&hash)?, permissions, Continuation::User(id));
@@ -147,7 +143,7 @@ impl Node {
     ) {
         if let (Some(user), Ok(cluster_state::Reply::PasswordChanged { revision, .. })) = (own_user, &result)
         {
-            let session = Session { user, revision: revision.0 };
+            let session = Session { user, revision: revision.0, uses_role: false };
             self.ctx.out.push(Action::SessionRenewed { connection: id.connection, session });
         }
         self.reply_done_or_failed(id, result.map_err(user_error_reason));
@@ -215,7 +211,7 @@ impl Context {
     /// A session for `user` at its current revision.
     pub(crate) fn session_of(&self, user: &str) -> Option<Session> {
         let (name, user) = (user, self.meta.cluster().user(user)?);
-        Some(Session { user: name.into(), revision: user.revision.0 })
+        Some(Session { user: name.into(), revision: user.revision.0, uses_role: false })
     }
 }
 

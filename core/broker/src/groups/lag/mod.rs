@@ -29,7 +29,7 @@ use wire::response::GroupLag;
 
 use crate::api::action::Reply;
 use crate::api::event::{CallId, ConnectionId, RequestId};
-use crate::auth::{Operation, Session};
+use crate::auth::Session;
 use crate::groups::GroupKey;
 use crate::node::Node;
 
@@ -105,9 +105,7 @@ impl Node {
         group: Option<&Bytes>,
     ) -> Result<GroupKey, Reason> {
         let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name)
-            && !self.is_authorized(session, Operation::Produce, name)
-        {
+        if !self.can_access_topic(session, name) {
             return Err(Reason::PermissionDenied);
         }
         let topic = topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)?;

@@ -20,13 +20,14 @@ use placement::repair as placement_repair;
 use replication::repair::{Diagnosis, Failure, Repair, RepairAction, RepairReply, SealedExtent};
 use replication::sealing::BackfillResult;
 use storage::store::{self, Error, Reply};
-use types::{NodeId, SegmentId, Term, VnodeId};
+use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
 use super::backfill::{Backfill, BackfillPurpose};
 use super::failover::replica_status;
 use super::log_throttle::ThrottleKey;
 use super::{REPAIR_QUEUE_MAX, REPAIRS_MAX, RepairLogEvent, RequestPurpose};
 use crate::api::maintenance_config::{self, ScrubResult};
+use crate::api::trace::TraceEvent;
 use crate::metadata::MetadataError;
 use crate::mutants::Mutant;
 use crate::node::Node;
@@ -43,6 +44,7 @@ const REPLACE_FAILING_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct RepairJob {
     number: u64,
+    started_at: Instant,
     /// The vnode and term when the job started. Its findings are valid only in that term.
     leadership: Option<(VnodeId, Term)>,
     expected: SealedExtent,
@@ -148,6 +150,7 @@ impl Node {
         let number = self.repair.allocate_id();
         let others = self.stray_probe_targets(&replicas, number);
         let job = RepairJob {
+            started_at: self.ctx.now,
             number,
             leadership: self.ctx.topic_leadership(segment.range.topic),
             expected,
@@ -340,7 +343,7 @@ impl Node {
             Some(Failure::NoSource | Failure::Target) => Condition::Failed,
         };
         let was_damaged = job.conditions.insert(node, condition) == Some(Condition::Damaged);
-        let backfilled = job.backfilled;
+        let RepairJob { backfilled, started_at, expected, .. } = *job;
         // Corrupt replicas first get time to patch each other.
         let is_unrepairable = failure == Some(Failure::NoSource)
             && is_overdue
@@ -348,6 +351,16 @@ impl Node {
                 .conditions
                 .values()
                 .all(|condition| matches!(condition, Condition::Damaged | Condition::Broken));
+        if was_damaged || backfilled || failure.is_some() {
+            let (records, elapsed) = (expected.end.since(expected.base), self.ctx.now.since(started_at));
+            self.ctx.trace(|| TraceEvent::Repaired {
+                segment,
+                records,
+                bytes: expected.bytes,
+                elapsed,
+                failure,
+            });
+        }
         if was_damaged && (failure.is_none() || is_unrepairable) {
             let result = if is_unrepairable { ScrubResult::Unrepairable } else { ScrubResult::Repaired };
             self.ctx.log_maintenance(maintenance_config::LogEvent::Scrubbed { segment, result });

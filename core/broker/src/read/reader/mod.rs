@@ -33,6 +33,7 @@ use crate::read::fetch;
 use crate::read::partial_batch_cache::PartialBatchCache;
 use crate::read::positions;
 use crate::read::readahead::Readahead;
+use crate::read::scan::Scan;
 use crate::replica::selector::{MissingReplicas, ReadAttempts, ReadError};
 use crate::write::range_writer::RangeWriter;
 
@@ -67,6 +68,9 @@ pub(crate) struct Reader {
     slices: Vec<RecordSlice>,
     /// Offsets skipped because no replica has them intact.
     pub(crate) lost_offsets: u64,
+    /// Offsets skipped because retention deleted them.
+    pub(super) expired_offsets: u64,
+    pub(super) scan: Scan,
     failed: Option<fetch::Error>,
     /// Ranges that were unavailable on the last attempt.
     unavailable: BTreeSet<RangeSeq>,
@@ -134,6 +138,8 @@ impl Reader {
             last_range: None,
             slices: Vec::new(),
             lost_offsets: 0,
+            expired_offsets: 0,
+            scan: Scan::default(),
             failed: None,
             unavailable: BTreeSet::new(),
             ticket: 0,
@@ -229,17 +235,20 @@ impl Reader {
         }
         let cursor = Cursor { topic: self.id, member, positions };
         let fetched = Fetched {
+            topic: self.topic,
             count: self.count,
             slices: self.slices,
             cursor: cursor.encode(),
             lost: self.lost_offsets,
+            expired: self.expired_offsets,
         };
         Some((fetched, cursor.positions))
     }
 
     fn budget(&self) -> Budget {
+        let left = self.scan.until.map_or(u64::MAX, |until| until.since(self.positions[self.index].next));
         Budget {
-            count: self.count_max - self.count,
+            count: (self.count_max - self.count).min(u32::try_from(left).unwrap_or(u32::MAX)),
             bytes: self.bytes_max.saturating_sub(self.bytes),
             at_least_one: self.count == 0,
         }
@@ -250,6 +259,7 @@ impl Reader {
         let full = self.count >= self.count_max || (self.bytes >= self.bytes_max && self.count > 0);
         let more = self.remaining > 0 && !full && !(self.hit_filter_limit() && self.count == 0);
         let position = *self.positions.get(self.index)?;
+        let more = more && self.scan.until.is_none_or(|until| position.next < until);
         more.then_some((RangeId { topic: self.id, seq: position.range }, position))
     }
 
@@ -307,7 +317,7 @@ impl Reader {
         slice: BatchSlice,
         filter: Option<&KeyFilter>,
     ) -> Result<BatchSlice, crate::read::batch_slice::MalformedBatch> {
-        let rest = match filter {
+        let rest = match filter.filter(|_| self.scan.span.is_none()) {
             None => {
                 let (taken, rest) = slice.take(self.budget())?;
                 self.push_slice(taken);
@@ -334,7 +344,8 @@ impl Reader {
             self.bytes += taken.uncompressed_len() + SLICE_OVERHEAD_BYTES;
             let BatchSlice { records, compression, crc, count, append_time, .. } = taken;
             self.count += count;
-            self.slices.push(RecordSlice { records, compression, crc, count, append_time });
+            let range = self.positions[self.index].range;
+            self.slices.push(RecordSlice { records, compression, crc, count, append_time, range });
         }
     }
 }

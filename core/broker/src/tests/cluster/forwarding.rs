@@ -118,6 +118,7 @@ fn long_poll_wakes_on_a_remote_append() {
         member: None,
         max: 0,
         format: FetchFormat::Records,
+        scan: None,
     }));
     cluster.advance(Duration::from_millis(200));
     assert_eq!(values(cluster.nodes[(other + 1) % 3].reply(pending).unwrap()), ["first", "late"]);

@@ -17,6 +17,7 @@ use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, limits};
 
 use crate::api::action::Action;
 use crate::api::event::RpcId;
+use crate::api::trace::TraceEvent;
 use crate::metadata::lookup::PrimaryLocation;
 use crate::node::Node;
 use crate::write::partitioner::SubBatch;
@@ -434,11 +435,15 @@ impl Node {
             return self.fail_forward(too_large, produce::Error::TooLarge);
         }
         let bytes = first.map_or(0, Queued::bytes);
+        let requester = first.map(|first| first.request.requester);
         let rpc = self.forwarders.joinable_rpc(id, to, bytes).unwrap_or_else(|| {
             self.flush_forwarder(id);
             self.ctx.meta.allocate_rpc_id()
         });
         self.forwarders.stage(id, to, rpc);
+        if let Some(requester) = requester {
+            self.ctx.trace(|| TraceEvent::Forwarded { requester, rpc });
+        }
     }
 
     /// Sends the staged RPC for one range.

@@ -27,6 +27,7 @@ use types::{Epoch, Offset, ProducerSequence, RangeId, SegmentId};
 
 pub(crate) use self::range::{InFlightAppend, OpenSegment, PendingAppend, RangeWriter, WriterState};
 use crate::api::action::{LogEvent, SealCause};
+use crate::api::trace::TraceEvent;
 use crate::metadata::{MetadataError, RegisteredSegment};
 use crate::mutants::Mutant;
 use crate::node::{Node, StoreWaiter};
@@ -45,6 +46,12 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 impl Node {
     /// Appends an admitted sub-batch to a range, or queues it until a segment is open.
     pub(crate) fn append_to_range(&mut self, id: RangeId, request: PendingAppend) {
+        self.ctx.trace(|| TraceEvent::Accepted {
+            requester: request.requester,
+            range: id,
+            records: request.records.count,
+            bytes: request.bytes(),
+        });
         let now = self.ctx.now;
         self.rewind_if_ahead(id);
         let Some(range) = self.ranges.get_mut(&id) else {
@@ -260,6 +267,11 @@ impl Node {
         if self.ctx.config.has_mutant(Mutant::AckEarly) {
             return;
         }
+        self.ctx.trace(|| TraceEvent::Committed {
+            requester: append.requester,
+            range: id,
+            error: result.err().map(produce::Error::reason),
+        });
         self.quorum_stats.reached += u64::from(result.is_ok());
         self.quorum_stats.missed += u64::from(result == Err(produce::Error::NoQuorum));
         self.complete_sub_batch(append.requester, append.bytes, result);
@@ -347,6 +359,12 @@ impl Node {
         range.appended_at = range.appended_at.max(wall).max(first_sent_at);
         let retry_records = replica_set.is_some().then(|| request.records.clone());
         let (request_count, request_bytes) = (request.records.count, request.bytes());
+        self.ctx.trace(|| TraceEvent::Appended {
+            requester: request.requester,
+            range: id,
+            records: request_count,
+            bytes: request_bytes,
+        });
         let Records { records, compression, count, crc, .. } = rest.unwrap_or(request.records);
         let len = records.len();
         range.meter.record_append(count, len);

@@ -222,6 +222,8 @@ impl Replica {
     fn ack_durable(&mut self, shared: &mut SharedState, boundary: FrameBoundary) {
         let Some(log) = &mut self.log else { return };
         if boundary.position > log.synced.position {
+            shared.totals.flushed_records += boundary.end.0.saturating_sub(log.synced.end.0);
+            shared.totals.flushed_bytes += boundary.position - log.synced.position;
             log.synced = boundary;
         }
         while log

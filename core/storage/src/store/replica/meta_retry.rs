@@ -129,6 +129,7 @@ impl Replica {
             }
             Err(error) => {
                 shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
+                shared.totals.damaged.meta += 1;
                 self.meta_state = MetaState::Unreadable;
                 self.fail_queued(shared, &Error::Damaged(META_DAMAGED));
             }

@@ -58,6 +58,8 @@ pub(super) struct Replica {
     meta_state: MetaState,
     /// The first damage found in the log.
     damage: Option<Damage>,
+    /// Whether the store's totals include this replica's corruption. A clean verification resets it.
+    is_damage_counted: bool,
     /// The open log.
     log: Option<Box<Log>>,
     /// The exclusive task in progress.
@@ -123,6 +125,7 @@ impl Replica {
             meta,
             meta_state: MetaState::Loaded,
             damage: None,
+            is_damage_counted: false,
             log: None,
             task: None,
             queue: VecDeque::new(),
@@ -344,9 +347,17 @@ impl Replica {
         steps
     }
 
+    /// Counts the replica as corrupt once, however many reads and verifications find it so.
+    fn count_damage(&mut self, shared: &mut SharedState, class: super::DamageClass) {
+        if !std::mem::replace(&mut self.is_damage_counted, true) {
+            shared.totals.damaged.add(class);
+        }
+    }
+
     /// Quarantines the replica because corruption was found in it.
     fn quarantine_damaged(&mut self, shared: &mut SharedState, damage: Damage) {
         self.damage = Some(damage);
+        self.count_damage(shared, damage.class);
         if self.meta.quarantined.is_some() {
             return;
         }

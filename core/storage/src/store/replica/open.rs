@@ -84,6 +84,7 @@ impl Replica {
     /// Quarantines the replica because the journal may have lost some of its frames.
     pub(in crate::store) fn quarantine_for_journal_loss(&mut self, shared: &mut SharedState) {
         self.meta.end_unknown = true;
+        self.count_damage(shared, DamageClass::Truncated);
         self.quarantine(shared, "the journal is damaged".to_owned());
     }
 

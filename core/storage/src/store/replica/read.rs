@@ -252,6 +252,10 @@ impl Replica {
                     }
                     Some(Stop::Limit { .. }) | None => self.damage,
                 };
+                match report.damage {
+                    Some(damage) => self.count_damage(shared, damage.class),
+                    None => self.is_damage_counted = false,
+                }
                 if report.damage.is_none() && self.meta.sealed_at.is_some() {
                     return self.recheck(shared, op.request, report);
                 }

@@ -43,6 +43,7 @@ impl Replica {
                 shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
                 let is_own = |meta: Meta| meta.identity() == self.meta.identity();
                 if !matches!(result, Ok(Output::Data(data)) if Meta::decode(&data).is_ok_and(is_own)) {
+                    shared.totals.damaged.meta += 1;
                     return self
                         .replace_meta(shared, JobOwner::Recheck(segment, Recheck { reading: None, ..task }));
                 }

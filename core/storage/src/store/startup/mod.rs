@@ -183,6 +183,7 @@ impl Store {
             }
             Err(error) => {
                 self.shared.log_event(LogEvent::MetaUnreadable { segment, detail: error.to_string() });
+                self.shared.totals.damaged.meta += 1;
                 self.replicas.insert(segment, Replica::unreadable(segment));
             }
         }

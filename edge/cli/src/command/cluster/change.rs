@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use client::{Client, ClusterNode, NodeChange, NodeChanged, NodeState};
-use serde_json::json;
 
-use super::{Drain, NodeArgs, Remove, find_node, removal_risks};
+use super::{Drain, NodeArgs, Remove, find_node};
 use crate::connect;
 use crate::failure::{self, Code};
 use crate::print;
+use crate::source::Remote;
 
 /// Time between drain progress polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -40,35 +40,18 @@ async fn apply_change(
     let status = client.cluster().await?;
     let node = find_node(&status, &args.node)?.clone();
     let name = print::printable(&print::lossy(&node.name));
-    let is_forced = change == NodeChange::ForceRemove;
-    let warnings =
-        if is_forced { removal_risks::find(&client, &status, node.node).await } else { Vec::new() };
+    let warnings = views::risks::find(&mut Remote(&client), &status, node.node, change).await;
     let changed = client.change_node(node.node, change, args.dry_run).await?;
+    let view = views::change::NodeChanged::new(&node, change, args.dry_run, &changed, warnings);
     if args.json {
-        print::line(&json!({
-            "node": node.node.to_string(),
-            "name": print::lossy(&node.name),
-            "change": verb,
-            "dry_run": args.dry_run,
-            "refusal": changed.refusal.as_ref().map(|reason| print::lossy(reason)),
-            "vnodes": changed.vnode_count,
-            "vnode_list": changed.vnodes.iter().map(|vnode| vnode.0).collect::<Vec<_>>(),
-            "in_cluster_group": changed.in_cluster_group,
-            "segments": changed.segments,
-            "warnings": warnings,
-        }))?;
+        print::json(&view)?;
     } else if args.dry_run {
         print::line(&format_args!("would {verb} \"{name}\": {}", describe_replicas(&changed)))?;
     } else {
         print::line(&format_args!("{result_label} \"{name}\": {}", describe_replicas(&changed)))?;
     }
-    for warning in warnings.iter().filter(|_| !args.json) {
+    for warning in view.warnings.iter().filter(|_| !args.json) {
         print::note(&format_args!("warning: {warning}"));
-    }
-    let remaining =
-        status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node.node);
-    if change == NodeChange::Drain && changed.refusal.is_none() && remaining.count() == 2 {
-        print::note(&"warning: only two active nodes remain; the cluster loses quorum if either fails");
     }
     match changed.refusal {
         None => Ok((client, node)),

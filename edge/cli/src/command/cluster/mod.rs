@@ -3,20 +3,17 @@
 mod add;
 mod change;
 pub(super) mod lease_holder;
-pub(super) mod raft_health;
-mod removal_risks;
 mod status;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use client::{ClusterNode, ClusterStatus, NodeId};
+use client::{ClusterNode, ClusterStatus};
 
 use crate::connect::ConnectArgs;
 use crate::failure;
 use crate::print;
 
-pub(super) use status::{describe_step, step_json};
+pub(super) use status::describe_step;
 
 /// Subcommands of `cluster`.
 #[derive(Debug, clap::Subcommand)]
@@ -96,30 +93,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Maps node ids to display names.
-pub(super) struct NodeNames(BTreeMap<NodeId, String>);
-
-impl NodeNames {
-    pub(super) fn from_status(status: &ClusterStatus) -> Self {
-        Self(status.nodes.iter().map(|node| (node.node, print::lossy(&node.name))).collect())
-    }
-
-    /// The node's name, or its id if it is not registered.
-    pub(super) fn name_of(&self, node: NodeId) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
-    }
-}
-
-/// Finds a node by full name, then by id, then by a unique match on either part of `name@host`.
+/// Finds a node by name or id. The error lists the valid names.
 pub(super) fn find_node<'a>(status: &'a ClusterStatus, query: &str) -> anyhow::Result<&'a ClusterNode> {
-    let by_name = status.nodes.iter().find(|node| node.name == query.as_bytes());
-    let found = by_name.or_else(|| status.nodes.iter().find(|node| node.node.to_string() == query));
-    let matches_part = |node: &&ClusterNode| {
-        print::lossy(&node.name).split_once('@').is_some_and(|(name, host)| name == query || host == query)
-    };
-    let partial_matches: Vec<&ClusterNode> = status.nodes.iter().filter(matches_part).collect();
-    let found = found.or_else(|| partial_matches.first().copied().filter(|_| partial_matches.len() == 1));
-    found.ok_or_else(|| {
+    views::cluster::find_node(status, query).ok_or_else(|| {
         let names: Vec<String> = status.nodes.iter().map(|node| print::lossy(&node.name)).collect();
         let cause = format!("unknown node {query:?}; the cluster's nodes are: {}", names.join(", "));
         failure::error(client::Reason::NoSuchNode, cause)

@@ -1,37 +1,25 @@
 //! `malachi cluster status`: the cluster's health as seen by the connected node.
 
-use client::{Client, ClusterNode, ClusterStatus, NodeId, Reason, RingPage, RingStep};
-use serde_json::{Value, json};
+use client::{ClusterNode, ClusterStatus, NodeId, RingStep};
+use views::cluster::{Cluster, NodeNames};
 
-use super::{NodeNames, Status, raft_health};
+use super::Status;
 use crate::connect;
 use crate::print::{self, Table};
+use crate::source::Remote;
 
 pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let status = client.cluster().await?;
-    let ring = match client.ring().await {
-        // The cluster is still bootstrapping.
-        Err(error) if error.reason() == Some(Reason::NoRing) => RingPage::default(),
-        ring => ring?,
-    };
-    let names = NodeNames::from_status(&status);
-    let (descriptions, degraded, total) =
-        raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);
-    let cluster_id = client.cluster_id().map(|id| id.to_string());
-    let sick = describe_sick(&client, &status).await;
-    let warnings = warnings(&client, &status).await;
+    let view = Cluster::gather(&mut Remote(&client), &status, client.cluster_id()).await?;
     if args.json {
-        let mut report = to_json(&status, &descriptions, degraded);
-        report["cluster_id"] = cluster_id.into();
-        report["warnings"] = warnings.into();
-        report["sick"] = sick.into();
-        return Ok(print::line(&report)?);
+        return Ok(print::json(&view)?);
     }
-    let mut fields = summary(&status, &names);
+    let Cluster { cluster_id, raft_groups: total, degraded_groups, degraded, sick, warnings, .. } = view;
+    let mut fields = summary(&status, &NodeNames::from_status(&status));
     fields.splice(..0, cluster_id.map(|id| ("cluster_id", id)));
-    fields.push(("healthy_groups", format!("{} of {total}", total - degraded)));
-    fields.extend(descriptions.into_iter().map(|description| ("degraded", description)));
+    fields.push(("healthy_groups", format!("{} of {total}", total - degraded_groups)));
+    fields.extend(degraded.into_iter().map(|description| ("degraded", description)));
     fields.extend(sick.into_iter().map(|description| ("sick", description)));
     fields.extend(warnings.into_iter().map(|warning| ("warning", warning)));
     for (field, text) in fields {
@@ -62,35 +50,6 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
         ]);
     }
     Ok(table.print("(no nodes)")?)
-}
-
-/// Problems that the tables do not show, taken from the reporting node's explanation of itself.
-async fn warnings(client: &Client, status: &ClusterStatus) -> Vec<String> {
-    if status.nodes.iter().all(|node| node.node != status.responder) {
-        return vec!["the reporting node is not a member of the cluster; see its `/ready`".to_owned()];
-    }
-    // The status must print even if this detail is unavailable.
-    let Ok(explanation) = client.explain_node(status.responder).await else { return Vec::new() };
-    let facts = explanation.facts.iter().filter(|(name, _)| {
-        matches!(
-            &name[..],
-            b"view" | b"relayed" | b"no_quorum" | b"disk_fault" | b"full" | b"foreign_cluster"
-        )
-    });
-    facts.map(|(_, text)| print::lossy(text)).collect()
-}
-
-/// Describes the nodes that run but are out of service. The connected broker answers without asking them.
-async fn describe_sick(client: &Client, status: &ClusterStatus) -> Vec<String> {
-    let mut sick = Vec::new();
-    for node in status.nodes.iter().filter(|node| !node.connected) {
-        // The status must print even if this detail is unavailable.
-        let Ok(explanation) = client.explain_node(node.node).await else { break };
-        if matches!(&explanation.cause[..], b"withdrawn" | b"unresponsive") {
-            sick.push(format!("{}: {}", print::lossy(&node.name), print::lossy(&explanation.text)));
-        }
-    }
-    sick
 }
 
 fn summary(status: &ClusterStatus, names: &NodeNames) -> Vec<(&'static str, String)> {
@@ -136,49 +95,4 @@ pub(in crate::command) fn describe_step(step: RingStep) -> String {
         RingStep::Split { vnode, source, token } => format!("split {source} into {vnode} at {token}"),
         RingStep::Merge { vnode, into } => format!("merge {vnode} into {into}"),
     }
-}
-
-pub(in crate::command) fn step_json(step: RingStep) -> Value {
-    match step {
-        RingStep::Split { vnode, source, token } => {
-            json!({ "step": "split", "vnode": vnode.0, "source": source.0, "token": token })
-        }
-        RingStep::Merge { vnode, into } => json!({ "step": "merge", "vnode": vnode.0, "into": into.0 }),
-    }
-}
-
-fn to_json(status: &ClusterStatus, descriptions: &[String], degraded: usize) -> Value {
-    let id = |node: Option<NodeId>| node.map(|node| node.to_string());
-    let node = |node: &ClusterNode| {
-        let attribute = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
-            (print::lossy(key), Value::from(print::lossy(value)))
-        };
-        json!({
-            "id": node.node.to_string(),
-            "name": print::lossy(&node.name),
-            "state": node.state.name(),
-            "health": node.health.name(),
-            "connected": node.connected,
-            "vnodes": node.vnodes,
-            "peer": print::lossy(&node.peer),
-            "client": node.client.as_ref().map(|client| print::lossy(client)),
-            "incarnation": node.incarnation,
-            "attributes": node.attributes.iter().map(attribute).collect::<serde_json::Map<_, _>>(),
-        })
-    };
-    json!({
-        "reported_by": status.responder.to_string(),
-        "leader": id(status.leader),
-        "term": status.term,
-        "raft_group": raft_health::to_json(&status.group),
-        "degraded_groups": degraded,
-        "degraded": descriptions,
-        "ring_version": status.ring_version,
-        "vnodes": status.vnodes,
-        "pending": status.pending.map(step_json),
-        "lease_holder": id(status.lease),
-        "leaderless_groups": status.leaderless,
-        "unregistered": status.unlisted.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
-    })
 }

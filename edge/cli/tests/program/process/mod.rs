@@ -16,7 +16,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Timeout for every wait.
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Lines of broker output printed when a test fails.
 const SHOWN_LINES: usize = 60;
@@ -94,6 +94,8 @@ impl Fixture {
             .env("MALACHI_CONNECTION_THREADS", if (self.port / 2).is_multiple_of(3) { "2" } else { "0" })
             .env("MALACHI_TCP_PORT", self.port.to_string())
             .env("MALACHI_DASHBOARD_PORT", self.http_port.to_string())
+            // Tests that need the console give it a free port.
+            .env("MALACHI_CONSOLE_ENABLED", "false")
             .env("MALACHI_LOG_DATA_DIR", self.log_dir())
             .env("MALACHI_RA_DATA_DIR", self.raft_dir())
             .envs(self.env.iter().map(|(name, value)| (name, value)));
@@ -157,10 +159,11 @@ impl Fixture {
         self.http_with(path, "")
     }
 
-    /// Sends a GET with extra headers, each terminated by CRLF.
+    /// Sends a GET with extra headers, each terminated by CRLF. `/metrics` responds with Prometheus text.
     pub(crate) fn http_with(&self, path: &str, headers: &str) -> Option<String> {
         let mut stream = TcpStream::connect((self.host.as_str(), self.http_port)).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        let headers = format!("Accept: text/plain\r\n{headers}");
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Connection: close\r\n\r\n")
             .ok()?;
         let mut response = String::new();

@@ -18,11 +18,11 @@ use wire::response::Hello;
 use wire::{ApiKey, Payload, Reason, Response, features};
 
 pub(super) use records::{fetch_response, validate_compressed};
-pub(super) use users::NewPassword;
+pub(crate) use users::{NewPassword, role_name, with_role};
 
 /// How the connection should handle a request.
 #[derive(Debug)]
-pub(super) enum Dispatch {
+pub(crate) enum Dispatch {
     /// Send it to the core, and encode any returned records in this form.
     Core(Request, FetchFormat),
     /// Check that the session is an administrator, hash the password, then send the change to the core.
@@ -48,7 +48,8 @@ pub(super) fn request(api_key: u16, payload: Bytes, frame_bytes_max: usize) -> R
     }
 }
 
-fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Result<Dispatch, Reason> {
+/// Translates a decoded request, from the client port or from an HTTP handler.
+pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Result<Dispatch, Reason> {
     use wire::Request as R;
     match request {
         R::Produce(produce) => Ok(to_core(records::produce(produce))),
@@ -194,7 +195,7 @@ fn hello(frame_bytes_max: usize) -> Hello {
 }
 
 /// Converts a core reply to a wire response. Returns `None` if the protocol sends nothing for it.
-pub(super) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
+pub(crate) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
     let payload = match reply {
         Reply::Created | Reply::Committed | Reply::LeftGroup | Reply::Done => Payload::Empty,
         Reply::Stored(count) => Payload::Stored(count),
@@ -229,6 +230,8 @@ pub(super) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
         Reply::Failed(reason) => return Some(Response::Error(reason)),
         // A successful subscribe or stream acknowledgement has no response.
         Reply::Subscribed | Reply::Acked => return None,
+        // Only the HTTP API asks for a layout.
+        Reply::Layout(_) => return Some(Response::Error(Reason::InternalError)),
         // The handshake consumes all login replies.
         Reply::Credentials(_) | Reply::Authenticated(_) => {
             return Some(Response::Error(Reason::InternalError));

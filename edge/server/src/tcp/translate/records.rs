@@ -35,8 +35,11 @@ fn verify_batch(batch: wire::request::ProduceBatch) -> Result<Produce, Reason> {
 }
 
 /// Checks that a compressed batch would also be a valid uncompressed request, because clients without
-/// compression support receive it decompressed.
-pub(in crate::tcp) fn validate_compressed(produce: &Produce, frame_bytes_max: usize) -> Result<(), Reason> {
+/// compression support receive it decompressed. Returns the total length of the values.
+pub(in crate::tcp) fn validate_compressed(
+    produce: &Produce,
+    frame_bytes_max: usize,
+) -> Result<usize, Reason> {
     let Produce { topic, records, compression, count, .. } = produce;
     let plain_bytes_max =
         frame_bytes_max.saturating_sub(PLAIN_REQUEST_BYTES + topic.as_ref().map_or(0, |name| name.len()));
@@ -46,12 +49,12 @@ pub(in crate::tcp) fn validate_compressed(produce: &Produce, frame_bytes_max: us
         *count,
         plain_bytes_max.min(limits::BATCH_UNCOMPRESSED_BYTES_MAX),
     );
-    checked.map(drop).map_err(|_| Reason::MalformedRequest)
+    checked.map_err(|_| Reason::MalformedRequest)
 }
 
 pub(super) fn fetch(fetch: wire::request::Fetch, format: FetchFormat) -> Request {
     let wire::request::Fetch { topic, cursor, group, member, max, wait_ms } = fetch;
-    Request::Fetch(Fetch { topic, cursor, group, member, max, wait_ms, format })
+    Request::Fetch(Fetch { topic, cursor, group, member, max, wait_ms, format, scan: None })
 }
 
 pub(super) fn commit(commit: wire::request::Commit) -> Request {
@@ -75,7 +78,7 @@ pub(super) fn stream_ack(ack: wire::request::StreamAck) -> Request {
 
 /// Builds the response for a fetch or push. Decompression and checksums run here, outside the core.
 pub(in crate::tcp) fn fetch_response(fetched: Fetched, form: FetchFormat) -> Response {
-    let Fetched { count, mut slices, cursor: next_cursor, lost } = fetched;
+    let Fetched { count, mut slices, cursor: next_cursor, lost, .. } = fetched;
     for slice in
         slices.iter_mut().filter(|slice| form != FetchFormat::Compressed && !slice.compression.is_none())
     {
@@ -100,7 +103,7 @@ pub(in crate::tcp) fn fetch_response(fetched: Fetched, form: FetchFormat) -> Res
 }
 
 fn batch(slice: broker::RecordSlice) -> Batch {
-    let broker::RecordSlice { records, compression, crc, count, append_time } = slice;
+    let broker::RecordSlice { records, compression, crc, count, append_time, .. } = slice;
     let crc = crc.unwrap_or_else(|| checksum(&records));
     Batch { append_time: append_time.0, count, crc, records, compression }
 }

@@ -14,7 +14,7 @@ use crate::audit::Change;
 
 /// A user change that is waiting for its password hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::tcp) enum NewPassword {
+pub(crate) enum NewPassword {
     /// Creates a user.
     Create { username: Bytes, permissions: Permissions },
     /// Changes an existing user's password.
@@ -23,7 +23,7 @@ pub(in crate::tcp) enum NewPassword {
 
 impl NewPassword {
     /// Describes the change for the audit log.
-    pub(in crate::tcp) fn audit_change(&self) -> Change {
+    pub(crate) fn audit_change(&self) -> Change {
         match self {
             Self::Create { username, permissions } => Change::user_created(username, *permissions),
             Self::Change { username } => Change::password_changed(username),
@@ -31,7 +31,7 @@ impl NewPassword {
     }
 
     /// Builds the core request from the finished hash.
-    pub(in crate::tcp) fn into_request(self, hash: Arc<str>) -> Request {
+    pub(crate) fn into_request(self, hash: Arc<str>) -> Request {
         Request::Users(match self {
             Self::Create { username, permissions } => UserRequest::Create { username, hash, permissions },
             Self::Change { username } => UserRequest::ChangePassword { username, hash },
@@ -210,15 +210,18 @@ pub(super) fn user_page(users: Vec<UserInfo>, more: bool) -> Payload {
     Payload::UserPage(UserPage { users: users.into_iter().map(with_role).collect(), more })
 }
 
-fn with_role(user: UserInfo) -> UserV2 {
-    let role = |role| match role {
+pub(crate) fn role_name(role: Role) -> &'static str {
+    match role {
         Role::Viewer => "viewer",
         Role::Operator => "operator",
         Role::Admin => "admin",
-    };
+    }
+}
+
+pub(crate) fn with_role(user: UserInfo) -> UserV2 {
     UserV2 {
         username: Some(Bytes::copy_from_slice(user.name.as_bytes())),
-        role: user.role.map(|value| Bytes::from_static(role(value).as_bytes())),
+        role: user.role.map(|value| Bytes::from_static(role_name(value).as_bytes())),
         permissions: permission_names(user.permissions),
     }
 }

@@ -269,7 +269,8 @@ impl World {
         let (request, wait_ms) = match op {
             ConsumerOp::Fetch => {
                 let format = FetchFormat::Records;
-                let fetch = Fetch { topic, cursor: None, group: name, member, max, wait_ms, format };
+                let fetch =
+                    Fetch { topic, cursor: None, group: name, member, max, wait_ms, format, scan: None };
                 (Request::Fetch(fetch), wait_ms)
             }
             ConsumerOp::Commit => {

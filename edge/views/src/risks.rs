@@ -1,21 +1,42 @@
-//! Finds what a forced removal endangers: Raft majorities, and records that no other node can supply.
+//! Finds what a node change endangers: Raft majorities, and records that no other node can supply.
 
-use client::{Client, ClusterStatus, NodeId, RaftMemberInfo, RaftMemberState};
+use types::NodeId;
+use wire::request::{NodeChange, Subject};
+use wire::response::{ClusterStatus, NodeState, RaftMemberInfo, RaftMemberState};
 
-use super::raft_health::{RaftGroup, all_groups};
-use crate::print;
+use crate::raft_health::{GroupHealth, all_groups};
+use crate::{Source, lossy};
 
-/// Returns one warning per risk. A check that fails is a warning too, so that it cannot block the removal.
-pub(super) async fn find(client: &Client, status: &ClusterStatus, node: NodeId) -> Vec<String> {
+/// Returns one warning per risk. Call it before making the change.
+pub async fn find(
+    source: &mut impl Source,
+    status: &ClusterStatus,
+    node: NodeId,
+    change: NodeChange,
+) -> Vec<String> {
+    let remaining =
+        status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node).count();
+    match change {
+        NodeChange::ForceRemove => of_forced_removal(source, status, node).await,
+        NodeChange::Drain if remaining == 2 => {
+            vec!["only two active nodes remain; the cluster loses quorum if either fails".to_owned()]
+        }
+        NodeChange::Drain | NodeChange::Undrain | NodeChange::Remove => Vec::new(),
+    }
+}
+
+/// A check that fails is a warning too, so that it cannot block the removal.
+async fn of_forced_removal(source: &mut impl Source, status: &ClusterStatus, node: NodeId) -> Vec<String> {
     let is_up = |id: NodeId| status.nodes.iter().any(|listed| listed.node == id && listed.connected);
-    let mut warnings = match client.ring().await {
+    let mut warnings = match source.ring().await {
         Ok(ring) => {
             all_groups(&status.group, &ring).filter_map(|group| group_risk(&group, node, is_up)).collect()
         }
         Err(error) => vec![format!("cannot check the Raft groups: {error}")],
     };
-    let facts = client.explain_node(node).await.map(|explanation| explanation.facts).unwrap_or_default();
-    match facts.iter().find(|(name, _)| name == "segments_at_risk").map(|(_, count)| print::lossy(count)) {
+    let facts =
+        source.explain(Subject::Node { node }).await.map(|explanation| explanation.facts).unwrap_or_default();
+    match facts.iter().find(|(name, _)| name == "segments_at_risk").map(|(_, count)| lossy(count)) {
         Some(count) if count == "0" => {}
         Some(count) => warnings.push(format!(
             "{count} segment(s) may have records that no other reachable node holds; removal can lose them"
@@ -26,7 +47,7 @@ pub(super) async fn find(client: &Client, status: &ClusterStatus, node: NodeId) 
 }
 
 /// Dropping a voter is itself a Raft entry, so the majority is counted from all current voters.
-fn group_risk(group: &RaftGroup<'_>, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> Option<String> {
+fn group_risk(group: &GroupHealth<'_>, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> Option<String> {
     let members = &group.state.members;
     let mut voters: Vec<NodeId> =
         members.iter().filter(|member| member.voter).map(|member| member.node).collect();

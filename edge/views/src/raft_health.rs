@@ -1,23 +1,27 @@
-//! Formats the health of Raft groups as text and JSON.
+//! Describes the health of Raft groups in words.
 
-use client::{NodeId, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RingPage};
-use serde_json::{Value, json};
+use types::NodeId;
+use wire::response::{RaftGroupStatus, RaftMemberInfo, RaftMemberState, RingPage, VnodeInfo};
 
-use super::NodeNames;
+use crate::cluster::NodeNames;
 
 /// Degraded groups described individually. The rest are only counted.
 const DESCRIBED_GROUPS_MAX: usize = 20;
 
 /// A Raft group's state and desired membership. `desired` is empty if it is unknown.
-pub(in crate::command) struct RaftGroup<'a> {
-    pub(in crate::command) name: String,
-    pub(in crate::command) desired: &'a [NodeId],
-    pub(in crate::command) state: &'a RaftGroupStatus,
+pub(crate) struct GroupHealth<'a> {
+    pub(crate) name: String,
+    pub(crate) desired: &'a [NodeId],
+    pub(crate) state: &'a RaftGroupStatus,
 }
 
-impl RaftGroup<'_> {
+impl<'a> GroupHealth<'a> {
+    pub(crate) fn of_vnode(vnode: &'a VnodeInfo) -> Self {
+        Self { name: format!("vnode {}", vnode.vnode), desired: &vnode.members, state: &vnode.group }
+    }
+
     /// Lists each member's problem or pending membership change. Empty if the group is healthy.
-    pub(in crate::command) fn problems(&self, names: &NodeNames) -> Vec<String> {
+    pub(crate) fn problems(&self, names: &NodeNames) -> Vec<String> {
         let Self { desired, state, .. } = self;
         if state.reported_by.is_none() {
             return vec!["leader is unknown or unreachable".to_owned()];
@@ -44,7 +48,7 @@ impl RaftGroup<'_> {
     }
 
     /// Describes the group's problems in one line, or returns `None` if it is healthy.
-    pub(in crate::command) fn describe(&self, names: &NodeNames) -> Option<String> {
+    pub(crate) fn describe(&self, names: &NodeNames) -> Option<String> {
         let problems = self.problems(names);
         if problems.is_empty() {
             return None;
@@ -56,12 +60,6 @@ impl RaftGroup<'_> {
             String::new()
         };
         Some(format!("{}: {head}{}", self.name, problems.join(", ")))
-    }
-
-    /// Summarizes the group's health for a table cell.
-    pub(in crate::command) fn cell(&self, names: &NodeNames) -> String {
-        let problems = self.problems(names);
-        if problems.is_empty() { "healthy".to_owned() } else { problems.join(", ") }
     }
 }
 
@@ -87,8 +85,8 @@ fn member_problem(member: &RaftMemberInfo, commit: u64) -> Option<String> {
 }
 
 /// Returns descriptions of the degraded groups, the number of degraded groups and the total number of groups.
-pub(super) fn describe_degraded<'a>(
-    groups: impl Iterator<Item = RaftGroup<'a>>,
+pub(crate) fn describe_degraded<'a>(
+    groups: impl Iterator<Item = GroupHealth<'a>>,
     names: &NodeNames,
 ) -> (Vec<String>, usize, usize) {
     let (mut descriptions, mut degraded, mut total) = (Vec::new(), 0, 0);
@@ -108,33 +106,12 @@ pub(super) fn describe_degraded<'a>(
 }
 
 /// Yields the cluster Raft group, then each vnode's group.
-pub(super) fn all_groups<'a>(
+pub(crate) fn all_groups<'a>(
     cluster: &'a RaftGroupStatus,
     ring: &'a RingPage,
-) -> impl Iterator<Item = RaftGroup<'a>> {
-    let cluster = RaftGroup { name: "cluster Raft group".to_owned(), desired: &[], state: cluster };
-    let vnode = |vnode: &'a client::VnodeInfo| RaftGroup {
-        name: format!("vnode {}", vnode.vnode),
-        desired: &vnode.members,
-        state: &vnode.group,
-    };
-    std::iter::once(cluster).chain(ring.vnodes.iter().map(vnode))
-}
-
-pub(in crate::command) fn to_json(state: &RaftGroupStatus) -> Value {
-    let member = |member: &RaftMemberInfo| {
-        json!({
-            "id": member.node.to_string(),
-            "voter": member.voter,
-            "state": member.state.name(),
-            "match_index": member.match_index,
-        })
-    };
-    json!({
-        "reported_by": state.reported_by.map(|node| node.to_string()),
-        "commit_index": state.commit,
-        "members": state.members.iter().map(member).collect::<Vec<_>>(),
-    })
+) -> impl Iterator<Item = GroupHealth<'a>> {
+    let cluster = GroupHealth { name: "cluster Raft group".to_owned(), desired: &[], state: cluster };
+    std::iter::once(cluster).chain(ring.vnodes.iter().map(GroupHealth::of_vnode))
 }
 
 /// Formats a number with thousands separators.

@@ -1,0 +1,50 @@
+import type { Page } from "@playwright/test";
+import { expect, expectLoaded } from "./test";
+
+interface View {
+  path: string;
+  /** The name of a button that opens a dialog. */
+  click?: string;
+  loggedOut?: boolean;
+}
+
+/** Every page and the main dialogs. Each gets an accessibility check and a screenshot in both themes. */
+export const VIEWS: Record<string, View> = {
+  login: { path: "/", loggedOut: true },
+  topics: { path: "/topics" },
+  "topic-keyspace": { path: "/topics/orders/" },
+  "topic-records": { path: "/topics/orders/records" },
+  "topic-produce": { path: "/topics/orders/records", click: "Produce" },
+  "topic-segments": { path: "/topics/orders/segments" },
+  "topic-groups": { path: "/topics/orders/groups" },
+  "topic-policy": { path: "/topics/orders/policy" },
+  "topic-delete": { path: "/topics/orders/", click: "Delete topic" },
+  groups: { path: "/groups" },
+  group: { path: "/groups/detail?topic=orders&group=fulfilment" },
+  "group-reset": { path: "/groups/detail?topic=orders&group=billing", click: "Reset position" },
+  "cluster-nodes": { path: "/cluster" },
+  "cluster-node": { path: "/cluster?node=n2@127.0.0.1" },
+  "cluster-drain": { path: "/cluster", click: "Drain" },
+  "cluster-vnodes": { path: "/cluster/vnodes" },
+  "cluster-reshard": { path: "/cluster/vnodes", click: "Reshard" },
+  "cluster-flags": { path: "/cluster/flags" },
+  "cluster-settings": { path: "/cluster/settings" },
+  "access-users": { path: "/access" },
+  "access-create": { path: "/access", click: "Create user" },
+  "access-acls": { path: "/access?acls=billing" },
+  "access-lockouts": { path: "/access/lockouts" },
+  "access-roles": { path: "/access/roles" },
+  palette: { path: "/topics", click: "Go to" },
+  "not-found": { path: "/nowhere" },
+  overview: { path: "/" },
+};
+
+export async function open(page: Page, { path, click, loggedOut }: View) {
+  if (loggedOut) await page.context().clearCookies();
+  await page.goto(path);
+  await expectLoaded(page);
+  if (!click) return;
+  await page.getByRole("button", { name: click }).first().click();
+  await expect(page.getByRole("dialog")).toBeVisible();
+  await expectLoaded(page);
+}

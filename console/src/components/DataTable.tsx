@@ -1,0 +1,154 @@
+import { Button, Group, Pagination, Table, Text, UnstyledButton } from "@mantine/core";
+import {
+  getCoreRowModel,
+  getSortedRowModel,
+  useReactTable,
+  type ColumnDef,
+  type Header,
+  type RowData,
+} from "@tanstack/react-table";
+import { ArrowDown, ArrowUp } from "lucide-react";
+import { useState, type ReactNode } from "react";
+import { formatCount, humanize } from "@/lib/format";
+import type { Paging } from "@/lib/url";
+import classes from "./components.module.css";
+
+declare module "@tanstack/react-table" {
+  interface ColumnMeta<TData extends RowData, TValue> {
+    /** Aligns the column to the right. */
+    numeric?: boolean;
+  }
+}
+
+interface Props<Row> {
+  /** The table's name for screen readers. */
+  label: string;
+  /** `cell` and `header` are called as plain functions, so they cannot use hooks. */
+  columns: ColumnDef<Row, any>[];
+  rows: Row[];
+  rowId?: (row: Row) => string;
+  /** Sorts and pages `rows` in the browser. For a list that the broker pages, add a `Pager` instead. */
+  pageSize?: number;
+}
+
+export function DataTable<Row>({ label, columns, rows, rowId, pageSize }: Props<Row>) {
+  const table = useReactTable({
+    columns,
+    data: rows,
+    getRowId: rowId,
+    enableSorting: pageSize !== undefined,
+    autoResetAll: false,
+    getCoreRowModel: getCoreRowModel(),
+    getSortedRowModel: getSortedRowModel(),
+  });
+  const [wantedPage, setPage] = useState(1);
+  const limit = pageSize ?? Math.max(rows.length, 1);
+  const page = Math.max(1, Math.min(wantedPage, Math.ceil(rows.length / limit)));
+  const offset = (page - 1) * limit;
+  return (
+    <>
+      <div className={classes.scroll} tabIndex={0}>
+        <Table
+          aria-label={label}
+          className={classes.table}
+          horizontalSpacing="md"
+          verticalSpacing={9}
+          borderColor="var(--border)"
+          highlightOnHover
+        >
+          <Table.Thead>
+            <Table.Tr>
+              {table.getFlatHeaders().map((header) => (
+                <Heading key={header.id} header={header} />
+              ))}
+            </Table.Tr>
+          </Table.Thead>
+          <Table.Tbody>
+            {table
+              .getRowModel()
+              .rows.slice(offset, offset + limit)
+              .map((row) => (
+                <Table.Tr key={row.id}>
+                  {row.getAllCells().map((cell) => (
+                    <Table.Td key={cell.id} data-numeric={cell.column.columnDef.meta?.numeric}>
+                      {render(cell.column.columnDef.cell, cell.getContext())}
+                    </Table.Td>
+                  ))}
+                </Table.Tr>
+              ))}
+          </Table.Tbody>
+        </Table>
+      </div>
+      {rows.length > limit && (
+        <Group justify="space-between" className={classes.pager}>
+          <Text size="xs" c="dimmed">
+            {formatCount(offset + 1)}–{formatCount(Math.min(offset + limit, rows.length))} of{" "}
+            {formatCount(rows.length)}
+          </Text>
+          <Pagination
+            size="sm"
+            value={page}
+            total={Math.ceil(rows.length / limit)}
+            onChange={setPage}
+            getControlProps={(control) => ({ "aria-label": `${humanize(control)} page` })}
+          />
+        </Group>
+      )}
+    </>
+  );
+}
+
+/** Unlike `flexRender`, keeps the cells of inline columns mounted, and focused, when the data refreshes. */
+function render<Context>(template: string | ((context: Context) => ReactNode) | undefined, context: Context) {
+  return typeof template === "function" ? template(context) : template;
+}
+
+function Heading<Row>({ header }: { header: Header<Row, unknown> }) {
+  const { column } = header;
+  const title = render(column.columnDef.header, header.getContext());
+  const sorted = column.getIsSorted();
+  return (
+    <Table.Th
+      data-numeric={column.columnDef.meta?.numeric}
+      aria-sort={sorted ? `${sorted}ending` : undefined}
+    >
+      {column.getCanSort() ? (
+        <UnstyledButton fz="inherit" onClick={column.getToggleSortingHandler()}>
+          {title} {sorted === "asc" && <ArrowUp size={11} />}
+          {sorted === "desc" && <ArrowDown size={11} />}
+        </UnstyledButton>
+      ) : (
+        title
+      )}
+    </Table.Th>
+  );
+}
+
+/** Page controls below a table. `next` comes from the response. Shows nothing if there is only one page. */
+export function Pager({ paging, next }: { paging: Paging; next: string | null | undefined }) {
+  if (!paging.after && !next) return null;
+  return (
+    <Group justify="end" gap="xs" className={classes.pager}>
+      <Button variant="default" size="xs" disabled={!paging.after} onClick={paging.back}>
+        {paging.knowsPrevious ? "Previous page" : "First page"}
+      </Button>
+      <Button variant="default" size="xs" disabled={!next} onClick={() => next && paging.forward(next)}>
+        Next page
+      </Button>
+    </Group>
+  );
+}
+
+/** A right-aligned column that sorts by its number. */
+export function numberColumn<Row>(
+  header: string,
+  value: (row: Row) => number | null | undefined,
+  format = formatCount,
+): ColumnDef<Row> {
+  return {
+    header,
+    accessorFn: value,
+    cell: ({ row }) => format(value(row.original)),
+    meta: { numeric: true },
+  };
+}

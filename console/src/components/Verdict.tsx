@@ -1,0 +1,34 @@
+import { Box, Stack } from "@mantine/core";
+import type { Schema } from "@/api/client";
+import { formatDuration, humanize } from "@/lib/format";
+import classes from "./components.module.css";
+import { Facts, type Tone } from "./figures";
+import { Message, Notice } from "./notices";
+
+export function verdictTone(verdict: Schema<"Verdict">): Tone {
+  return verdict === "progressing" ? "good" : verdict === "waiting" ? "warn" : "bad";
+}
+
+/** The answer of `malachi explain`: whether something makes progress, why, and what to do next. */
+export function Verdict({ explanation, open }: { explanation: Schema<"Explanation">; open?: boolean }) {
+  const { verdict, cause, detail, next, duration_ms, reported_by, facts } = explanation;
+  return (
+    <Stack gap="xs">
+      <Notice
+        tone={verdictTone(verdict)}
+        title={`${humanize(verdict)} · ${humanize(cause)}${duration_ms ? ` for ${formatDuration(duration_ms)}` : ""}`}
+      >
+        <Message>{detail}</Message>
+        <Box mt={2}>
+          <b>Next:</b> <Message>{next}</Message>
+        </Box>
+      </Notice>
+      <details className={classes.details} open={open}>
+        <summary>Evidence from {reported_by}</summary>
+        <Facts
+          items={[["Cause", cause], ...facts.map(([name = "", value]) => [humanize(name), value] as const)]}
+        />
+      </details>
+    </Stack>
+  );
+}

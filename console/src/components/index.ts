@@ -1,0 +1,10 @@
+export { ActionButton } from "./ActionButton";
+export { Confirm } from "./Confirm";
+export { DataTable, numberColumn, Pager } from "./DataTable";
+export { Facts, Stat, Stats, Status, type Tone } from "./figures";
+export { Empty, ErrorNotice, Message, Notice } from "./notices";
+export { Link, Page, TabLinks } from "./Page";
+export { Loaded, Panel } from "./Panel";
+export { SearchInput } from "./SearchInput";
+export { TimeChart } from "./TimeChart";
+export { Verdict, verdictTone } from "./Verdict";

@@ -1,0 +1,67 @@
+import { useCallback, useState } from "react";
+import { useNavigate, useSearchParams } from "react-router";
+
+/**
+ * State in the query string, so that a link reproduces the view. The fallback is left out of the URL.
+ * A change returns a paged list to its first page.
+ */
+export function useUrlState(name: string, fallback = ""): [string, (value: string | null) => void] {
+  const [params] = useSearchParams();
+  const navigate = useNavigate();
+  const set = useCallback(
+    (value: string | null) => {
+      // Not `params`: two updates in one event would overwrite each other.
+      const next = new URLSearchParams(location.search);
+      next.delete("after");
+      if (value === null || value === fallback) next.delete(name);
+      else next.set(name, value);
+      void navigate(
+        { pathname: location.pathname, search: next.toString() },
+        { replace: true, preventScrollReset: true },
+      );
+    },
+    [name, fallback, navigate],
+  );
+  return [params.get(name) ?? fallback, set];
+}
+
+export interface Paging {
+  /** The `after` parameter of the list request; undefined on the first page. */
+  after: string | undefined;
+  limit: number;
+  /** False on a page that was opened by a link, because the API pages only forwards. */
+  knowsPrevious: boolean;
+  /** Goes to the previous page if it is known, and otherwise to the first. */
+  back: () => void;
+  forward: (next: string) => void;
+}
+
+/** The position in a list that the broker pages. Give a second list on the same screen another `name`. */
+export function usePaging(limit = 25, name = "after"): Paging {
+  const [after, setAfter] = useUrlState(name);
+  const [previous] = useState(() => new Map<string, string>());
+  return {
+    after: after || undefined,
+    limit,
+    knowsPrevious: !after || previous.has(after),
+    back: () => setAfter(previous.get(after) ?? null),
+    forward(next) {
+      if (next !== after) previous.set(next, after);
+      setAfter(next);
+    },
+  };
+}
+
+/** A name is never the last segment: the broker takes a last segment with a dot for a file. */
+export function topicPath(topic: string, tab = ""): string {
+  return `/topics/${encodeURIComponent(topic)}/${tab}`;
+}
+
+/** A group name can be any text, including "..", which no path segment can hold. */
+export function groupPath(topic: string, group: string): string {
+  return `/groups/detail?${new URLSearchParams({ topic, group })}`;
+}
+
+export function nodePath(node: string): string {
+  return `/cluster?${new URLSearchParams({ node })}`;
+}

@@ -1,0 +1,121 @@
+import { Button, Code, Drawer, Group, NativeSelect, Stack, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+import { useMutation, useQuery } from "@tanstack/react-query";
+import type { ColumnDef } from "@tanstack/react-table";
+import { KeyRound } from "lucide-react";
+import { useState } from "react";
+import { api, unwrap, type Schema } from "@/api/client";
+import { Confirm, DataTable, Empty, ErrorNotice, Pager, Panel } from "@/components";
+import { useReturnFocus } from "@/lib/focus";
+import { usePaging } from "@/lib/url";
+
+type Acl = Schema<"AclEntry">;
+
+const ROUTE = "/api/v1/users/{username}/acls";
+
+export function Acls({ username, onClose }: { username: string; onClose: () => void }) {
+  useReturnFocus();
+  const paging = usePaging(25, "acls_after");
+  const path = { username };
+  const query = { after: paging.after, limit: paging.limit };
+  const acls = useQuery({
+    queryKey: ["acls", username, query],
+    queryFn: ({ signal }) => unwrap(api.GET(ROUTE, { params: { path, query }, signal })),
+  });
+
+  const form = useForm<Acl>({ initialValues: { operation: "consume", resource: "" } });
+  const request = ({ operation, resource }: Acl) => ({
+    params: { path },
+    body: { operation, pattern: resource },
+  });
+  const grant = useMutation({
+    mutationFn: (acl: Acl) => unwrap(api.POST(ROUTE, request(acl))),
+    onSuccess: () => form.setFieldValue("resource", ""),
+  });
+  const revoke = useMutation({ mutationFn: (acl: Acl) => unwrap(api.DELETE(ROUTE, request(acl))) });
+  const [revoking, setRevoking] = useState<Acl>();
+
+  const columns: ColumnDef<Acl>[] = [
+    { header: "Operation", accessorKey: "operation" },
+    { header: "Topics", cell: ({ row }) => <Code>{row.original.resource}</Code> },
+    {
+      header: "Actions",
+      meta: { numeric: true },
+      cell: ({ row }) => (
+        <Button variant="default" size="xs" onClick={() => setRevoking(row.original)}>
+          Revoke
+        </Button>
+      ),
+    },
+  ];
+  return (
+    <Drawer
+      opened
+      onClose={onClose}
+      title={`ACLs of ${username}`}
+      size="lg"
+      padding="lg"
+      closeOnEscape={!revoking}
+      trapFocus={!revoking}
+    >
+      <Stack>
+        <form onSubmit={form.onSubmit((acl) => grant.mutate(acl))}>
+          <Group align="end" gap="xs">
+            <NativeSelect
+              label="Operation"
+              data={["consume", "produce"]}
+              {...form.getInputProps("operation")}
+            />
+            <TextInput
+              label="Topic, or a prefix followed by *"
+              placeholder="orders.*"
+              required
+              withAsterisk={false}
+              flex={1}
+              data-autofocus
+              {...form.getInputProps("resource")}
+            />
+            <Button type="submit" loading={grant.isPending}>
+              Grant
+            </Button>
+          </Group>
+        </form>
+        <ErrorNotice error={grant.error} />
+        <Panel
+          query={acls}
+          flush
+          empty={(page) =>
+            page.acls.length === 0 &&
+            !paging.after && (
+              <Empty icon={KeyRound} title="No ACLs">
+                Only the user's permissions give it access to records.
+              </Empty>
+            )
+          }
+        >
+          {(page) => (
+            <>
+              <DataTable label="ACLs" columns={columns} rows={page.acls} />
+              <Pager paging={paging} next={page.next} />
+            </>
+          )}
+        </Panel>
+      </Stack>
+      {revoking && (
+        <Confirm
+          title="Revoke access"
+          confirmLabel="Revoke access"
+          destructive
+          mutation={revoke}
+          onConfirm={() => revoke.mutate(revoking)}
+          onClose={() => setRevoking(undefined)}
+        >
+          <div>
+            {username} loses {revoking.operation} access to <Code>{revoking.resource}</Code> at once, unless a
+            permission or another ACL grants it.
+          </div>
+        </Confirm>
+      )}
+    </Drawer>
+  );
+}

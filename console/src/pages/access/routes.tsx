@@ -1,0 +1,62 @@
+import { Lock } from "lucide-react";
+import type { ReactNode } from "react";
+import { Outlet, type RouteObject } from "react-router";
+import { Empty, Link, Page, Panel, TabLinks } from "@/components";
+import { hasRole, roleOf, useSession } from "@/session/session";
+import { Lockouts } from "./Lockouts";
+import { Roles } from "./Roles";
+import { Users } from "./Users";
+
+export const ACCESS_TABS = [
+  {
+    label: "Users and ACLs",
+    to: "/access",
+    end: true,
+    element: (
+      <AdminOnly>
+        <Users />
+      </AdminOnly>
+    ),
+  },
+  {
+    label: "Lockouts",
+    to: "/access/lockouts",
+    element: (
+      <AdminOnly>
+        <Lockouts />
+      </AdminOnly>
+    ),
+  },
+  { label: "Roles", to: "/access/roles", element: <Roles /> },
+];
+
+export const accessRoutes: RouteObject[] = [
+  {
+    element: (
+      <Page
+        title="Access"
+        description="Roles decide who may use the console. Permissions and ACLs decide who may read and write records."
+      >
+        <TabLinks tabs={ACCESS_TABS} />
+        <Outlet />
+      </Page>
+    ),
+    children: ACCESS_TABS.map(({ to, element }) => ({ path: to, element })),
+  },
+];
+
+function AdminOnly({ children }: { children: ReactNode }) {
+  const session = useSession();
+  if (hasRole(session, "admin")) return children;
+  return (
+    <Panel>
+      <Empty
+        icon={Lock}
+        title="This page needs the admin role"
+        action={<Link to="/access/roles">See what each role may do</Link>}
+      >
+        Your role is {roleOf(session)}. An administrator can change it.
+      </Empty>
+    </Panel>
+  );
+}

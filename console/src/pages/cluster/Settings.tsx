@@ -1,0 +1,95 @@
+import { Group, Switch, Text } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import type { ColumnDef } from "@tanstack/react-table";
+import { SearchX } from "lucide-react";
+import { api, unwrap, type Schema } from "@/api/client";
+import { DataTable, Empty, Message, Panel, SearchInput, Status } from "@/components";
+import { humanize } from "@/lib/format";
+import { useUrlState } from "@/lib/url";
+
+const COLUMNS: ColumnDef<Schema<"Setting">>[] = [
+  {
+    header: "Setting",
+    accessorKey: "name",
+    cell: ({ row: { original: setting } }) => (
+      <>
+        <Text ff="monospace" fz={13}>
+          {setting.name}
+        </Text>
+        <Text size="xs" c="dimmed">
+          <Message>{setting.description}</Message>
+        </Text>
+      </>
+    ),
+  },
+  {
+    header: "Value",
+    cell: ({ row: { original: setting } }) => (
+      <>
+        <Text ff="monospace" fz={13} maw={300} c={setting.value === null ? "dimmed" : undefined}>
+          {setting.value ?? "not set"}
+        </Text>
+        {setting.default && setting.default !== setting.value && (
+          <Text size="xs" c="dimmed">
+            Default: {setting.default}
+          </Text>
+        )}
+      </>
+    ),
+  },
+  {
+    header: "Source",
+    accessorKey: "origin",
+    cell: ({ row: { original: setting } }) => (
+      <Group gap={6}>
+        <Status tone={setting.origin === "default" ? "neutral" : "info"}>{humanize(setting.origin)}</Status>
+        {setting.effect !== "active" && <Status tone="warn">{humanize(setting.effect)}</Status>}
+      </Group>
+    ),
+  },
+];
+
+export function Settings() {
+  const [search, setSearch] = useUrlState("search");
+  const [changed, setChanged] = useUrlState("changed");
+  const settings = useQuery({
+    queryKey: ["settings"],
+    queryFn: () => unwrap(api.GET("/api/v1/settings", { params: { query: { limit: 1000 } } })),
+    select: ({ items }) =>
+      items.filter(
+        ({ name, description, origin }) =>
+          (!changed || origin !== "default") &&
+          `${name} ${description}`.toLowerCase().includes(search.toLowerCase()),
+      ),
+  });
+  return (
+    <Panel
+      title="Effective settings"
+      description="What this node was started with. Secrets are masked."
+      query={settings}
+      flush
+      actions={
+        <>
+          <Switch
+            label="Hide defaults"
+            mr="xs"
+            checked={!!changed}
+            onChange={(event) => setChanged(event.target.checked ? "true" : null)}
+          />
+          <SearchInput label="Search settings" value={search} onChange={setSearch} />
+        </>
+      }
+      empty={(rows) =>
+        rows.length === 0 && (
+          <Empty icon={SearchX} title="No setting matches">
+            The search covers names and descriptions.
+          </Empty>
+        )
+      }
+    >
+      {(rows) => (
+        <DataTable key={search + changed} label="Settings" columns={COLUMNS} rows={rows} pageSize={20} />
+      )}
+    </Panel>
+  );
+}

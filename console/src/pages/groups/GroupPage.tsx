@@ -1,0 +1,174 @@
+import { SimpleGrid } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import type { ColumnDef } from "@tanstack/react-table";
+import { Users } from "lucide-react";
+import { useState } from "react";
+import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
+import {
+  ActionButton,
+  DataTable,
+  Empty,
+  Link,
+  numberColumn,
+  Page,
+  Panel,
+  Stat,
+  Stats,
+  TimeChart,
+  Verdict,
+} from "@/components";
+import { formatDuration, formatRate } from "@/lib/format";
+import { topicPath, useUrlState } from "@/lib/url";
+import { DeleteGroup, ResetGroup, type GroupPath } from "./dialogs";
+import { formatLag, headroom, lagColumns, timeLag } from "./lag";
+
+type Group = Schema<"Group"> & { history: { at: number; records: number; ms: number | null }[] };
+
+const HISTORY_MS = 3_600_000;
+const RANGES_LISTED_MAX = 20;
+
+/** The broker keeps no history of lag, so each poll adds a sample to the cached answer. */
+function useGroup(path: GroupPath) {
+  return useQuery({
+    queryKey: ["group", path],
+    async queryFn({ client, queryKey, signal }): Promise<Group> {
+      const group = await unwrap(
+        api.GET("/api/v1/topics/{topic}/groups/{group}", { params: { path }, signal }),
+      );
+      const now = Date.now();
+      const earlier = client.getQueryData<Group>(queryKey)?.history ?? [];
+      const kept = earlier.filter(({ at }) => at > now - HISTORY_MS && at < now);
+      return { ...group, history: [...kept, { at: now, records: group.lag, ms: timeLag(group) }] };
+    },
+    refetchInterval: POLL_MS,
+    gcTime: HISTORY_MS,
+  });
+}
+
+const memberColumns: ColumnDef<Schema<"Member">>[] = [
+  { header: "Member", accessorKey: "member" },
+  {
+    header: "Assigned ranges",
+    cell({ row }) {
+      const { assignment, ranges } = row.original;
+      return assignment && ranges <= RANGES_LISTED_MAX ? assignment.join(", ") || "None" : `${ranges} in all`;
+    },
+  },
+  numberColumn("Since last heartbeat", (member) => member.idle_ms, formatDuration),
+];
+
+function rangeColumns({ topic, members }: Group): ColumnDef<Schema<"RangeLag">>[] {
+  const owners = new Map(
+    members.flatMap(({ member, assignment }) => (assignment ?? []).map((range) => [range, member])),
+  );
+  return [
+    {
+      header: "Range",
+      accessorKey: "range",
+      cell: ({ row }) => (
+        <Link to={`${topicPath(topic)}?range=${row.original.range}`}>Range {row.original.range}</Link>
+      ),
+    },
+    { header: "Member", cell: ({ row }) => owners.get(row.original.range) ?? "–" },
+    ...lagColumns<Schema<"RangeLag">>(),
+  ];
+}
+
+export function GroupPage() {
+  const [topic] = useUrlState("topic");
+  const [id] = useUrlState("group");
+  const [dialog, setDialog] = useState<"reset" | "delete">();
+  const path = { topic, group: id };
+  const query = useGroup(path);
+  const explanation = useQuery({
+    queryKey: ["explain-group", path],
+    queryFn: ({ signal }) =>
+      unwrap(api.GET("/api/v1/topics/{topic}/groups/{group}/explain", { params: { path }, signal })),
+    refetchInterval: POLL_MS,
+  });
+  const group = query.data;
+  const history = group?.history ?? [];
+  const times = history.map(({ at }) => at);
+  const button = {
+    needs: "operator",
+    variant: "default",
+    disabledReason: !group && "The group has not loaded.",
+  } as const;
+  const Dialog = dialog && { reset: ResetGroup, delete: DeleteGroup }[dialog];
+  return (
+    <Page
+      title={group?.group ?? id}
+      crumbs={[
+        { label: "Consumer groups", to: "/groups" },
+        { label: topic, to: topicPath(topic, "groups") },
+      ]}
+      actions={
+        <>
+          <ActionButton {...button} onClick={() => setDialog("reset")}>
+            Reset position
+          </ActionButton>
+          <ActionButton {...button} onClick={() => setDialog("delete")}>
+            Delete group
+          </ActionButton>
+        </>
+      }
+    >
+      {group && (
+        <Stats>
+          <Stat label="Lag in records" value={formatLag(group)} hint="stored, but not committed" />
+          <Stat label="Lag in time" value={formatDuration(timeLag(group))} hint="age of the oldest of them" />
+          <Stat label="Commit rate" value={formatRate(group.committed_records_per_s)} hint="records" />
+          <Stat label="Time until data loss" {...headroom(group)} hint="when retention overtakes the group" />
+        </Stats>
+      )}
+      <Panel title="Diagnosis" query={explanation}>
+        {(data) => <Verdict explanation={data} />}
+      </Panel>
+      {group && (
+        <SimpleGrid cols={{ base: 1, md: 2 }}>
+          <Panel title="Records behind" description="Sampled while this page is open">
+            <TimeChart
+              label="Lag in records"
+              times={times}
+              series={[{ label: "Lag", values: history.map(({ records }) => records) }]}
+            />
+          </Panel>
+          <Panel title="Time behind" description="Sampled while this page is open">
+            <TimeChart
+              label="Lag in time"
+              times={times}
+              series={[{ label: "Lag", values: history.map(({ ms }) => ms) }]}
+              format={formatDuration}
+            />
+          </Panel>
+        </SimpleGrid>
+      )}
+      <Panel
+        title="Members"
+        flush
+        query={query}
+        empty={({ members }) =>
+          !members.length && (
+            <Empty icon={Users} title="No members">
+              The group keeps its position. Consumers that read without a member name are not listed.
+            </Empty>
+          )
+        }
+      >
+        {({ members }) => <DataTable label="Members" columns={memberColumns} rows={members} pageSize={10} />}
+      </Panel>
+      {group && (
+        <Panel title="Lag by range" flush>
+          <DataTable
+            label="Lag by range"
+            columns={rangeColumns(group)}
+            rows={group.ranges}
+            rowId={({ range }) => String(range)}
+            pageSize={10}
+          />
+        </Panel>
+      )}
+      {Dialog && group && <Dialog path={path} group={group} onClose={() => setDialog(undefined)} />}
+    </Page>
+  );
+}

@@ -1,0 +1,137 @@
+import { Checkbox, NativeSelect, TextInput } from "@mantine/core";
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { useNavigate } from "react-router";
+import { api, unwrap, type Schema } from "@/api/client";
+import { Confirm, Loaded, Notice } from "@/components";
+import { formatCount, plural } from "@/lib/format";
+
+export type GroupPath = { topic: string; group: string };
+
+interface Props {
+  path: GroupPath;
+  group: Schema<"Group">;
+  onClose: () => void;
+}
+
+type Target = Schema<"ResetGroup">["to"];
+
+const TARGETS: { value: Target; label: string }[] = [
+  { value: "start", label: "The earliest record" },
+  { value: "end", label: "The end of the topic" },
+  { value: "time", label: "A point in time" },
+  { value: "group", label: "The position of another group" },
+];
+
+/** The broker refuses to change a group that has members, unless it is forced. */
+function useForce({ members }: Schema<"Group">) {
+  const [force, setForce] = useState(false);
+  const checkbox = members.length > 0 && (
+    <Checkbox
+      label={`Go ahead although the group has ${plural(members.length, "member")}`}
+      description="Stop the consumers first if you can. Their next commit may move the position again."
+      checked={force}
+      onChange={() => setForce(!force)}
+    />
+  );
+  return { force, checkbox, blocked: members.length > 0 && !force };
+}
+
+export function ResetGroup({ path, group, onClose }: Props) {
+  const [to, setTo] = useState<Target>("start");
+  const [time, setTime] = useState("");
+  const [source, setSource] = useState("");
+  const { force, checkbox, blocked } = useForce(group);
+  const target = {
+    to,
+    ...(to === "time" && { time_ms: Date.parse(time) }),
+    ...(to === "group" && { source_group: source }),
+  };
+  const complete = to === "time" ? !!time : to !== "group" || !!source;
+  const send = (body: Schema<"ResetGroup">) =>
+    unwrap(api.POST("/api/v1/topics/{topic}/groups/{group}/reset", { params: { path }, body }));
+  const preview = useQuery({
+    queryKey: ["reset-preview", path, target],
+    queryFn: () => send({ ...target, dry_run: true, force: true }),
+    enabled: complete,
+    gcTime: 0,
+    meta: { manual: true },
+  });
+  const reset = useMutation({
+    mutationFn: () => send({ ...target, force }),
+    meta: { success: "Position reset" },
+  });
+  return (
+    <Confirm
+      title={`Reset ${group.group}`}
+      confirmLabel="Reset"
+      destructive
+      disabled={blocked || !preview.isSuccess}
+      mutation={reset}
+      onConfirm={reset.mutate}
+      onClose={onClose}
+    >
+      <NativeSelect
+        label="Move to"
+        data={TARGETS}
+        value={to}
+        onChange={(event) => setTo(event.target.value as Target)}
+        data-autofocus
+      />
+      {to === "time" && (
+        <TextInput
+          label="Local time"
+          type="datetime-local"
+          step={1}
+          value={time}
+          onChange={(event) => setTime(event.target.value)}
+        />
+      )}
+      {to === "group" && (
+        <TextInput label="Other group" value={source} onChange={(event) => setSource(event.target.value)} />
+      )}
+      {complete && <Loaded query={preview}>{(data) => <Preview {...data} />}</Loaded>}
+      {checkbox}
+    </Confirm>
+  );
+}
+
+function Preview({ lag_before, lag_after }: Schema<"GroupReset">) {
+  const records = plural(Math.abs(lag_after - lag_before), "record");
+  return (
+    <Notice
+      tone={lag_after < lag_before ? "warn" : "info"}
+      title={`Preview: the lag goes from ${formatCount(lag_before)} to ${formatCount(lag_after)}`}
+    >
+      {lag_after < lag_before && `The group skips about ${records} that it has not committed. `}
+      {lag_after > lag_before && `The group receives about ${records} again. `}
+      Its current position is not kept.
+    </Notice>
+  );
+}
+
+export function DeleteGroup({ path, group, onClose }: Props) {
+  const navigate = useNavigate();
+  const { force, checkbox, blocked } = useForce(group);
+  const remove = useMutation({
+    mutationFn: () =>
+      unwrap(api.DELETE("/api/v1/topics/{topic}/groups/{group}", { params: { path, query: { force } } })),
+    onSuccess: () => navigate("/groups"),
+    meta: { success: "Group deleted" },
+  });
+  return (
+    <Confirm
+      title={`Delete ${group.group}`}
+      confirmLabel="Delete"
+      destructive
+      disabled={blocked}
+      mutation={remove}
+      onConfirm={remove.mutate}
+      onClose={onClose}
+    >
+      The group’s position in {group.topic} is lost, so its next consumer starts from the earliest record. If
+      the topic’s policy keeps unread records longer, it no longer waits for this group.
+      {checkbox}
+    </Confirm>
+  );
+}

@@ -1,0 +1,35 @@
+import type { ColumnDef } from "@tanstack/react-table";
+import type { Schema } from "@/api/client";
+import { numberColumn, Status, type Tone } from "@/components";
+import { formatCount, formatDuration } from "@/lib/format";
+
+type Lag = Pick<Schema<"GroupSummary">, "lag" | "lag_exact" | "oldest_age_ms" | "retention_headroom_ms">;
+
+const HOUR_MS = 3_600_000;
+
+export const formatLag = ({ lag, lag_exact }: Lag) => `${lag && !lag_exact ? "≤ " : ""}${formatCount(lag)}`;
+
+/** The age of the oldest uncommitted record in milliseconds, or null if it is unknown. */
+export const timeLag = ({ lag, oldest_age_ms }: Lag) => (lag === 0 ? 0 : oldest_age_ms);
+
+export function headroom({ lag, retention_headroom_ms: ms }: Lag): { value: string; tone?: Tone } {
+  if (ms === null) return { value: lag === null ? "Unknown" : "None expected" };
+  return {
+    value: ms === 0 ? "Now" : formatDuration(ms),
+    tone: ms < HOUR_MS ? "bad" : ms < 24 * HOUR_MS ? "warn" : undefined,
+  };
+}
+
+export function lagColumns<Row extends Lag>(): ColumnDef<Row>[] {
+  return [
+    { ...numberColumn<Row>("Lag in records", (row) => row.lag), cell: ({ row }) => formatLag(row.original) },
+    numberColumn<Row>("Lag in time", timeLag, formatDuration),
+    {
+      ...numberColumn<Row>("Time until data loss", (row) => row.retention_headroom_ms ?? Infinity),
+      cell({ row }) {
+        const { value, tone } = headroom(row.original);
+        return tone ? <Status tone={tone}>{value}</Status> : value;
+      },
+    },
+  ];
+}

@@ -1,0 +1,103 @@
+import { Button, Checkbox, CloseButton, Group, Textarea, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+import { useMutation } from "@tanstack/react-query";
+import { Plus } from "lucide-react";
+import { api, unwrap } from "@/api/client";
+import { Confirm } from "@/components";
+import { formatJson } from "./content";
+import classes from "./records.module.css";
+
+interface Props {
+  topic: string;
+  onStored: () => void;
+  onClose: () => void;
+}
+
+export function ProduceDialog({ topic, onStored, onClose }: Props) {
+  const form = useForm({
+    initialValues: { key: "", value: "", isBase64: false, headers: [] as { name: string; value: string }[] },
+  });
+  const { key, value, isBase64, headers } = form.values;
+  const produce = useMutation({
+    mutationFn() {
+      const record = {
+        key: key || undefined,
+        ...(isBase64 ? { value_base64: value.replace(/\s/g, "") } : { value }),
+        headers: headers.map(({ name, value }) => [name, value]),
+      };
+      return unwrap(
+        api.POST("/api/v1/topics/{topic}/records", {
+          params: { path: { topic } },
+          body: { records: [record] },
+        }),
+      );
+    },
+    onSuccess: onStored,
+    meta: { success: "The record is stored." },
+  });
+  const isBrokenJson = /^\s*[{[]/.test(value) && !formatJson(value);
+
+  return (
+    <Confirm
+      title={`Produce to ${topic}`}
+      confirmLabel="Produce"
+      size={620}
+      mutation={produce}
+      onConfirm={() => produce.mutate()}
+      onClose={onClose}
+    >
+      <TextInput
+        label="Key"
+        description="Optional. Records with the same key stay in order."
+        data-autofocus
+        classNames={{ input: classes.content }}
+        {...form.getInputProps("key")}
+      />
+      <Textarea
+        label="Value"
+        description={isBrokenJson ? "Not valid JSON. It will be stored as typed." : "Text, JSON or base64."}
+        rows={8}
+        resize="vertical"
+        spellCheck={false}
+        classNames={{ input: classes.content }}
+        {...form.getInputProps("value")}
+      />
+      <Group justify="space-between">
+        <Checkbox
+          radius="sm"
+          label="Decode from base64 first"
+          {...form.getInputProps("isBase64", { type: "checkbox" })}
+        />
+        <Button
+          size="xs"
+          variant="default"
+          leftSection={<Plus size={14} />}
+          onClick={() => form.insertListItem("headers", { name: "", value: "" })}
+        >
+          Add header
+        </Button>
+      </Group>
+      {headers.map((_, index) => (
+        <Group key={index} gap="xs">
+          <TextInput
+            flex={1}
+            required
+            placeholder="Name"
+            aria-label={`Header ${index + 1} name`}
+            {...form.getInputProps(`headers.${index}.name`)}
+          />
+          <TextInput
+            flex={2}
+            placeholder="Value"
+            aria-label={`Header ${index + 1} value`}
+            {...form.getInputProps(`headers.${index}.value`)}
+          />
+          <CloseButton
+            aria-label={`Remove header ${index + 1}`}
+            onClick={() => form.removeListItem("headers", index)}
+          />
+        </Group>
+      ))}
+    </Confirm>
+  );
+}

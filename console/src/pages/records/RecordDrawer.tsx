@@ -1,0 +1,141 @@
+import { Button, CopyButton, Drawer, Group, Stack, Text } from "@mantine/core";
+import { memo, type ReactNode } from "react";
+import { Facts } from "@/components";
+import { formatBytes, formatTime } from "@/lib/format";
+import {
+  bytesOf,
+  formatJson,
+  headersOf,
+  keyOf,
+  printable,
+  sizeOf,
+  valueOf,
+  type Content,
+  type LogRecord,
+} from "./content";
+import classes from "./records.module.css";
+import { useView } from "./view";
+
+// Laying out more than this would freeze the tab.
+const VALUE_CHARACTERS = 100_000;
+const FIELD_CHARACTERS = 1_000;
+const HEADERS_SHOWN = 100;
+
+/** "2026-03-01 14:05:09.042". A producer's timestamp may be no date at all, and then stays a number. */
+export function formatExactTime(ms: number | null | undefined): string {
+  const date = new Date(ms ?? NaN).toJSON() as string | null;
+  return formatTime(ms) + (date?.slice(-5, -1) ?? "");
+}
+
+export function RecordDrawer({ record, onClose }: { record?: LogRecord; onClose: () => void }) {
+  return (
+    <Drawer
+      opened={record !== undefined}
+      onClose={onClose}
+      title="Record"
+      position="right"
+      size={640}
+      padding="lg"
+      closeButtonProps={{ "aria-label": "Close" }}
+    >
+      {record && <Details record={record} />}
+    </Drawer>
+  );
+}
+
+const Details = memo(function Details({ record }: { record: LogRecord }) {
+  const [, setView] = useView();
+  const [key, value, headers] = [keyOf(record), valueOf(record), headersOf(record)];
+  const isCut = value.data.length > VALUE_CHARACTERS;
+  const json = value.isBinary || isCut ? null : formatJson(value.data);
+  const field = (content: Content) => printable(content, FIELD_CHARACTERS);
+  const showKey = () =>
+    setView({ mode: "newest", key: record.key ?? undefined, key_base64: record.key_base64 ?? undefined });
+  return (
+    <Stack gap="lg">
+      <Facts
+        items={[
+          ["Appended", formatExactTime(record.append_time)],
+          ["Producer's timestamp", formatExactTime(record.timestamp)],
+          ["Range", record.range],
+        ]}
+      />
+      {key && (
+        <Section title="Key" actions={<Action onClick={showKey}>All records with this key</Action>}>
+          {field(key)}
+        </Section>
+      )}
+      {headers.length > 0 && (
+        <Section
+          title="Headers"
+          note={headers.length > HEADERS_SHOWN && `the first ${HEADERS_SHOWN} of ${headers.length}`}
+        >
+          {headers.slice(0, HEADERS_SHOWN).map(([name, value], index) => (
+            <div key={index}>
+              <span className={classes.name}>{field(name)}</span>: {field(value)}
+            </div>
+          ))}
+        </Section>
+      )}
+      <Section
+        title="Value"
+        note={`${json ? "JSON" : value.isBinary ? "binary" : "text"}, ${formatBytes(sizeOf(value))}${isCut ? ", only the start is shown" : ""}`}
+        actions={
+          <>
+            {/* Browsers offer the clipboard only over HTTPS and on localhost. */}
+            {isSecureContext && (
+              <CopyButton value={record.value_base64 ?? value.data}>
+                {({ copied, copy }) => (
+                  <Action onClick={copy}>
+                    {copied ? "Copied" : value.isBinary ? "Copy as base64" : "Copy"}
+                  </Action>
+                )}
+              </CopyButton>
+            )}
+            <Action onClick={() => download(value)}>Download</Action>
+          </>
+        }
+      >
+        {json?.map(({ text, kind }, index) =>
+          kind ? (
+            <span key={index} className={classes[kind]}>
+              {text}
+            </span>
+          ) : (
+            text
+          ),
+        ) ?? printable(value, VALUE_CHARACTERS)}
+      </Section>
+    </Stack>
+  );
+});
+
+function Section(props: { title: string; note?: ReactNode; actions?: ReactNode; children: ReactNode }) {
+  return (
+    <section aria-label={props.title}>
+      <Group gap="xs" mb={6}>
+        <Text fw={600} size="sm">
+          {props.title}
+        </Text>
+        <Text c="dimmed" size="xs" flex={1}>
+          {props.note}
+        </Text>
+        {props.actions}
+      </Group>
+      <div className={classes.block}>{props.children}</div>
+    </section>
+  );
+}
+
+function Action(props: { onClick: () => void; children: ReactNode }) {
+  return <Button size="xs" variant="default" {...props} />;
+}
+
+function download(value: Content) {
+  const href = URL.createObjectURL(new Blob([bytesOf(value)], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), {
+    href,
+    download: value.isBinary ? "value.bin" : "value.txt",
+  }).click();
+  URL.revokeObjectURL(href);
+}

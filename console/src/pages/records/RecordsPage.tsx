@@ -1,0 +1,61 @@
+import { Stack } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { Lock, Plus } from "lucide-react";
+import { useState } from "react";
+import { useLocation, useParams } from "react-router";
+import { api, unwrap } from "@/api/client";
+import { ActionButton, Empty, Panel } from "@/components";
+import { LiveTail } from "./LiveTail";
+import { ProduceDialog } from "./ProduceDialog";
+import { Scan } from "./Scan";
+import { Toolbar } from "./Toolbar";
+import { useView } from "./view";
+
+export function RecordsPage() {
+  const { topic = "" } = useParams();
+  const [view, setView] = useView();
+  const { mode, from, ...filter } = view;
+  // Every navigation starts a new read, even one to the same URL.
+  const { key } = useLocation();
+  const [isProducing, setProducing] = useState(false);
+  const { data: access } = useQuery({
+    queryKey: ["record-access", topic],
+    queryFn: ({ signal }) =>
+      unwrap(api.GET("/api/v1/topics/{topic}/records/access", { params: { path: { topic } }, signal })),
+  });
+
+  return (
+    <Stack>
+      <Toolbar view={view} onChange={setView}>
+        <ActionButton
+          leftSection={<Plus size={16} />}
+          disabledReason={
+            access?.produce === false && "Needs the produce permission or an ACL for this topic."
+          }
+          onClick={() => setProducing(true)}
+        >
+          Produce
+        </ActionButton>
+      </Toolbar>
+      {access?.consume === false ? (
+        <Panel>
+          <Empty title="You may not read these records" icon={Lock}>
+            A console role does not include records. Ask an administrator for the consume permission or an ACL
+            for this topic.
+          </Empty>
+        </Panel>
+      ) : mode === "live" ? (
+        <LiveTail key={key} topic={topic} filter={filter} onRestart={() => setView(view)} />
+      ) : (
+        <Scan key={key} topic={topic} query={{ order: mode, from, ...filter }} />
+      )}
+      {isProducing && (
+        <ProduceDialog
+          topic={topic}
+          onStored={() => mode === "newest" && setView(view)}
+          onClose={() => setProducing(false)}
+        />
+      )}
+    </Stack>
+  );
+}

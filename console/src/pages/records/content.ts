@@ -1,0 +1,86 @@
+// Turns the bytes of a record into text that is safe and faithful to show.
+import type { Schema } from "@/api/client";
+
+export type LogRecord = Schema<"JsonRecord">;
+
+/** A key, a value or part of a header. If it is binary, each character of `data` is one byte. */
+export interface Content {
+  data: string;
+  isBinary: boolean;
+}
+
+const text = (data = ""): Content => ({ data, isBinary: false });
+const binary = (base64 = ""): Content => ({ data: atob(base64), isBinary: true });
+
+export function keyOf({ key, key_base64 }: LogRecord): Content | null {
+  return key_base64 != null ? binary(key_base64) : key != null ? text(key) : null;
+}
+
+export function valueOf({ value, value_base64 }: LogRecord): Content {
+  return value_base64 != null ? binary(value_base64) : text(value ?? "");
+}
+
+export function headersOf({ headers, headers_base64 }: LogRecord): [Content, Content][] {
+  if (headers_base64) return headers_base64.map(([name, value]) => [binary(name), binary(value)]);
+  return Array.isArray(headers) ? headers.map(([name, value]) => [text(name), text(value)]) : [];
+}
+
+export function bytesOf({ data, isBinary }: Content): Uint8Array<ArrayBuffer> {
+  return isBinary ? Uint8Array.from(data, (byte) => byte.charCodeAt(0)) : new TextEncoder().encode(data);
+}
+
+export function sizeOf(content: Content): number {
+  return content.isBinary ? content.data.length : bytesOf(content).length;
+}
+
+/** Escapes what would be invisible or would reorder the text around it, and cuts after `max` characters. */
+export function printable({ data, isBinary }: Content, max: number): string {
+  const hidden = isBinary ? /[^ -~]|\\/g : /(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+  const escaped = data.slice(0, max).replace(hidden, (character) => {
+    const hex = (character.codePointAt(0) ?? 0).toString(16);
+    return isBinary ? `\\x${hex.padStart(2, "0")}` : `\\u{${hex}}`;
+  });
+  return data.length > max ? `${escaped}…` : escaped;
+}
+
+export interface Token {
+  text: string;
+  kind?: "name" | "string" | "literal";
+}
+
+const INDENT_MAX = 32;
+
+/**
+ * Indents a JSON object or array, or returns null for anything else. It works on the source text, because
+ * parsing would round 64-bit numbers, reorder names and drop repeated ones.
+ */
+export function formatJson(source: string): Token[] | null {
+  try {
+    if (!(JSON.parse(source) instanceof Object)) return null;
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const newline = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
+  const parts = source.match(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:]+/g) ?? [];
+  return parts.map((part, index): Token => {
+    switch (part) {
+      case "{":
+      case "[":
+        depth++;
+        return { text: part + newline() };
+      case "}":
+      case "]":
+        depth--;
+        return { text: newline() + part };
+      case ",":
+        return { text: part + newline() };
+      case ":":
+        return { text: ": " };
+      default: {
+        const kind = parts[index + 1] === ":" ? "name" : part.startsWith('"') ? "string" : "literal";
+        return { text: printable(text(part), Infinity), kind };
+      }
+    }
+  });
+}

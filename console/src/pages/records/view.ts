@@ -1,0 +1,38 @@
+// Which records the page shows. All of it is in the URL, so that a link reproduces the view.
+import { useSearchParams } from "react-router";
+
+export const MODES = [
+  { value: "newest", label: "Newest" },
+  { value: "oldest", label: "Oldest" },
+  { value: "live", label: "Live" },
+] as const;
+
+export interface Filter {
+  key?: string;
+  key_base64?: string;
+  contains?: string;
+}
+
+export interface View extends Filter {
+  mode: (typeof MODES)[number]["value"];
+  /** An RFC 3339 time. Unused by the live tail. */
+  from?: string;
+}
+
+export function useView(): [View, (view: View) => void] {
+  const [params, setParams] = useSearchParams();
+  const get = (name: keyof View) => params.get(name) ?? undefined;
+  const mode = MODES.find(({ value }) => value === get("mode"))?.value ?? "newest";
+  return [
+    { mode, from: get("from"), key: get("key"), key_base64: get("key_base64"), contains: get("contains") },
+    (view) =>
+      setParams(
+        Object.entries(view).filter(([, value]) => value !== undefined),
+        { preventScrollReset: true },
+      ),
+  ];
+}
+
+export function isFiltered({ key, key_base64, contains }: Filter): boolean {
+  return (key ?? key_base64 ?? contains) !== undefined;
+}

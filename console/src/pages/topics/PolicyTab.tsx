@@ -1,0 +1,173 @@
+import { Group } from "@mantine/core";
+import { useMutation, useQuery } from "@tanstack/react-query";
+import type { ColumnDef } from "@tanstack/react-table";
+import { useState } from "react";
+import { useParams } from "react-router";
+import { api, unwrap, type Schema } from "@/api/client";
+import { ActionButton, Confirm, DataTable, Empty, Notice, Pager, Panel, Status } from "@/components";
+import { usePaging } from "@/lib/url";
+import { PolicyEditor } from "./PolicyEditor";
+import { describeOverrides, SETTINGS, type Setting } from "./policySettings";
+
+type Policy = Schema<"Policy">;
+type Dialog = { kind: "bind" | "edit"; policy?: Policy } | { kind: "delete"; policy: Policy };
+
+const SOURCES = {
+  policy: <Status tone="info">Policy</Status>,
+  default: <Status tone="neutral">Cluster default</Status>,
+  undefined: <Status tone="warn">Undefined policy</Status>,
+};
+
+function settingColumns({ settings }: Schema<"TopicPolicy">): ColumnDef<Setting>[] {
+  return [
+    { header: "Setting", accessorKey: "label" },
+    {
+      header: "In effect",
+      cell: ({ row }) => <b>{row.original.format(settings[row.original.key]?.value ?? null)}</b>,
+    },
+    { header: "From", cell: ({ row }) => SOURCES[settings[row.original.key]?.from ?? "default"] },
+    { header: "Meaning", accessorKey: "effect" },
+  ];
+}
+
+/** The retention in effect for a topic, and the policies that it can use. */
+export function PolicyTab() {
+  const { topic = "" } = useParams();
+  const [dialog, setDialog] = useState<Dialog>();
+  const close = () => setDialog(undefined);
+  const paging = usePaging();
+  const params = { path: { topic } };
+  const query = { after: paging.after, limit: paging.limit };
+  const effective = useQuery({
+    queryKey: ["topic-policy", topic],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics/{topic}/policy", { params, signal })),
+  });
+  const policies = useQuery({
+    queryKey: ["policies", query],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/policies", { params: { query }, signal })),
+  });
+  const bind = useMutation({
+    mutationFn: (policy?: string) =>
+      policy
+        ? unwrap(api.PUT("/api/v1/topics/{topic}/policy", { params, body: { policy } }))
+        : unwrap(api.DELETE("/api/v1/topics/{topic}/policy", { params })),
+    meta: { success: "Policy changed" },
+  });
+  const remove = useMutation({
+    mutationFn: (name: string) =>
+      unwrap(api.DELETE("/api/v1/policies/{name}", { params: { path: { name } } })),
+    meta: { success: "Policy deleted" },
+  });
+  const bound = effective.data?.policy;
+  const button = { size: "xs", variant: "default" } as const;
+  const columns: ColumnDef<Policy>[] = [
+    { header: "Policy", accessorKey: "name" },
+    { header: "Overrides", cell: ({ row }) => describeOverrides(row.original.settings) },
+    {
+      header: "Actions",
+      meta: { numeric: true },
+      cell({ row: { original: policy } }) {
+        const inUse = policy.name === bound && "This topic uses the policy.";
+        return (
+          <Group gap="xs" justify="end" wrap="nowrap">
+            <ActionButton
+              {...button}
+              needs="operator"
+              disabledReason={inUse}
+              onClick={() => setDialog({ kind: "bind", policy })}
+            >
+              Use for this topic
+            </ActionButton>
+            <ActionButton {...button} needs="admin" onClick={() => setDialog({ kind: "edit", policy })}>
+              Edit
+            </ActionButton>
+            <ActionButton
+              {...button}
+              needs="admin"
+              disabledReason={inUse}
+              onClick={() => setDialog({ kind: "delete", policy })}
+            >
+              Delete
+            </ActionButton>
+          </Group>
+        );
+      },
+    },
+  ];
+  return (
+    <>
+      <Panel
+        flush
+        title="Retention in effect"
+        query={effective}
+        description={
+          effective.data && (bound ? `This topic uses the policy ${bound}.` : "This topic has no policy.")
+        }
+        actions={
+          bound && (
+            <ActionButton {...button} needs="operator" onClick={() => setDialog({ kind: "bind" })}>
+              Use the defaults
+            </ActionButton>
+          )
+        }
+      >
+        {(data) => (
+          <DataTable label="Settings in effect" columns={settingColumns(data)} rows={[...SETTINGS]} />
+        )}
+      </Panel>
+      <Panel
+        flush
+        title="Policies"
+        description="Named overrides that topics can share"
+        query={policies}
+        actions={
+          <ActionButton {...button} needs="admin" onClick={() => setDialog({ kind: "edit" })}>
+            Create policy
+          </ActionButton>
+        }
+        empty={({ policies }) =>
+          !policies.length &&
+          !paging.after && (
+            <Empty title="No policies yet">Create one to give this topic its own retention.</Empty>
+          )
+        }
+      >
+        {({ policies, next }) => (
+          <>
+            <DataTable label="Policies" columns={columns} rows={policies} rowId={({ name }) => name} />
+            <Pager paging={paging} next={next} />
+          </>
+        )}
+      </Panel>
+      {dialog?.kind === "edit" && <PolicyEditor policy={dialog.policy} onClose={close} />}
+      {dialog?.kind === "bind" && (
+        <Confirm
+          title={`Use ${dialog.policy?.name ?? "the defaults"} for ${topic}`}
+          confirmLabel="Apply"
+          destructive
+          mutation={bind}
+          onConfirm={() => bind.mutate(dialog.policy?.name)}
+          onClose={close}
+        >
+          {describeOverrides(dialog.policy?.settings ?? {})}
+          <Notice tone="warn">
+            Records beyond the new limits are deleted for good at the next retention sweep, even if a group
+            has not read them.
+          </Notice>
+        </Confirm>
+      )}
+      {dialog?.kind === "delete" && (
+        <Confirm
+          title={`Delete ${dialog.policy.name}`}
+          confirmLabel="Delete"
+          destructive
+          mutation={remove}
+          onConfirm={() => remove.mutate(dialog.policy.name)}
+          onClose={close}
+        >
+          The policy’s settings are lost. The broker refuses this while a topic uses the policy.
+        </Confirm>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,119 @@
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { SearchX } from "lucide-react";
+import { useState } from "react";
+import { Outlet, useNavigate, useParams } from "react-router";
+import { api, hasStatus, POLL_MS, unwrap } from "@/api/client";
+import { ActionButton, Confirm, Empty, Link, Loaded, Page, Panel, TabLinks } from "@/components";
+import { formatBytes, plural } from "@/lib/format";
+import { topicPath } from "@/lib/url";
+import { totals } from "./keyspace/model";
+import { rangesQuery } from "./keyspace/rangesQuery";
+import { State } from "./State";
+
+const TABS = { Keyspace: "", Records: "records", Segments: "segments", Groups: "groups", Policy: "policy" };
+
+/** The heading and tabs of a topic. */
+export function TopicPage() {
+  const { topic = "" } = useParams();
+  const [dialog, setDialog] = useState<"seal" | "delete">();
+  const params = { path: { topic } };
+  const { data, error } = useQuery({
+    queryKey: ["topic", topic],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/topics/{topic}", { params, signal })),
+    refetchInterval: POLL_MS,
+  });
+  const seal = useMutation({
+    mutationFn: () => unwrap(api.POST("/api/v1/topics/{topic}/seal", { params })),
+    meta: { success: "Topic sealed" },
+  });
+  const close = () => setDialog(undefined);
+  const crumbs = [{ label: "Topics", to: "/topics" }];
+
+  if (hasStatus(error, 404)) {
+    return (
+      <Page title={topic} crumbs={crumbs}>
+        <Panel>
+          <Empty icon={SearchX} title="No such topic" action={<Link to="/topics">See all topics</Link>}>
+            It was deleted, or the link is wrong.
+          </Empty>
+        </Panel>
+      </Page>
+    );
+  }
+  return (
+    <Page
+      key={topic}
+      title={topic}
+      crumbs={crumbs}
+      badge={data && <State state={data.state} />}
+      actions={
+        <>
+          <ActionButton
+            needs="operator"
+            variant="default"
+            disabledReason={data?.state === "sealed" && "The topic is already sealed."}
+            onClick={() => setDialog("seal")}
+          >
+            Seal topic
+          </ActionButton>
+          <ActionButton needs="operator" variant="default" onClick={() => setDialog("delete")}>
+            Delete topic
+          </ActionButton>
+        </>
+      }
+    >
+      <TabLinks
+        tabs={Object.entries(TABS).map(([label, tab]) => ({ label, to: topicPath(topic, tab), end: true }))}
+      />
+      <Outlet />
+      {dialog === "seal" && (
+        <Confirm
+          title={`Seal ${topic}`}
+          confirmLabel="Seal"
+          typeToConfirm={topic}
+          mutation={seal}
+          onConfirm={seal.mutate}
+          onClose={close}
+        >
+          The topic becomes read-only for good, and its producers get an error. Its records stay until
+          retention deletes them.
+        </Confirm>
+      )}
+      {dialog === "delete" && <DeleteTopic topic={topic} groups={data?.groups} onClose={close} />}
+    </Page>
+  );
+}
+
+function DeleteTopic({ topic, groups, onClose }: { topic: string; groups?: number; onClose: () => void }) {
+  const navigate = useNavigate();
+  const contents = useQuery({ ...rangesQuery(topic), select: ({ ranges }) => totals(ranges) });
+  const remove = useMutation({
+    mutationFn: () => unwrap(api.DELETE("/api/v1/topics/{topic}", { params: { path: { topic } } })),
+    onSuccess: () => navigate("/topics"),
+    meta: { success: "Topic deleted" },
+  });
+  return (
+    <Confirm
+      title={`Delete ${topic}`}
+      confirmLabel="Delete"
+      typeToConfirm={topic}
+      mutation={remove}
+      onConfirm={remove.mutate}
+      onClose={onClose}
+    >
+      <div>
+        This deletes every record from all replicas, and the positions of{" "}
+        {groups === undefined ? "all its consumer groups" : plural(groups, "consumer group")}. It cannot be
+        undone.
+      </div>
+      <Loaded query={contents}>
+        {({ records, bytes, exact }) => (
+          <b>
+            You will lose {!exact && "at least "}
+            {plural(records, "record")} ({formatBytes(bytes)}).
+          </b>
+        )}
+      </Loaded>
+    </Confirm>
+  );
+}

@@ -1,0 +1,111 @@
+import { Anchor, Switch } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import type { ColumnDef } from "@tanstack/react-table";
+import { useParams } from "react-router";
+import { ActionButton, DataTable, numberColumn, Panel, Stat, Stats } from "@/components";
+import { formatBytes, formatCount, formatRate, plural } from "@/lib/format";
+import { useUrlState } from "@/lib/url";
+import { State } from "../State";
+import { KeyspaceMap } from "./KeyspaceMap";
+import { enclosing, isCurrent, totals, widthOf, type MeasuredRange, type Span } from "./model";
+import { describeKeys, describeOrigin, RangePanel } from "./RangePanel";
+import { rangesQuery } from "./rangesQuery";
+
+/** When zoomed, the selected range takes at least this share of the map's width. */
+const ZOOMED_SHARE = 1 / 8;
+
+export function KeyspaceTab() {
+  const { topic = "" } = useParams();
+  const query = useQuery(rangesQuery(topic));
+  const [selectedId, setSelectedId] = useUrlState("range");
+  const [zoom, setZoom] = useUrlState("zoom");
+  const [all, setAll] = useUrlState("all");
+  const select = (range: number) => setSelectedId(String(range));
+
+  const ranges = query.data?.ranges ?? [];
+  const selected = ranges.find(({ range }) => String(range) === selectedId) ?? ranges.find(isCurrent);
+  const whole = { key_start: 0, key_end: ranges.reduce((end, range) => Math.max(end, range.key_end), 1) };
+  let zoomed: Span = selected ?? whole;
+  const zoomedWidth = Math.min(widthOf(zoomed) / ZOOMED_SHARE, widthOf(whole));
+  while (widthOf(zoomed) < zoomedWidth) zoomed = enclosing(zoomed);
+  const total = totals(ranges);
+
+  const columns: ColumnDef<MeasuredRange>[] = [
+    {
+      header: "Range",
+      accessorKey: "range",
+      cell: ({ row }) => (
+        <Anchor component="button" inherit onClick={() => select(row.original.range)}>
+          Range {row.original.range}
+        </Anchor>
+      ),
+    },
+    { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
+    { header: "Key hashes", accessorKey: "key_start", cell: ({ row }) => describeKeys(row.original) },
+    { header: "Origin", cell: ({ row }) => describeOrigin(row.original) },
+    numberColumn("Load", (range) => range.rate, formatRate),
+    numberColumn("Records", (range) => range.records),
+    numberColumn("Size", (range) => range.bytes, formatBytes),
+  ];
+  return (
+    <>
+      {query.data && (
+        <Stats>
+          <Stat
+            label="Ranges"
+            value={formatCount(total.current)}
+            hint={`after ${plural(total.splits, "split")} and ${plural(total.merges, "merge")}`}
+          />
+          <Stat label="Load" value={formatRate(total.rate)} hint="records produced" />
+          <Stat
+            label="Records"
+            value={formatCount(total.records)}
+            hint={total.exact ? "retained" : "or more: a primary did not answer"}
+          />
+          <Stat label="Size" value={formatBytes(total.bytes)} hint="of one replica" />
+        </Stats>
+      )}
+      <Panel
+        title="Keyspace"
+        query={query}
+        description="Current ranges are green, with their load as a bar. Above them are the ranges that they replaced. Select one with a click or the arrow keys."
+        actions={
+          <ActionButton
+            size="xs"
+            variant="default"
+            disabledReason={!zoom && zoomedWidth === widthOf(whole) && "Select a narrower range first."}
+            onClick={() => setZoom(zoom ? null : "true")}
+          >
+            {zoom ? "Show all keys" : "Zoom to selection"}
+          </ActionButton>
+        }
+      >
+        <KeyspaceMap ranges={ranges} view={zoom ? zoomed : whole} selected={selected} onSelect={select} />
+      </Panel>
+      {selected && (
+        <RangePanel key={selected.range} topic={topic} range={selected} ranges={ranges} onSelect={select} />
+      )}
+      {query.data && (
+        <Panel
+          title="Ranges"
+          flush
+          actions={
+            <Switch
+              label="Include replaced ranges"
+              checked={!!all}
+              onChange={() => setAll(all ? null : "true")}
+            />
+          }
+        >
+          <DataTable
+            label="Ranges"
+            columns={columns}
+            rows={all ? ranges : ranges.filter(isCurrent)}
+            rowId={({ range }) => String(range)}
+            pageSize={10}
+          />
+        </Panel>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,124 @@
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { Merge, Split } from "lucide-react";
+import { useState } from "react";
+import { api, POLL_MS, unwrap } from "@/api/client";
+import { ActionButton, Confirm, Link, Panel, Verdict } from "@/components";
+import { formatCount, plural } from "@/lib/format";
+import { topicPath } from "@/lib/url";
+import { enclosing, mergePartner, widthOf, type Range, type Span } from "./model";
+
+const EFFECT =
+  "No record moves or is lost, and each key keeps its order. Writes to these keys pause briefly.";
+
+export const describeKeys = (span: Span) =>
+  `${formatCount(span.key_start)} – ${formatCount(span.key_end - 1)}`;
+
+export function describeOrigin({ parents }: Range): string {
+  if (parents.length === 0) return "Created with the topic";
+  return `${parents.length === 1 ? "Split" : "Merged"} from ${parents.join(" and ")}`;
+}
+
+interface Props {
+  topic: string;
+  range: Range;
+  ranges: Range[];
+  onSelect: (range: number) => void;
+}
+
+/** The diagnosis of the selected range, and the controls that split and merge it. */
+export function RangePanel({ topic, range, ranges, onSelect }: Props) {
+  const id = range.range;
+  const [splitting, setSplitting] = useState(false);
+  const [mergingWith, setMergingWith] = useState<number>();
+  const explanation = useQuery({
+    queryKey: ["explain-range", topic, id],
+    queryFn: ({ signal }) =>
+      unwrap(
+        api.GET("/api/v1/topics/{topic}/ranges/{range}/explain", {
+          params: { path: { topic, range: id } },
+          signal,
+        }),
+      ),
+    // Each answer checks the range's replicas.
+    refetchInterval: 3 * POLL_MS,
+  });
+  const params = { path: { topic } };
+  const split = useMutation({
+    mutationFn: () =>
+      unwrap(api.POST("/api/v1/topics/{topic}/ranges/split", { params, body: { range: id } })),
+    onSuccess: ({ left }) => onSelect(left),
+    meta: { success: `Range ${id} split` },
+  });
+  const merge = useMutation({
+    mutationFn: (b: number) =>
+      unwrap(api.POST("/api/v1/topics/{topic}/ranges/merge", { params, body: { a: id, b } })),
+    onSuccess: ({ child }) => onSelect(child),
+    meta: { success: "Ranges merged" },
+  });
+  const partner = mergePartner(range, ranges);
+  const inactive = range.state !== "active" && `This range is ${range.state}.`;
+  const button = { needs: "operator", size: "xs", variant: "default" } as const;
+  return (
+    <>
+      <Panel
+        title={`Range ${id}`}
+        query={explanation}
+        description={
+          <>
+            Key hashes {describeKeys(range)} · {describeOrigin(range)} ·{" "}
+            <Link underline="always" to={`${topicPath(topic, "segments")}?range=${id}`}>
+              {plural(range.segments, "segment")}
+            </Link>
+          </>
+        }
+        actions={
+          <>
+            <ActionButton
+              {...button}
+              leftSection={<Split size={14} />}
+              onClick={() => setSplitting(true)}
+              disabledReason={inactive || (widthOf(range) < 2 && "This range holds a single key hash.")}
+            >
+              Split range
+            </ActionButton>
+            <ActionButton
+              {...button}
+              leftSection={<Merge size={14} />}
+              onClick={() => setMergingWith(partner?.range)}
+              disabledReason={
+                inactive ||
+                (!partner && "A range merges only with its other half, which must be a single range.")
+              }
+            >
+              Merge range
+            </ActionButton>
+          </>
+        }
+      >
+        {(data) => <Verdict explanation={data} />}
+      </Panel>
+      {splitting && (
+        <Confirm
+          title={`Split range ${id}`}
+          confirmLabel="Split"
+          mutation={split}
+          onConfirm={split.mutate}
+          onClose={() => setSplitting(false)}
+        >
+          Two new ranges each take half of the key hashes {describeKeys(range)}. {EFFECT}
+        </Confirm>
+      )}
+      {mergingWith !== undefined && (
+        <Confirm
+          title={`Merge ranges ${id} and ${mergingWith}`}
+          confirmLabel="Merge"
+          mutation={merge}
+          onConfirm={() => merge.mutate(mergingWith)}
+          onClose={() => setMergingWith(undefined)}
+        >
+          One new range takes the key hashes {describeKeys(enclosing(range))}. {EFFECT}
+        </Confirm>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,23 @@
+import type { RouteObject } from "react-router";
+import { GroupList } from "../groups/GroupList";
+import { RecordsPage } from "../records/RecordsPage";
+import { KeyspaceTab } from "./keyspace/KeyspaceTab";
+import { PolicyTab } from "./PolicyTab";
+import { SegmentsTab } from "./SegmentsTab";
+import { TopicPage } from "./TopicPage";
+import { TopicsPage } from "./TopicsPage";
+
+export const topicRoutes: RouteObject[] = [
+  { path: "topics", element: <TopicsPage /> },
+  {
+    path: "topics/:topic",
+    element: <TopicPage />,
+    children: [
+      { index: true, element: <KeyspaceTab /> },
+      { path: "records", element: <RecordsPage /> },
+      { path: "segments", element: <SegmentsTab /> },
+      { path: "groups", element: <GroupList /> },
+      { path: "policy", element: <PolicyTab /> },
+    ],
+  },
+];

@@ -1,0 +1,26 @@
+import { createBrowserRouter } from "react-router";
+import { accessRoutes } from "./pages/access/routes";
+import { clusterRoutes } from "./pages/cluster/routes";
+import { groupRoutes } from "./pages/groups/routes";
+import { OverviewPage } from "./pages/overview/OverviewPage";
+import { topicRoutes } from "./pages/topics/routes";
+import { NotFound, PageError } from "./shell/errorPages";
+import { Shell } from "./shell/Shell";
+
+const pages = [
+  { index: true, element: <OverviewPage /> },
+  ...topicRoutes,
+  ...groupRoutes,
+  ...clusterRoutes,
+  ...accessRoutes,
+  { path: "*", element: <NotFound /> },
+];
+
+export const router = createBrowserRouter([
+  // The inner boundary keeps the navigation on the screen when a page fails.
+  {
+    element: <Shell />,
+    errorElement: <PageError />,
+    children: [{ errorElement: <PageError />, children: pages }],
+  },
+]);

@@ -1,0 +1,31 @@
+//! Lets the view types query a broker through the CLI's connection.
+
+use client::{Client, ClusterStatus, Depth, Error, Explanation, RingPage, SegmentPage, Subject};
+
+pub(crate) struct Remote<'a>(pub(crate) &'a Client);
+
+impl views::Source for Remote<'_> {
+    type Error = Error;
+
+    async fn cluster(&mut self) -> Result<ClusterStatus, Error> {
+        self.0.cluster().await
+    }
+
+    async fn ring(&mut self) -> Result<RingPage, Error> {
+        self.0.ring().await
+    }
+
+    async fn explain(&mut self, subject: Subject) -> Result<Explanation, Error> {
+        self.0.explain(subject).await
+    }
+
+    async fn segments(
+        &mut self,
+        topic: &str,
+        from: (u64, u64),
+        max: u32,
+        depth: Depth,
+    ) -> Result<SegmentPage, Error> {
+        self.0.list_segments(topic, from, max, depth).await
+    }
+}

@@ -1,0 +1,132 @@
+//! The console port: static files, a taken port, cross-site requests, polling and TLS.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::client::{Http, with_console};
+use crate::process::{Fixture, write};
+
+#[test]
+fn files_are_cached_by_content_and_withdrawn_when_changed() {
+    let (fixture, http) = with_console(Fixture::new());
+    let asset = fixture.dir.path().join("console/assets/app-1234abcd.js");
+    std::fs::create_dir(asset.parent().unwrap()).unwrap();
+    write(&asset, "script");
+    let broker = fixture.start();
+    broker.wait_for_output(&format!("http://localhost:{}/", http.port));
+
+    let page = http.get("/topics/orders");
+    assert_eq!((&*page.body, page.header("cache-control")), ("shell", "no-cache"));
+    assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
+    let cached = http.with("If-None-Match", &format!("\"old\", W/{}", page.header("etag")));
+    assert_eq!(cached.get("/").status, 304);
+    let script = cached.get("/assets/app-1234abcd.js");
+    assert_eq!(
+        (&*script.body, script.header("cache-control")),
+        ("script", "public, max-age=31536000, immutable")
+    );
+    assert_eq!(http.send("HEAD", "/", "").header("content-length"), "5");
+    write(&asset, "another script");
+    for path in ["/assets/app-1234abcd.js", "/%2e%2e/raft", "/api/v1/nothing"] {
+        assert_eq!(http.get(path).error(), "404 errors.request.not_found");
+    }
+
+    let (mut connection, mut responses) = (http.connect(), String::new());
+    connection.write_all(b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\nConnection: close\r\n\r\n").unwrap();
+    connection.read_to_string(&mut responses).unwrap();
+    assert_eq!(responses.matches("200 OK").count(), 2, "the connection is kept alive");
+}
+
+#[test]
+fn node_starts_without_its_console_port_or_bundle() {
+    let (fixture, http) = with_console(Fixture::new());
+    std::fs::remove_file(fixture.dir.path().join("console/index.html")).unwrap();
+    let occupant = TcpListener::bind(("127.0.0.1", http.port)).unwrap();
+    let mut broker = fixture.start();
+    for message in ["web console is missing", "cannot open the console port"] {
+        broker.allow_log(message);
+        broker.wait_for_output(message);
+    }
+    drop(occupant);
+    broker.wait_for_output("HTTP API is listening");
+    let page = http.get("/");
+    assert!(page.status == 503 && page.body.contains("not built"), "{page:?}");
+    assert!(http.get("/api/v1/openapi.json").ok()["paths"]["/api/v1/me"].is_object());
+    assert!(http.login("admin", "admin123").get("/api/v1/me").ok()["expires_at"].is_u64());
+}
+
+fn browser(api: &Http) -> Http {
+    api.with("Cookie", api.try_login("admin", "admin123").header("set-cookie").split(';').next().unwrap())
+}
+
+#[test]
+fn another_origin_cannot_use_the_cookie() {
+    let (fixture, api) = with_console(Fixture::new());
+    let _broker = fixture.start();
+    let browser = browser(&api);
+    for (name, value) in
+        [("Sec-Fetch-Site", "same-site"), ("Origin", "http://localhost:1"), ("Origin", "null")]
+    {
+        let response = browser.with(name, value).put("/api/v1/policies/p", json!({}));
+        assert_eq!(response.error(), "403 errors.auth.cross_site_request");
+    }
+    assert_eq!(browser.get("/api/v1/policies/p").status, 404);
+    browser
+        .with("Origin", &format!("http://localhost:{}", api.port))
+        .put("/api/v1/policies/p", json!({}))
+        .ok();
+}
+
+#[test]
+fn polling_trips_no_limit_and_is_audited_once() {
+    let (fixture, api) =
+        with_console(Fixture::new().with("MALACHI_DASHBOARD_AUTH_RATE_WINDOW_MS", "36000000"));
+    let broker = fixture.start();
+    let expired = api.with("Cookie", "malachi_token=expired");
+    for _ in 0..20 {
+        assert_eq!(expired.get("/api/v1/me").error(), "401 errors.auth.invalid_session");
+    }
+    let browser = browser(&api);
+    for _ in 0..20 {
+        browser.get("/api/v1/me").ok();
+    }
+    browser.put("/api/v1/policies/p", json!({})).ok();
+    assert_eq!(broker.wait_for_output("policy_defined").matches("http_GET_/api/v1/me").count(), 2);
+
+    for _ in 0..10 {
+        assert_eq!(api.with("Authorization", "Bearer guess").get("/api/v1/me").status, 401);
+    }
+    let refused = api.try_login("admin", "admin123");
+    assert_eq!(refused.error(), "429 errors.auth.rate_limit_exceeded");
+    assert!(refused.json()["retry_after_ms"].as_u64().unwrap() > 1000);
+    let limits = browser.get("/api/v1/rate_limits").ok();
+    assert_eq!(limits["top_blocked"]["dashboard_auth"], json!([{ "identifier": "127.0.0.1", "count": 1 }]));
+}
+
+#[test]
+fn both_ports_serve_tls() {
+    let (mut fixture, api) = with_console(Fixture::new());
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    for (name, pem) in [("CERTFILE", identity.cert.pem()), ("KEYFILE", identity.signing_key.serialize_pem())]
+    {
+        let path = fixture.dir.path().join(name);
+        write(&path, &pem);
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        fixture = fixture.with(&format!("MALACHI_HTTP_TLS_{name}"), path.to_str().unwrap());
+    }
+    let _broker = fixture.spawn();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(identity.cert.der().clone()).unwrap();
+    let config =
+        Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    for (http, path) in [(Http::dashboard(&fixture), "/logout"), (api, "/api/v1/logout")] {
+        let tls = rustls::ClientConnection::new(config.clone(), "localhost".try_into().unwrap()).unwrap();
+        let response = http.send_over(rustls::StreamOwned::new(tls, http.connect()), "POST", path, "");
+        assert!(response.header("set-cookie").ends_with("; Secure"), "{response:?}");
+        assert_eq!(response.header("strict-transport-security"), "max-age=31536000; includeSubDomains");
+    }
+}

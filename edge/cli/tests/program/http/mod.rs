@@ -1,0 +1,12 @@
+//! Both HTTP ports, on real broker processes.
+
+mod access;
+mod client;
+mod cluster;
+mod console;
+mod dashboard;
+mod metrics;
+mod prometheus;
+mod records;
+mod topics;
+mod traces;

@@ -1,0 +1,132 @@
+//! Settings of the two HTTP ports.
+
+use std::path::PathBuf;
+
+use axum::http::HeaderValue;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use super::{Environment, Values, assemble, tls};
+use crate::http::HeadLimits;
+use crate::identity::Rate;
+
+const DASHBOARD_CSP: &str = "default-src 'self'; script-src 'self' 'unsafe-inline'; \
+    style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'";
+const METRICS_TOKEN_BYTES_MIN: usize = 16;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Http {
+    /// Whether the dashboard's read routes need a login.
+    pub(crate) requires_login: bool,
+    pub(crate) metrics_token: Option<MetricsToken>,
+    pub(crate) head_limits: HeadLimits,
+    /// `None` disables the console and `/api/v1`.
+    pub(crate) console_port: Option<u16>,
+    /// Replaces the embedded console.
+    pub(crate) console_dir: Option<PathBuf>,
+    /// `None` serves plain HTTP.
+    pub(crate) tls: Option<crate::tls::Settings>,
+    pub(crate) secure_cookie: bool,
+    /// The `Strict-Transport-Security` header, if it is sent.
+    pub(crate) hsts: Option<HeaderValue>,
+    pub(crate) dashboard_csp: HeaderValue,
+    /// `None` disables CORS.
+    pub(crate) cors_origins: Option<Vec<String>>,
+    /// The configured limit per action, for display.
+    pub(crate) rates: [(&'static str, Rate); 4],
+    pub(crate) rates_enabled: bool,
+}
+
+impl Http {
+    /// The console's URL on `host`, unless the console is disabled.
+    pub(crate) fn console_url(&self, host: &str) -> Option<String> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        self.console_port.map(|port| format!("{scheme}://{host}:{port}/"))
+    }
+}
+
+/// The digest of the scrape token, so that neither a comparison nor debug output reveals the token.
+#[derive(Clone, Debug)]
+pub(crate) struct MetricsToken([u8; 32]);
+
+impl MetricsToken {
+    pub(crate) fn matches(&self, token: &[u8]) -> bool {
+        self.0.ct_eq(&Sha256::digest(token)).into()
+    }
+}
+
+pub(super) fn http(values: &mut Values, environment: Environment, has_client_tls: bool) -> Http {
+    let requires_login = values.flag("DASHBOARD_AUTH_ENABLED");
+    if !requires_login && environment == Environment::Production {
+        let warning = "MALACHI_DASHBOARD_AUTH_ENABLED: /metrics is served without authentication, as are \
+                       /stream, /topic and /rate_limits";
+        values.warnings.push(warning.to_owned());
+    }
+    let tls = tls::http_tls(values, environment);
+    // With TLS on the client port only, a proxy is assumed to terminate TLS for HTTP.
+    let is_https = has_client_tls || tls.is_some();
+    let rate = |action| assemble::configured_rate(values, action);
+    Http {
+        rates: [
+            ("auth", assemble::login_rate(values, environment).unwrap_or(rate("AUTH"))),
+            ("dashboard_auth", rate("DASHBOARD_AUTH")),
+            ("publish", rate("PUBLISH")),
+            ("subscribe", rate("SUBSCRIBE")),
+        ],
+        rates_enabled: values.flag("RATE_LIMIT_ENABLED"),
+        requires_login,
+        metrics_token: metrics_token(values),
+        head_limits: HeadLimits {
+            headers_max: values.count("DASHBOARD_MAX_HEADER_COUNT"),
+            bytes_max: values.count("DASHBOARD_MAX_HEADER_BYTES"),
+        },
+        console_port: console_port(values),
+        console_dir: tls::path(values, "CONSOLE_DIR"),
+        tls,
+        secure_cookie: is_https,
+        hsts: (is_https && values.flag("HSTS_ENABLED")).then(|| hsts(values)),
+        dashboard_csp: dashboard_csp(values),
+        cors_origins: values
+            .flag("DASHBOARD_CORS_ENABLED")
+            .then(|| values.list("DASHBOARD_CORS_ORIGINS").to_vec()),
+    }
+}
+
+fn console_port(values: &mut Values) -> Option<u16> {
+    let port = values.flag("CONSOLE_ENABLED").then(|| values.number("CONSOLE_PORT"))?;
+    let others = ["TCP_PORT", "DASHBOARD_PORT", "PEER_PORT"];
+    let Some(other) = others.into_iter().find(|name| values.number(name) == port) else {
+        return u16::try_from(port).ok();
+    };
+    if values.is_set("CONSOLE_PORT") {
+        values.refuse("CONSOLE_PORT", &format!("conflicts with MALACHI_{other}"));
+    } else {
+        // A configuration from before the console must keep working.
+        values
+            .warnings
+            .push(format!("MALACHI_CONSOLE_PORT: the console is off, because MALACHI_{other} is {port}"));
+    }
+    None
+}
+
+fn metrics_token(values: &mut Values) -> Option<MetricsToken> {
+    let token = values.text("METRICS_TOKEN").map(str::trim).filter(|token| !token.is_empty())?;
+    if token.len() < METRICS_TOKEN_BYTES_MIN {
+        values.refuse("METRICS_TOKEN", &format!("must have at least {METRICS_TOKEN_BYTES_MIN} characters"));
+        return None;
+    }
+    Some(MetricsToken(Sha256::digest(token).into()))
+}
+
+fn hsts(values: &Values) -> HeaderValue {
+    let subdomains = if values.flag("HSTS_INCLUDE_SUBDOMAINS") { "; includeSubDomains" } else { "" };
+    format!("max-age={}{subdomains}", values.number("HSTS_MAX_AGE")).parse().expect("the text is ASCII")
+}
+
+fn dashboard_csp(values: &mut Values) -> HeaderValue {
+    let text = values.text("DASHBOARD_CSP").filter(|text| !text.is_empty()).unwrap_or(DASHBOARD_CSP);
+    text.parse().unwrap_or_else(|_| {
+        values.refuse("DASHBOARD_CSP", "must not contain line breaks or control characters");
+        HeaderValue::from_static(DASHBOARD_CSP)
+    })
+}

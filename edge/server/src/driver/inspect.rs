@@ -1,0 +1,54 @@
+//! Lets the HTTP ports and the metrics read node state that has no request in the client protocol.
+
+use std::time::Duration;
+
+use broker::Node;
+use tokio::sync::oneshot;
+
+use super::{Disks, Driver, Input, WeakCoreHandle};
+use crate::metrics::CoreStats;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Short, because the metrics fall back to their previous values.
+const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A read that runs on the core thread, between two events.
+pub(super) type Inspection = Box<dyn FnOnce(&Driver) + Send>;
+
+impl WeakCoreHandle {
+    /// Runs `read` on the core thread, so it must be quick. Returns `None` if the core is stopped or stuck.
+    pub(crate) async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Node) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.read_within(TIMEOUT, |driver| read(&driver.node)).await
+    }
+
+    /// Like [`inspect`](Self::inspect), but gives up after `METRICS_TIMEOUT`.
+    pub(crate) async fn sample<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Node, &Disks) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.read_within(METRICS_TIMEOUT, |driver| read(&driver.node, &driver.disks)).await
+    }
+
+    /// Samples the core and disk statistics, in time linear in the number of ranges and replicas.
+    pub(crate) async fn stats(&self) -> Option<CoreStats> {
+        self.read_within(METRICS_TIMEOUT, Driver::stats).await
+    }
+
+    async fn read_within<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        read: impl FnOnce(&Driver) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        // The caller may have timed out.
+        let inspection: Inspection = Box::new(move |driver| drop(reply_tx.send(read(driver))));
+        let request = async {
+            self.inputs.upgrade()?.send(Input::Inspect(inspection)).await.ok()?;
+            reply_rx.await.ok()
+        };
+        tokio::time::timeout(timeout, request).await.ok().flatten()
+    }
+}

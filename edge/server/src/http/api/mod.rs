@@ -1,0 +1,72 @@
+//! `/api/v1`: one module per area, each of which registers its routes with their OpenAPI description.
+
+mod changes;
+mod cluster;
+mod group_lists;
+mod groups;
+mod history;
+mod name_paging;
+mod openapi;
+mod params;
+pub(super) mod policies;
+mod ranges;
+pub(super) mod rate_limits;
+mod records;
+pub(super) mod session;
+mod source;
+mod topics;
+pub(super) mod users;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::get;
+use bytes::Bytes;
+use utoipa_axum::router::OpenApiRouter;
+
+use super::Shared;
+use super::caller::{Admin, Caller, RecordCaller};
+use super::error::ApiError;
+use super::extract::{Json, Path, Query};
+
+fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::with_openapi(openapi::base())
+        .merge(session::routes())
+        .merge(users::routes())
+        .merge(policies::routes())
+        .merge(rate_limits::routes())
+        .merge(changes::routes())
+        .merge(cluster::routes())
+        .merge(group_lists::routes())
+        .merge(groups::routes())
+        .merge(history::routes())
+        .merge(ranges::routes())
+        .merge(records::routes())
+        .merge(topics::routes())
+}
+
+/// Every route, and the OpenAPI document, which is public.
+pub(super) fn router() -> Router<Shared> {
+    let (router, document) = routes().split_for_parts();
+    let document = ([(header::CONTENT_TYPE, "application/json")], Bytes::from(openapi::render(document)));
+    router.route("/api/v1/openapi.json", get(document)).method_not_allowed_fallback(method_not_allowed)
+}
+
+async fn method_not_allowed() -> ApiError {
+    let message = "This path does not support the method. See the Allow header.";
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "request", "method_not_allowed", message)
+}
+
+/// Marks a successful response on the routes that the dashboard port also serves.
+#[derive(Debug, serde::Serialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Success {
+    Ok,
+}
+
+/// The change was made.
+#[derive(Debug, serde::Serialize, utoipa::ToSchema)]
+pub(super) struct Acknowledged {
+    s: Success,
+}
+
+const ACKNOWLEDGED: Json<Acknowledged> = Json(Acknowledged { s: Success::Ok });

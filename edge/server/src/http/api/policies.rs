@@ -1,0 +1,148 @@
+//! Storage policies and their bindings to topics.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use views::policy::{Policies, Policy, PolicySettings, TopicPolicy};
+use wire::{Payload, Reason, Request};
+
+use super::name_paging::NamePaging;
+use super::{ACKNOWLEDGED, Acknowledged, Admin, ApiError, Caller, Json, Path, Query, Shared, Success};
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new()
+        .routes(routes!(list_policies))
+        .routes(routes!(get_policy, define_policy, delete_policy))
+        .routes(routes!(get_topic_policy, bind_policy, unbind_policy))
+}
+
+/// Policies are already JSON in the client protocol.
+async fn read<T: DeserializeOwned>(mut caller: Caller, request: Request) -> Result<T, ApiError> {
+    let Payload::Policies(json) = caller.request(request).await? else {
+        return Err(ApiError::unexpected_reply());
+    };
+    serde_json::from_slice(&json).map_err(|_| ApiError::unexpected_reply())
+}
+
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct PolicyList {
+    s: Success,
+    policies: Vec<Policy>,
+    /// Pass this as `after` to get the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List storage policies by name
+#[utoipa::path(get, path = "/api/v1/policies", tag = "policies", params(NamePaging),
+    responses((status = 200, description = "A page of policies", body = PolicyList)))]
+pub(in crate::http) async fn list_policies(
+    caller: Caller,
+    paging: NamePaging,
+) -> Result<Json<PolicyList>, ApiError> {
+    let Policies { policies } = read(caller, Request::ListPolicies).await?;
+    let (policies, next) = paging.select(policies, |policy| policy.name.clone());
+    Ok(Json(PolicyList { s: Success::Ok, policies, next }))
+}
+
+/// Show a storage policy
+#[utoipa::path(get, path = "/api/v1/policies/{name}", tag = "policies", params(("name" = String, Path)),
+    responses((status = 200, description = "The policy", body = Policy)))]
+pub(in crate::http) async fn get_policy(
+    caller: Caller,
+    Path(name): Path<String>,
+) -> Result<Json<Policy>, ApiError> {
+    let Policies { policies } = read(caller, Request::ListPolicies).await?;
+    Ok(Json(policies.into_iter().find(|policy| policy.name == name).ok_or(Reason::NoSuchPolicy)?))
+}
+
+/// Create or replace a storage policy
+///
+/// Needs the admin role. An unknown setting is an error.
+#[utoipa::path(put, path = "/api/v1/policies/{name}", tag = "policies", params(("name" = String, Path)),
+    request_body = PolicySettings, responses((status = 200, description = "Defined", body = Acknowledged)))]
+pub(in crate::http) async fn define_policy(
+    Admin(mut caller): Admin,
+    Path(name): Path<String>,
+    Json(settings): Json<serde_json::Value>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller
+        .request(Request::DefinePolicy { name: Some(name.into()), json: settings.to_string().into() })
+        .await?;
+    Ok(ACKNOWLEDGED)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(in crate::http) struct DeleteOptions {
+    /// Delete the policy even if topics are bound to it. Those topics then retain all records.
+    #[serde(default)]
+    force: bool,
+}
+
+/// Delete a storage policy
+///
+/// Needs the admin role.
+#[utoipa::path(delete, path = "/api/v1/policies/{name}", tag = "policies",
+    params(("name" = String, Path), DeleteOptions),
+    responses((status = 200, description = "Deleted", body = Acknowledged)))]
+pub(in crate::http) async fn delete_policy(
+    Admin(mut caller): Admin,
+    Path(name): Path<String>,
+    Query(options): Query<DeleteOptions>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller.request(Request::DeletePolicy { name: Some(name.into()), force: options.force }).await?;
+    Ok(ACKNOWLEDGED)
+}
+
+/// Show a topic's effective settings
+#[utoipa::path(get, path = "/api/v1/topics/{topic}/policy", tag = "policies",
+    params(("topic" = String, Path)),
+    responses((status = 200, description = "Each setting and its source", body = TopicPolicy)))]
+pub(in crate::http) async fn get_topic_policy(
+    caller: Caller,
+    Path(topic): Path<String>,
+) -> Result<Json<TopicPolicy>, ApiError> {
+    read(caller, Request::GetPolicy { topic: Some(topic.into()) }).await.map(Json)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct PolicyBinding {
+    /// The name of an existing policy.
+    policy: String,
+}
+
+/// Apply a policy to a topic
+///
+/// Needs the operator role.
+#[utoipa::path(put, path = "/api/v1/topics/{topic}/policy", tag = "policies",
+    params(("topic" = String, Path)), request_body = PolicyBinding,
+    responses((status = 200, description = "Bound", body = Acknowledged)))]
+pub(in crate::http) async fn bind_policy(
+    mut caller: Caller,
+    Path(topic): Path<String>,
+    Json(body): Json<PolicyBinding>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller
+        .request(Request::BindTopicPolicy { topic: Some(topic.into()), name: Some(body.policy.into()) })
+        .await?;
+    Ok(ACKNOWLEDGED)
+}
+
+/// Return a topic to the cluster defaults
+///
+/// Needs the operator role.
+#[utoipa::path(delete, path = "/api/v1/topics/{topic}/policy", tag = "policies",
+    params(("topic" = String, Path)),
+    responses((status = 200, description = "Unbound", body = Acknowledged)))]
+pub(in crate::http) async fn unbind_policy(
+    mut caller: Caller,
+    Path(topic): Path<String>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller.request(Request::BindTopicPolicy { topic: Some(topic.into()), name: None }).await?;
+    Ok(ACKNOWLEDGED)
+}

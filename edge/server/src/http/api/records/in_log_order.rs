@@ -1,0 +1,49 @@
+//! Reads as a consumer on the client port does: each key's records in order, with the ranges taking turns.
+
+use broker::{Fetch, Scan};
+use bytes::Bytes;
+use types::KeySpan;
+
+use super::ApiError;
+use super::page::{PageBuilder, RecordPage, Stored};
+use super::topic::Topic;
+
+/// Where a read continues.
+#[derive(Clone)]
+pub(super) struct Start {
+    /// `None` starts at the group's committed position.
+    pub(super) cursor: Option<Bytes>,
+    pub(super) group: Option<Bytes>,
+    /// The hash slot of the key to read, if there is one.
+    pub(super) span: Option<KeySpan>,
+}
+
+/// Fills a page.
+pub(super) async fn read(
+    topic: &mut Topic,
+    Start { mut cursor, group, span }: Start,
+    mut page: PageBuilder<'_>,
+) -> Result<RecordPage, ApiError> {
+    let (mut max, mut more) = (page.fetch_size(), true);
+    while more && page.room() > 0 && page.has_budget() {
+        let wait_ms = page.wait_ms();
+        let scan = topic.scan(cursor.clone(), max, Scan { span, until: None });
+        let fetched = match topic.fetch(Fetch { group: group.clone(), wait_ms, ..scan }).await {
+            Ok(fetched) => fetched,
+            // The cursor stays before the failure, so the next request reports it.
+            Err(_) if page.has_progress() => break,
+            Err(error) => return Err(error),
+        };
+        let records = Stored::decode_all(&fetched)?;
+        let matches: Vec<_> = (0..).zip(&records).filter(|(_, it)| page.filter.matches(&it.record)).collect();
+        if let Some((index, _)) = matches.get(page.room() as usize) {
+            // The cursor is past matches that do not fit. Fetch again, and stop before them.
+            max = *index;
+            continue;
+        }
+        page.count(&fetched, &records);
+        matches.iter().for_each(|(_, stored)| page.push(stored.to_match()));
+        (cursor, more, max) = (Some(fetched.cursor), fetched.count > 0, page.fetch_size());
+    }
+    Ok(page.finish(&cursor.unwrap_or_default(), more))
+}

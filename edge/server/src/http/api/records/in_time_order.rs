@@ -1,0 +1,131 @@
+//! Reads newest first or oldest first, by merging the ranges on their append times.
+//!
+//! The log can only be read forwards, so each range is fetched in windows of offsets. The first window has one
+//! record, which tells when the range's turn comes. Windows then grow, as far as the records' size allows.
+
+use std::ops::Range;
+
+use broker::{Fetched, Layout, Scan};
+use types::Offset;
+use types::cursor::{Cursor, SpanPosition};
+use wire::Reason;
+
+use super::ApiError;
+use super::frontier::{Frontier, Input, Progress};
+use super::page::{PAGE_BYTES, PageBuilder, RecordPage, Stored};
+use super::topic::Topic;
+
+const WINDOW_GROWTH: usize = 16;
+/// The intended size of a window. It leaves room for records that are larger than the previous ones.
+const WINDOW_BYTES: usize = Scan::BYTES_MAX / 2;
+
+/// Fills a page.
+pub(super) async fn read(
+    topic: &mut Topic,
+    mut frontier: Frontier<'_>,
+    mut page: PageBuilder<'_>,
+) -> Result<RecordPage, ApiError> {
+    let (mut buffered_bytes, mut must_stop) = (0, false);
+    while !must_stop
+        && page.room() > 0
+        && let Some(mut input) = frontier.take_next()
+    {
+        if let Some((record, progress)) = input.matches.pop_front() {
+            buffered_bytes -= record.bytes;
+            input.progress = progress;
+            page.push(record);
+        } else if page.has_budget() {
+            if buffered_bytes > PAGE_BYTES {
+                frontier.drop_matches();
+                buffered_bytes = 0;
+            }
+            match refill(topic, &frontier, &mut input, &mut page).await {
+                Ok(()) => {
+                    buffered_bytes += input.matches.iter().map(|(record, _)| record.bytes).sum::<usize>()
+                }
+                // The cursor stays before the failure, so the next request reports it.
+                Err(_) if page.has_progress() => must_stop = true,
+                Err(error) => return Err(error),
+            }
+        } else {
+            must_stop = true;
+        }
+        frontier.put(input);
+    }
+    Ok(page.finish(&frontier.encode()?, frontier.has_more()))
+}
+
+/// Scans the input's next window, keeps its matches and moves the input up to the first of them.
+async fn refill(
+    topic: &mut Topic,
+    frontier: &Frontier<'_>,
+    input: &mut Input,
+    page: &mut PageBuilder<'_>,
+) -> Result<(), ApiError> {
+    let (position, is_newest_first) = (input.progress.position, frontier.is_newest_first);
+    let (window, fetched) =
+        fetch_window(topic, frontier, position, input.fetch_size.min(page.fetch_size())).await?;
+    let records = Stored::decode_all(&fetched)?;
+    page.count(&fetched, &records);
+    if records.is_empty() {
+        input.progress.position.next = if is_newest_first { window.start } else { window.end };
+        input.fetch_size = (input.fetch_size * 2).min(Scan::RECORDS_MAX);
+        return Ok(());
+    }
+    let bytes: usize = records.iter().map(|stored| stored.record.encoded_len()).sum();
+    let fitting = WINDOW_BYTES / (bytes / records.len());
+    input.fetch_size = (records.len() * WINDOW_GROWTH).min(fitting).max(1) as u32;
+
+    let mut records: Vec<_> = (window.start.0..).map(Offset).zip(&records).collect();
+    if is_newest_first {
+        records.reverse();
+    }
+    for (offset, stored) in records {
+        let next = if is_newest_first { offset } else { offset.plus(1) };
+        let after = Progress { position: SpanPosition { next, ..position }, time: Some(stored.append_time) };
+        let before = input.matches.back_mut().map_or(&mut input.progress, |(_, progress)| progress);
+        if !(page.filter.matches(&stored.record) && is_in_span(frontier.layout, position, offset, stored)) {
+            *before = after;
+            continue;
+        }
+        before.time = after.time;
+        if input.matches.len() >= page.room() as usize {
+            break;
+        }
+        input.matches.push_back((stored.to_match(), after));
+    }
+    Ok(())
+}
+
+/// Fetches a window that holds either a record for each offset or no record at all. Halves a window that is
+/// too large for one reply, or that has damage in it, so that a gap is counted on exactly one page.
+async fn fetch_window(
+    topic: &mut Topic,
+    frontier: &Frontier<'_>,
+    position: SpanPosition,
+    mut count: u32,
+) -> Result<(Range<Offset>, Fetched), ApiError> {
+    while count > 0 {
+        let window = frontier.window(position, count);
+        let cursor_at = |next| {
+            let positions = vec![SpanPosition { next, ..position }];
+            Cursor { topic: frontier.layout.topic, member: None, positions }.encode()
+        };
+        let scan = Scan { span: Some(position.span), until: Some(window.end) };
+        let fetched = topic.fetch(topic.scan(Some(cursor_at(window.start)), count, scan)).await?;
+        let is_uniform = fetched.count == 0 || u64::from(fetched.count) == window.end.since(window.start);
+        if is_uniform && fetched.cursor == cursor_at(window.end) {
+            return Ok((window, fetched));
+        }
+        count /= 2;
+    }
+    Err(Reason::Unavailable.into())
+}
+
+/// Whether the record belongs to the position, which may cover only a part of its range.
+fn is_in_span(layout: &Layout, position: SpanPosition, offset: Offset, stored: &Stored) -> bool {
+    position.span.contains(match &stored.record.key {
+        Some(key) => layout.keyspace.position(layout.hash, key),
+        None => layout.ranges[&position.range].span.keyless_position(layout.hash, offset),
+    })
+}

@@ -1,0 +1,218 @@
+//! The parameters of a read: validates them, finds where the read starts, and runs it in the chosen order.
+
+use std::time::Duration;
+
+use broker::Layout;
+use bytes::Bytes;
+use serde::Deserialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use types::cursor::{Cursor, SpanPosition};
+use types::{GroupName, KeySpan, limits};
+use utoipa::{IntoParams, ToSchema};
+use wire::Reason;
+
+use super::frontier::{self, Frontier, Progress};
+use super::in_log_order::{self, Start};
+use super::page::{Filter, PageBuilder, RecordPage};
+use super::topic::{EARLIEST, LATEST, Topic};
+use super::{ApiError, Caller, in_time_order};
+
+/// Which records to read.
+#[derive(Debug, Default, Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RecordQuery {
+    /// `log` (the default) is a consumer's order: each key's records are in order, and ranges take turns.
+    /// `newest` and `oldest` merge the ranges by append time.
+    #[param(inline)]
+    pub(super) order: Option<RecordOrder>,
+    /// `earliest`, `latest`, or an append time in Unix milliseconds or RFC 3339. `newest` reads what is before
+    /// it and defaults to `latest`. The other orders read what is at or after it and default to `earliest`.
+    pub(super) from: Option<String>,
+    /// The cursor of the previous page. Takes precedence over `from` and over the group's position.
+    pub(super) cursor: Option<String>,
+    /// Starts at this consumer group's committed position. Needs `order=log`, and excludes `from` and `key`.
+    pub(super) group: Option<String>,
+    /// Returns only the records with this key, and reads only the ranges that can hold it.
+    pub(super) key: Option<String>,
+    /// The key in base64, instead of `key`.
+    pub(super) key_base64: Option<String>,
+    /// Returns only the records that have this text in the key, the value or a header. Case-sensitive.
+    pub(super) contains: Option<String>,
+    /// Maximum number of records. Defaults to 100.
+    #[param(minimum = 1, maximum = 1000)]
+    #[schema(minimum = 1, maximum = 1000)]
+    pub(super) limit: Option<u32>,
+    /// How long to wait for the first record, in milliseconds. Needs `order=log`. Defaults to 0.
+    #[param(maximum = 30000)]
+    #[schema(maximum = 30000)]
+    pub(super) wait_ms: Option<u32>,
+}
+
+/// The order of the records in a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum RecordOrder {
+    #[default]
+    Log,
+    Newest,
+    Oldest,
+}
+
+/// A validated [`RecordQuery`].
+pub(super) struct Read {
+    order: RecordOrder,
+    from: u64,
+    cursor: Option<Bytes>,
+    group: Option<Bytes>,
+    filter: Filter,
+    limit: u32,
+    wait: Duration,
+}
+
+impl TryFrom<RecordQuery> for Read {
+    type Error = ApiError;
+
+    fn try_from(query: RecordQuery) -> Result<Self, ApiError> {
+        let order = query.order.unwrap_or_default();
+        let (limit, wait_ms) =
+            (query.limit.unwrap_or(limits::FETCH_RECORDS_DEFAULT), query.wait_ms.unwrap_or(0));
+        let key = views::record::decode_field("key", query.key, query.key_base64)
+            .map_err(|error| ApiError::invalid(error.to_string()))?;
+        if !(1..=limits::FETCH_RECORDS_MAX).contains(&limit) {
+            return Err(ApiError::invalid(format!("limit must be from 1 to {}", limits::FETCH_RECORDS_MAX)));
+        }
+        if wait_ms > limits::FETCH_WAIT_MS_MAX {
+            return Err(ApiError::invalid(format!("wait_ms must be at most {}", limits::FETCH_WAIT_MS_MAX)));
+        }
+        if order != RecordOrder::Log && (wait_ms > 0 || query.group.is_some()) {
+            return Err(ApiError::invalid("wait_ms and group need order=log"));
+        }
+        if let Some(group) = &query.group {
+            GroupName::new(group.as_bytes()).map_err(|_| Reason::InvalidGroup)?;
+            if key.is_some() || query.from.is_some() {
+                return Err(ApiError::invalid("group cannot be combined with from or key"));
+            }
+        }
+        let from = match &query.from {
+            Some(from) => parse_time(from).ok_or_else(|| {
+                ApiError::invalid(
+                    "from must be earliest, latest, Unix milliseconds or like 2026-01-31T08:00:00Z",
+                )
+            })?,
+            None if order == RecordOrder::Newest => LATEST,
+            None => EARLIEST,
+        };
+        Ok(Self {
+            order,
+            from,
+            cursor: query.cursor.map(Bytes::from),
+            group: query.group.map(Bytes::from),
+            filter: Filter::new(key, query.contains.as_deref()),
+            limit,
+            wait: Duration::from_millis(wait_ms.into()),
+        })
+    }
+}
+
+fn parse_time(text: &str) -> Option<u64> {
+    match text {
+        "earliest" => Some(EARLIEST),
+        "latest" => Some(LATEST),
+        _ => text.parse().ok().or_else(|| {
+            let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+            u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
+        }),
+    }
+}
+
+impl Read {
+    pub(super) async fn run(self, caller: Caller, topic: String) -> Result<RecordPage, ApiError> {
+        let mut topic = Topic::open(caller, topic).await?;
+        if self.order != RecordOrder::Log {
+            return self.run_in_time_order(&mut topic).await;
+        }
+        let start = self.start_in_log_order(&mut topic).await?;
+        in_log_order::read(&mut topic, start, self.page(self.wait)).await
+    }
+
+    pub(super) fn page(&self, wait: Duration) -> PageBuilder<'_> {
+        PageBuilder::new(&self.filter, self.limit, wait)
+    }
+
+    pub(super) async fn start_in_log_order(&self, topic: &mut Topic) -> Result<Start, ApiError> {
+        let layout = topic.layout().await?;
+        let cursor = match &self.cursor {
+            Some(token) => {
+                let cursor = Cursor::decode(token).map_err(|_| invalid_cursor())?;
+                self.select(&layout, &cursor, &[])?;
+                Some(token.clone())
+            }
+            None if self.group.is_some() => None,
+            None => Some(topic.seek(self.from).await?.encode()),
+        };
+        Ok(Start { cursor, group: self.group.clone(), span: self.key_slot(&layout) })
+    }
+
+    async fn run_in_time_order(&self, topic: &mut Topic) -> Result<RecordPage, ApiError> {
+        let is_newest_first = self.order == RecordOrder::Newest;
+        // Seek before the snapshot, so that the layout has every range that the seek found.
+        let start = match &self.cursor {
+            Some(token) => Some(frontier::decode(token, is_newest_first).map_err(|_| invalid_cursor())?),
+            None if self.from == LATEST => None,
+            None => Some((topic.seek(self.from).await?, Vec::new())),
+        };
+        let (latest, layout) = topic.snapshot().await?;
+        let (cursor, times) = start.unwrap_or((latest, Vec::new()));
+        let is_known =
+            |at: &SpanPosition| layout.ranges.get(&at.range).is_some_and(|it| it.span.covers(at.span));
+        if cursor.topic != layout.topic || !cursor.positions.iter().all(is_known) {
+            return Err(invalid_cursor());
+        }
+        let frontier = Frontier::new(&layout, is_newest_first, self.select(&layout, &cursor, &times)?);
+        in_time_order::read(topic, frontier, self.page(Duration::ZERO)).await
+    }
+
+    fn key_slot(&self, layout: &Layout) -> Option<KeySpan> {
+        let slot = u64::from(layout.keyspace.position(layout.hash, self.filter.key.as_ref()?).0);
+        KeySpan::new(slot, slot + 1)
+    }
+
+    /// The cursor's positions for the keys of this read. Fails if some are missing, as after a change of `key`.
+    fn select(
+        &self,
+        layout: &Layout,
+        cursor: &Cursor,
+        times: &[Option<u64>],
+    ) -> Result<Vec<Progress>, ApiError> {
+        let wanted = self.key_slot(layout).unwrap_or(layout.keyspace.full_span());
+        let narrow = |(index, position): (usize, &SpanPosition)| {
+            let span = if position.span.covers(wanted) { wanted } else { position.span };
+            let time = times.get(index).copied().flatten();
+            wanted.covers(span).then_some(Progress { position: SpanPosition { span, ..*position }, time })
+        };
+        let selected: Vec<_> = cursor.positions.iter().enumerate().filter_map(narrow).collect();
+        let covered: u64 = selected.iter().map(|progress| progress.position.span.size()).sum();
+        if covered == wanted.size() { Ok(selected) } else { Err(invalid_cursor()) }
+    }
+}
+
+fn invalid_cursor() -> ApiError {
+    ApiError::from(Reason::InvalidCursor)
+        .with_message("The cursor does not come from a read of this topic with the same order and key.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_need_a_zone_and_start_in_1970() {
+        assert_eq!(parse_time("1970-01-01T01:00:01.5+01:00"), Some(1500));
+        assert_eq!(parse_time("1500"), Some(1500));
+        for text in ["", "-1", "yesterday", "1969-12-31T00:00:00Z", "2026-01-31T08:00:00"] {
+            assert_eq!(parse_time(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The core requests that reads are made of. The core checks the caller's ACLs on each of them.
+
+use std::time::Duration;
+
+use broker::{AdminRequest, Fetch, FetchFormat, Fetched, Layout, RangeLayout, Reply, Request, Scan};
+use bytes::Bytes;
+use types::cursor::Cursor;
+use wire::{ApiKey, Reason};
+
+use super::{ApiError, Caller};
+
+/// The seek times that mean the two ends of a topic.
+pub(super) const EARLIEST: u64 = 0;
+pub(super) const LATEST: u64 = u64::MAX;
+
+/// How often, and at what interval, a read looks whether a split or merge has completed.
+const SNAPSHOT_ATTEMPTS: u32 = 100;
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A topic, as one caller sees it.
+pub(super) struct Topic {
+    pub(super) caller: Caller,
+    name: Option<Bytes>,
+}
+
+impl Topic {
+    /// Fails if the topic does not exist or the caller may not consume it.
+    pub(super) async fn open(caller: Caller, name: String) -> Result<Self, ApiError> {
+        let mut topic = Self { caller, name: Some(name.into()) };
+        match topic.check_access().await {
+            Err(error) if error.is(Reason::NoSuchTopic) => {
+                // Another node may have just created it. A fetch brings this node's metadata up to date.
+                topic.fetch(topic.scan(None, 1, Scan::default())).await?;
+                topic.check_access().await?;
+            }
+            checked => checked?,
+        }
+        Ok(topic)
+    }
+
+    /// Fails like [`open`](Self::open). A seek to the beginning reads nothing and asks no other node.
+    pub(super) async fn check_access(&mut self) -> Result<(), ApiError> {
+        self.seek(EARLIEST).await.map(drop)
+    }
+
+    /// The position of the first records appended at or after `at_ms`.
+    pub(super) async fn seek(&mut self, at_ms: u64) -> Result<Cursor, ApiError> {
+        let request = Request::Admin(AdminRequest::SeekTime { topic: self.name.clone(), at_ms });
+        match self.caller.send(ApiKey::SeekTime, request).await? {
+            Reply::Cursor(token) => Cursor::decode(&token).map_err(|_| ApiError::unexpected_reply()),
+            _ => Err(ApiError::unexpected_reply()),
+        }
+    }
+
+    pub(super) async fn layout(&mut self) -> Result<Layout, ApiError> {
+        let request = Request::Admin(AdminRequest::Layout { topic: self.name.clone() });
+        match self.caller.send(ApiKey::DescribeTopic, request).await? {
+            Reply::Layout(layout) => Ok(layout),
+            _ => Err(ApiError::unexpected_reply()),
+        }
+    }
+
+    /// The end of the topic, and a layout whose ranges include every record acknowledged so far.
+    pub(super) async fn snapshot(&mut self) -> Result<(Cursor, Layout), ApiError> {
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            let latest = self.seek(LATEST).await?;
+            let mut layout = self.layout().await?;
+            // The end of a range that is being replaced is unknown until its last segment is sealed.
+            let is_settled = |range: &RangeLayout| !range.is_open || range.children.is_empty();
+            if layout.topic == latest.topic && layout.ranges.values().all(is_settled) {
+                for position in &latest.positions {
+                    let range = layout.ranges.entry(position.range);
+                    range.and_modify(|range| range.end = range.end.max(position.next));
+                }
+                return Ok((latest, layout));
+            }
+            tokio::time::sleep(SNAPSHOT_INTERVAL).await;
+        }
+        Err(Reason::Unavailable.into())
+    }
+
+    /// A fetch that has no group and does not wait.
+    pub(super) fn scan(&self, cursor: Option<Bytes>, max: u32, scan: Scan) -> Fetch {
+        let (topic, format) = (self.name.clone(), FetchFormat::Compressed);
+        Fetch { topic, cursor, group: None, member: None, max, wait_ms: 0, format, scan: Some(scan) }
+    }
+
+    pub(super) async fn fetch(&mut self, fetch: Fetch) -> Result<Fetched, ApiError> {
+        match self.caller.send(ApiKey::Fetch, Request::Fetch(fetch)).await? {
+            Reply::Fetched(fetched) => Ok(fetched),
+            _ => Err(ApiError::unexpected_reply()),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Login, logout and the identity of the current session.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use views::access::User;
+use wire::Reason;
+
+use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, Shared, Success};
+use crate::http::auth::Visitor;
+use crate::tcp::translate;
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(log_in)).routes(routes!(log_out)).routes(routes!(me))
+}
+
+#[derive(Deserialize, ToSchema)]
+pub(in crate::http) struct Credentials {
+    username: String,
+    #[schema(format = Password)]
+    password: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct LoggedIn {
+    s: Success,
+    /// A bearer token. It is valid only on this node and, by default, only from the same address.
+    token: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Me {
+    #[serde(flatten)]
+    user: User,
+    /// When the session ends, in Unix seconds. Null with Basic credentials.
+    #[schema(required)]
+    expires_at: Option<u64>,
+}
+
+/// Log in
+#[utoipa::path(post, path = "/api/v1/login", tag = "session", security(()), request_body = Credentials,
+    responses((status = 200, description = "The token, which is also set as a cookie", body = LoggedIn)))]
+pub(in crate::http) async fn log_in(
+    visitor: Visitor,
+    Json(body): Json<Credentials>,
+) -> Result<impl IntoResponse, ApiError> {
+    let token = visitor.log_in(body.username, body.password).await.map_err(|mut error| {
+        // A 401 asks the client to log in, which it has just tried.
+        if error.is(Reason::InvalidCredentials) {
+            error.status = StatusCode::FORBIDDEN;
+        }
+        error
+    })?;
+    Ok((visitor.shared.set_cookie(Some(&token)), Json(LoggedIn { s: Success::Ok, token })))
+}
+
+/// Log out
+///
+/// Revokes the request's token, if any, and deletes the cookie.
+#[utoipa::path(post, path = "/api/v1/logout", tag = "session", security((), ("bearer" = []), ("cookie" = [])),
+    responses((status = 200, description = "Logged out", body = Acknowledged)))]
+async fn log_out(visitor: Visitor) -> impl IntoResponse {
+    visitor.log_out();
+    (visitor.shared.set_cookie(None), ACKNOWLEDGED)
+}
+
+/// Describe the current session
+#[utoipa::path(get, path = "/api/v1/me", tag = "session",
+    responses((status = 200, description = "The logged-in user", body = Me)))]
+async fn me(caller: Caller) -> Result<Json<Me>, ApiError> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let expires_at = caller.visitor.expires_at()?.map(|at| (now + (at - Instant::now())).as_secs());
+    Ok(Json(Me { user: translate::with_role(caller.user).into(), expires_at }))
+}

@@ -1,0 +1,291 @@
+//! Users, roles, ACLs and lockouts. Every route needs the admin role.
+
+use std::net::IpAddr;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use views::access::{AclEntry, AclOperation, Lockout, Permission, Role, User};
+use wire::request::Acl;
+use wire::{Payload, Reason, Request};
+
+use super::name_paging::NamePaging;
+use super::{ACKNOWLEDGED, Acknowledged, Admin, ApiError, Json, Path, Shared, Success};
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new()
+        .routes(routes!(list_users, create_user))
+        .routes(routes!(delete_user))
+        .routes(routes!(set_password))
+        .routes(routes!(set_role))
+        .routes(routes!(unlock_user))
+        .routes(routes!(list_acls, grant_acl, revoke_acl))
+        .routes(routes!(list_lockouts))
+}
+
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct UserList {
+    s: Success,
+    users: Vec<User>,
+    /// Pass this as `after` to get the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List users by name
+#[utoipa::path(get, path = "/api/v1/users", tag = "access", params(NamePaging),
+    responses((status = 200, description = "A page of users", body = UserList)))]
+pub(in crate::http) async fn list_users(
+    Admin(mut caller): Admin,
+    paging: NamePaging,
+) -> Result<Json<UserList>, ApiError> {
+    let (mut users, mut next) = (Vec::<User>::new(), paging.after.clone());
+    loop {
+        let max = u32::try_from(paging.limit() - users.len()).unwrap_or(u32::MAX);
+        let request = Request::ListUsersPage { after: next.map(Bytes::from), max };
+        let Payload::UserPage(page) = caller.request(request).await? else {
+            return Err(ApiError::unexpected_reply());
+        };
+        users.extend(page.users.into_iter().map(User::from));
+        next = users.last().filter(|_| page.more).map(|user| user.username.clone());
+        if next.is_none() || users.len() >= paging.limit() {
+            return Ok(Json(UserList { s: Success::Ok, users, next }));
+        }
+    }
+}
+
+// Permissions, roles and operations are parsed as text, so that a wrong one gets its own error reason.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct NewUser {
+    #[schema(pattern = "^[A-Za-z0-9._@:/+-]{1,128}$")]
+    username: String,
+    #[schema(format = Password, min_length = 1)]
+    password: String,
+    /// Permissions on all topics. Defaults to `produce` and `consume`.
+    #[schema(value_type = Option<Vec<Permission>>)]
+    permissions: Option<Vec<String>>,
+    #[schema(value_type = Option<Role>)]
+    role: Option<String>,
+}
+
+/// Create a user
+#[utoipa::path(post, path = "/api/v1/users", tag = "access", request_body = NewUser,
+    responses((status = 201, description = "Created", body = Acknowledged)))]
+pub(in crate::http) async fn create_user(
+    Admin(mut caller): Admin,
+    Json(user): Json<NewUser>,
+) -> Result<(StatusCode, Json<Acknowledged>), ApiError> {
+    // Setting the role is a second command, so it is validated before the first.
+    serde_json::from_value::<Option<Role>>(user.role.clone().into()).map_err(|_| Reason::InvalidRole)?;
+    let permissions = user.permissions.unwrap_or_else(|| vec!["produce".to_owned(), "consume".to_owned()]);
+    let permissions = permissions.into_iter().map(|name| Some(name.into())).collect();
+    let (username, password) = (Some(Bytes::from(user.username)), Some(user.password.into()));
+    caller.request(Request::CreateUser { username: username.clone(), password, permissions }).await?;
+    if let Some(role) = user.role {
+        let request = Request::SetRole { username: username.clone(), role: Some(role.into()) };
+        if let Err(error) = caller.request(request).await {
+            if !error.is(Reason::UpgradePending) {
+                return Err(error.with_message("The user was created, but may have no role. Set it again."));
+            }
+            caller.request(Request::DeleteUser { username }).await?;
+            return Err(error);
+        }
+    }
+    Ok((StatusCode::CREATED, ACKNOWLEDGED))
+}
+
+/// Delete a user with their ACL entries and sessions
+#[utoipa::path(delete, path = "/api/v1/users/{username}", tag = "access", params(("username" = String, Path)),
+    responses((status = 200, description = "Deleted, or already absent", body = Acknowledged)))]
+pub(in crate::http) async fn delete_user(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller.request(Request::DeleteUser { username: Some(username.into()) }).await?;
+    Ok(ACKNOWLEDGED)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct NewPassword {
+    #[schema(format = Password, min_length = 1)]
+    password: String,
+}
+
+/// Change a user's password
+///
+/// Ends all of that user's sessions, including the one that makes the request.
+#[utoipa::path(put, path = "/api/v1/users/{username}/password", tag = "access",
+    params(("username" = String, Path)), request_body = NewPassword,
+    responses((status = 200, description = "Changed", body = Acknowledged)))]
+pub(in crate::http) async fn set_password(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    Json(body): Json<NewPassword>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    let (username, new_password) = (Some(username.into()), Some(body.password.into()));
+    caller.request(Request::ChangePassword { username, new_password }).await?;
+    Ok(ACKNOWLEDGED)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct NewRole {
+    /// Null removes the role.
+    // The explicit deserializer makes a missing field an error.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(value_type = Option<Role>, required)]
+    role: Option<String>,
+}
+
+/// Set or remove a user's role
+#[utoipa::path(put, path = "/api/v1/users/{username}/role", tag = "access",
+    params(("username" = String, Path)), request_body = NewRole,
+    responses((status = 200, description = "Changed", body = Acknowledged)))]
+pub(in crate::http) async fn set_role(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    Json(body): Json<NewRole>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller
+        .request(Request::SetRole { username: Some(username.into()), role: body.role.map(Bytes::from) })
+        .await?;
+    Ok(ACKNOWLEDGED)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct Unlock {
+    /// Unlock only logins from this IP address.
+    #[schema(value_type = Option<String>, example = "192.0.2.7")]
+    ip: Option<IpAddr>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct Unlocked {
+    s: Success,
+    /// The number of addresses whose failed logins were cleared.
+    cleared: u32,
+}
+
+/// Unlock a user after failed logins
+#[utoipa::path(post, path = "/api/v1/users/{username}/unlock", tag = "access",
+    params(("username" = String, Path)), request_body = Option<Unlock>,
+    responses((status = 200, description = "Unlocked", body = Unlocked)))]
+pub(in crate::http) async fn unlock_user(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    body: Option<Json<Unlock>>,
+) -> Result<Json<Unlocked>, ApiError> {
+    let address = body.and_then(|body| body.0.ip).map(|ip| ip.to_string().into());
+    match caller.request(Request::UnlockUser { username: Some(username.into()), address }).await? {
+        Payload::Unlocked(cleared) => Ok(Json(Unlocked { s: Success::Ok, cleared })),
+        _ => Err(ApiError::unexpected_reply()),
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct LockoutList {
+    s: Success,
+    lockouts: Vec<Lockout>,
+    /// Pass this as `after` to get the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List active lockouts by user and address
+#[utoipa::path(get, path = "/api/v1/lockouts", tag = "access", params(NamePaging),
+    responses((status = 200, description = "A page of lockouts", body = LockoutList)))]
+async fn list_lockouts(Admin(caller): Admin, paging: NamePaging) -> Result<Json<LockoutList>, ApiError> {
+    let (after, max) = (paging.after.clone().unwrap_or_default(), paging.limit().saturating_add(1));
+    let lockouts = caller.shared.core.inspect(move |node| {
+        let after = after.split_once(' ').unwrap_or((&after, ""));
+        let page = node.locked_users().filter(|locked| (locked.user, locked.address) > after).take(max);
+        page.map(|locked| Lockout {
+            username: locked.user.to_owned(),
+            ip: locked.address.to_owned(),
+            failures: locked.failures,
+            locked_until_ms: locked.until.0,
+        })
+        .collect()
+    });
+    let lockouts: Vec<Lockout> = lockouts.await.ok_or(Reason::Unavailable)?;
+    let (lockouts, next) = paging.select(lockouts, |lockout| format!("{} {}", lockout.username, lockout.ip));
+    Ok(Json(LockoutList { s: Success::Ok, lockouts, next }))
+}
+
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct AclList {
+    s: Success,
+    acls: Vec<AclEntry>,
+    /// Pass this as `after` to get the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List a user's ACL entries
+#[utoipa::path(get, path = "/api/v1/users/{username}/acls", tag = "access",
+    params(("username" = String, Path), NamePaging),
+    responses((status = 200, description = "A page of entries", body = AclList)))]
+pub(in crate::http) async fn list_acls(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    paging: NamePaging,
+) -> Result<Json<AclList>, ApiError> {
+    let Payload::Grants(grants) =
+        caller.request(Request::ListAcls { username: Some(username.into()) }).await?
+    else {
+        return Err(ApiError::unexpected_reply());
+    };
+    let acls: Vec<_> = grants.into_iter().map(AclEntry::from).collect();
+    let (acls, next) = paging.select(acls, |acl| format!("{}:{}", acl.operation, acl.resource));
+    Ok(Json(AclList { s: Success::Ok, acls, next }))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct AclChange {
+    #[schema(value_type = AclOperation)]
+    operation: String,
+    /// A topic name, or a prefix followed by `*`.
+    #[schema(example = "orders.*")]
+    pattern: String,
+}
+
+impl AclChange {
+    fn for_user(self, username: String) -> Acl {
+        let [username, operation, pattern] =
+            [username, self.operation, self.pattern].map(|text| Some(text.into()));
+        Acl { username, operation, pattern }
+    }
+}
+
+/// Allow a user to produce to or consume from matching topics
+#[utoipa::path(post, path = "/api/v1/users/{username}/acls", tag = "access",
+    params(("username" = String, Path)), request_body = AclChange,
+    responses((status = 201, description = "Granted, even if the user is absent", body = Acknowledged)))]
+pub(in crate::http) async fn grant_acl(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    Json(acl): Json<AclChange>,
+) -> Result<(StatusCode, Json<Acknowledged>), ApiError> {
+    caller.request(Request::GrantAcl(acl.for_user(username))).await?;
+    Ok((StatusCode::CREATED, ACKNOWLEDGED))
+}
+
+/// Remove an ACL entry
+#[utoipa::path(delete, path = "/api/v1/users/{username}/acls", tag = "access",
+    params(("username" = String, Path)), request_body = AclChange,
+    responses((status = 200, description = "Removed, or already absent", body = Acknowledged)))]
+pub(in crate::http) async fn revoke_acl(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    Json(acl): Json<AclChange>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    caller.request(Request::RevokeAcl(acl.for_user(username))).await?;
+    Ok(ACKNOWLEDGED)
+}

@@ -1,0 +1,121 @@
+//! The read routes, which `MALACHI_DASHBOARD_AUTH_ENABLED=false` opens to everyone.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, header};
+use axum::response::sse::Event;
+use axum::response::{IntoResponse, Response};
+use broker::RangeOutline;
+use serde_json::{Value, json};
+use tokio::time::MissedTickBehavior;
+use wire::Reason;
+
+use super::admit_reader;
+use crate::http::auth::Visitor;
+use crate::http::error::ApiError;
+use crate::http::extract::{Json, Query};
+use crate::http::metrics::{exposition, snapshot};
+use crate::http::{Shared, api};
+
+const STREAM_INTERVAL: Duration = Duration::from_secs(1);
+const NO_CACHE: [(HeaderName, &str); 1] = [(header::CACHE_CONTROL, "no-cache")];
+
+pub(super) async fn metrics(
+    State(shared): State<Shared>,
+    visitor: Visitor,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    if !visitor.is_scraper() {
+        admit_reader(visitor).await?;
+    }
+    let is_text = |accept: &str| accept.contains("text/plain") || accept.contains("openmetrics");
+    Ok(if headers.get_all(header::ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(is_text)) {
+        (NO_CACHE, [(header::CONTENT_TYPE, crate::metrics::CONTENT_TYPE)], exposition(&shared).await)
+            .into_response()
+    } else {
+        (NO_CACHE, Json(snapshot(&shared).await)).into_response()
+    })
+}
+
+/// Sends the JSON metrics every second, for as long as the session is valid.
+pub(super) async fn stream(State(shared): State<Shared>, visitor: Visitor) -> Result<Response, ApiError> {
+    let caller = admit_reader(visitor).await?;
+    let mut timer = tokio::time::interval(STREAM_INTERVAL);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let state = (shared.clone(), caller, timer);
+    shared.event_stream(futures_util::stream::unfold(state, |(shared, mut caller, mut timer)| async move {
+        timer.tick().await;
+        if let Some(caller) = &mut caller {
+            caller.recheck().await.ok()?;
+        }
+        let json = serde_json::to_string(&snapshot(&shared).await).ok()?;
+        Some((Event::default().data(json), (shared, caller, timer)))
+    }))
+}
+
+pub(super) async fn rate_limits(
+    State(shared): State<Shared>,
+    visitor: Visitor,
+) -> Result<Response, ApiError> {
+    admit_reader(visitor).await?;
+    Ok((NO_CACHE, Json(api::rate_limits::report(&shared))).into_response())
+}
+
+#[derive(serde::Deserialize)]
+pub(super) struct TopicQuery {
+    #[serde(default)]
+    name: String,
+}
+
+/// Describes every range and segment of a topic.
+pub(super) async fn topic(
+    State(shared): State<Shared>,
+    visitor: Visitor,
+    Query(query): Query<TopicQuery>,
+) -> Result<Response, ApiError> {
+    admit_reader(visitor).await?;
+    let name = query.name.clone();
+    let ranges =
+        shared.core.inspect(move |node| node.topic_outline(&name)).await.ok_or(Reason::Unavailable)??;
+    let ranges = ranges.ok_or_else(ApiError::not_found)?;
+    // Counting ancestors is quadratic in a long history of splits and merges.
+    let describe = move || ranges.iter().map(|range| range_json(range, &ranges)).collect::<Value>();
+    let ranges = tokio::task::spawn_blocking(describe).await.map_err(|_| Reason::ServerShutdown)?;
+    Ok((NO_CACHE, Json(json!({ "name": query.name, "ranges": ranges }))).into_response())
+}
+
+/// `all` is sorted by range number.
+fn ancestor_count(range: &RangeOutline, all: &[RangeOutline]) -> usize {
+    let (mut seen, mut pending) = (HashSet::new(), range.info.parents.clone());
+    while let Some(parent) = pending.pop() {
+        if seen.insert(parent)
+            && let Ok(index) = all.binary_search_by_key(&parent, |range| range.info.range)
+        {
+            pending.extend(&all[index].info.parents);
+        }
+    }
+    seen.len()
+}
+
+fn range_json(range: &RangeOutline, all: &[RangeOutline]) -> Value {
+    let state = |is_active| if is_active { "active" } else { "sealed" };
+    let segments = range.segments.iter().map(|(start, sealed)| {
+        json!({
+            "state": state(sealed.is_none()),
+            "start_offset": start.0,
+            "length": sealed.map(|sealed| sealed.length),
+            "byte_size": sealed.map(|sealed| sealed.byte_size),
+            "sealed_at": sealed.map(|sealed| sealed.at.0),
+        })
+    });
+    json!({
+        "seq": range.info.range,
+        "key_start": range.info.key_start,
+        "key_end": range.info.key_end,
+        "state": state(range.info.state == broker::RangeState::Active),
+        "parents": ancestor_count(range, all),
+        "segments": segments.collect::<Value>(),
+    })
+}

@@ -1,0 +1,56 @@
+//! Builds the metric families that are assembled on every scrape instead of being registered, so that a
+//! deleted topic or consumer group leaves no stale series.
+
+use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+
+use crate::disk::{DURATION_BOUNDS, Durations};
+
+pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
+    let mut family = MetricFamily::default();
+    family.set_name(name.to_owned());
+    family.set_help(help.to_owned());
+    family.set_field_type(kind);
+    family.set_metric(metrics);
+    family
+}
+
+pub(super) fn gauge(labels: &[(&str, &str)], value: f64) -> Metric {
+    let (mut metric, mut gauge) = (labelled(labels), Gauge::default());
+    gauge.set_value(value);
+    metric.set_gauge(gauge);
+    metric
+}
+
+pub(super) fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
+    let (mut metric, mut counter) = (labelled(labels), Counter::default());
+    counter.set_value(value as f64);
+    metric.set_counter(counter);
+    metric
+}
+
+/// Exports every `step`-th bound of `durations`. The encoder derives `+Inf` from the sample count.
+pub(super) fn histogram(labels: &[(&str, &str)], durations: &Durations, step: usize) -> Metric {
+    let buckets = DURATION_BOUNDS.iter().zip(durations.buckets).scan(0, |cumulative, (bound, count)| {
+        *cumulative += count;
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(*bound);
+        bucket.set_cumulative_count(*cumulative);
+        Some(bucket)
+    });
+    let (mut metric, mut histogram) = (labelled(labels), Histogram::default());
+    histogram.set_bucket(buckets.step_by(step).collect());
+    histogram.set_sample_count(durations.count());
+    histogram.set_sample_sum(durations.sum.as_secs_f64());
+    metric.set_histogram(histogram);
+    metric
+}
+
+fn labelled(labels: &[(&str, &str)]) -> Metric {
+    let pairs = labels.iter().map(|(name, value)| {
+        let mut pair = LabelPair::default();
+        pair.set_name((*name).to_owned());
+        pair.set_value((*value).to_owned());
+        pair
+    });
+    Metric::from_label(pairs.collect())
+}

@@ -1,0 +1,86 @@
+//! Users, ACL entries and lockouts.
+//!
+//! Roles, permissions and operations are held as text, so that the CLI can print those of a newer broker. The
+//! enums list the known values for the OpenAPI document.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use wire::response;
+
+use crate::lossy;
+
+/// What a user may do over HTTP. Each role includes the ones before it. None gives access to records.
+#[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    Viewer,
+    Operator,
+    Admin,
+}
+
+/// A permission on all topics. `admin` also includes every role.
+#[derive(Clone, Copy, Debug, ToSchema)]
+#[schema(rename_all = "snake_case")]
+pub enum Permission {
+    Admin,
+    Produce,
+    Consume,
+}
+
+/// What an ACL entry allows.
+#[derive(Clone, Copy, Debug, ToSchema)]
+#[schema(rename_all = "snake_case")]
+pub enum AclOperation {
+    Produce,
+    Consume,
+}
+
+/// A user account.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+pub struct User {
+    pub username: String,
+    #[schema(value_type = Vec<Permission>)]
+    pub permissions: Vec<String>,
+    #[schema(value_type = Option<Role>, required)]
+    pub role: Option<String>,
+}
+
+impl From<response::UserV2> for User {
+    fn from(user: response::UserV2) -> Self {
+        Self {
+            username: text(user.username),
+            permissions: user.permissions.into_iter().map(text).collect(),
+            role: user.role.as_deref().map(lossy),
+        }
+    }
+}
+
+/// Allows one operation on the matching topics.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+pub struct AclEntry {
+    #[schema(value_type = AclOperation)]
+    pub operation: String,
+    /// A topic name, or a prefix followed by `*`.
+    pub resource: String,
+}
+
+impl From<response::Grant> for AclEntry {
+    fn from(grant: response::Grant) -> Self {
+        Self { operation: text(grant.operation), resource: text(grant.pattern) }
+    }
+}
+
+/// A user name that may not log in from one address, after too many failures.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Lockout {
+    /// The name that was tried. There may be no such user.
+    pub username: String,
+    pub ip: String,
+    pub failures: u32,
+    /// When the lockout ends, in Unix milliseconds.
+    pub locked_until_ms: u64,
+}
+
+fn text(string: wire::Str) -> String {
+    lossy(&string.unwrap_or_default())
+}

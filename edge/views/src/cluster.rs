@@ -1,0 +1,250 @@
+//! The cluster's health and its nodes, as seen by the node that answers.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use types::{ControlPlaneId, NodeId};
+use utoipa::ToSchema;
+use wire::request::Subject;
+use wire::response::{self, ClusterNode, ClusterStatus, RingPage};
+
+use crate::explain::{Explanation, facts};
+use crate::ring::{RaftGroup, RingStep};
+use crate::{Source, lossy, raft_health};
+
+wire_enum! {
+    /// A draining node receives no new replicas, and its existing ones move elsewhere.
+    NodeState: Joining, Active, Draining
+}
+
+wire_enum! {
+    /// The failure detector's opinion. `unknown` means not seen since the reporting node started.
+    NodeHealth: Alive, Suspect, Dead, Unknown
+}
+
+/// The cluster's status. Nodes are referred to by id.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Cluster {
+    #[schema(required)]
+    pub cluster_id: Option<String>,
+    pub reported_by: String,
+    /// Leader of the cluster Raft group, if known.
+    #[schema(required)]
+    pub leader: Option<String>,
+    /// Term of the cluster Raft group; 0 if the reporting node is not a member.
+    pub term: u64,
+    /// The cluster Raft group, which stores nodes, users and ACLs.
+    pub raft_group: RaftGroup,
+    /// Number of Raft groups: one per vnode, and the cluster's.
+    pub raft_groups: usize,
+    /// Number of Raft groups with a member that is not an in-sync voter, or with a pending change.
+    pub degraded_groups: usize,
+    /// One sentence for each of the first 20 degraded Raft groups.
+    pub degraded: Vec<String>,
+    /// Number of Raft groups with no known leader.
+    pub leaderless_groups: u32,
+    /// One sentence for each node that runs but is out of service.
+    pub sick: Vec<String>,
+    /// Other problems, such as a full disk or a lost quorum.
+    pub warnings: Vec<String>,
+    /// Increases with every ring change.
+    pub ring_version: u64,
+    /// Number of vnodes.
+    pub vnodes: u32,
+    /// The ring change in progress.
+    #[schema(required)]
+    pub pending: Option<RingStep>,
+    /// The last holder of the lease for ring changes.
+    #[schema(required)]
+    pub lease_holder: Option<String>,
+    /// Connected peers that are new, were removed, or have a duplicate name.
+    pub unregistered: Vec<String>,
+    /// All nodes, sorted by id.
+    pub nodes: Vec<Node>,
+}
+
+impl Cluster {
+    /// Adds the health of the vnodes and the known problems to `status`. Fails if the ring cannot be read.
+    pub async fn gather<S: Source>(
+        source: &mut S,
+        status: &ClusterStatus,
+        cluster_id: Option<ControlPlaneId>,
+    ) -> Result<Self, S::Error> {
+        // A cluster that is still bootstrapping has no ring.
+        let ring = if status.vnodes == 0 { RingPage::default() } else { source.ring().await? };
+        let (sick, warnings) = (describe_sick(source, status).await, warnings(source, status).await);
+        let names = NodeNames::from_status(status);
+        let (degraded, degraded_groups, raft_groups) =
+            raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);
+        Ok(Self {
+            cluster_id: cluster_id.map(|id| id.to_string()),
+            reported_by: status.responder.to_string(),
+            leader: status.leader.map(|node| node.to_string()),
+            term: status.term,
+            raft_group: RaftGroup::from(&status.group),
+            raft_groups,
+            degraded_groups,
+            degraded,
+            leaderless_groups: status.leaderless,
+            sick,
+            warnings,
+            ring_version: status.ring_version,
+            vnodes: status.vnodes,
+            pending: status.pending.map(RingStep::from),
+            lease_holder: status.lease.map(|node| node.to_string()),
+            unregistered: status.unlisted.iter().map(ToString::to_string).collect(),
+            nodes: status.nodes.iter().map(Node::from).collect(),
+        })
+    }
+}
+
+/// Takes the cluster's problems from the reporting node's explanation of itself.
+async fn warnings(source: &mut impl Source, status: &ClusterStatus) -> Vec<String> {
+    if status.nodes.iter().all(|node| node.node != status.responder) {
+        return vec!["the reporting node is not a member of the cluster; see its `/ready`".to_owned()];
+    }
+    // The status is needed even if this detail is unavailable.
+    let Ok(explanation) = source.explain(Subject::Node { node: status.responder }).await else {
+        return Vec::new();
+    };
+    let facts = explanation.facts.iter().filter(|(name, _)| {
+        matches!(
+            &name[..],
+            b"view" | b"relayed" | b"no_quorum" | b"disk_fault" | b"full" | b"foreign_cluster"
+        )
+    });
+    facts.map(|(_, text)| lossy(text)).collect()
+}
+
+/// Describes the nodes that run but are out of service. The reporting node answers without asking them.
+async fn describe_sick(source: &mut impl Source, status: &ClusterStatus) -> Vec<String> {
+    let mut sick = Vec::new();
+    for node in &status.nodes {
+        if node.connected {
+            continue;
+        }
+        let Ok(explanation) = source.explain(Subject::Node { node: node.node }).await else { break };
+        if matches!(&explanation.cause[..], b"withdrawn" | b"unresponsive") {
+            sick.push(format!("{}: {}", lossy(&node.name), lossy(&explanation.text)));
+        }
+    }
+    sick
+}
+
+/// A node of the cluster.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Node {
+    /// Identifies the node's data directory. Never reused.
+    pub id: String,
+    #[schema(example = "broker-1")]
+    pub name: String,
+    pub state: NodeState,
+    pub health: NodeHealth,
+    /// Whether the reporting node reaches it.
+    pub connected: bool,
+    /// Number of vnodes with a Raft replica on the node.
+    pub vnodes: u32,
+    /// The address for other nodes, as `host:port`.
+    pub peer: String,
+    /// The address for clients; null until the node has registered one.
+    #[schema(required, example = "broker-1:4040")]
+    pub client: Option<String>,
+    /// Increases with every restart.
+    pub incarnation: u64,
+    /// Placement attributes, such as the rack.
+    pub attributes: BTreeMap<String, String>,
+}
+
+impl From<&ClusterNode> for Node {
+    fn from(node: &ClusterNode) -> Self {
+        Self {
+            id: node.node.to_string(),
+            name: lossy(&node.name),
+            state: node.state.into(),
+            health: node.health.into(),
+            connected: node.connected,
+            vnodes: node.vnodes,
+            peer: lossy(&node.peer),
+            client: node.client.as_deref().map(lossy),
+            incarnation: node.incarnation,
+            attributes: node.attributes.iter().map(|(key, value)| (lossy(key), lossy(value))).collect(),
+        }
+    }
+}
+
+/// A node with its own report. What only the node knows is null or empty while it does not answer.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct NodeDetail {
+    pub node: Node,
+    pub disks: Vec<NodeDisk>,
+    /// Number of segment replicas on the node.
+    #[schema(required)]
+    pub replicas: Option<u64>,
+    /// Number of active segments whose primary it is.
+    #[schema(required)]
+    pub primary_segments: Option<u64>,
+    /// Counted over the vnodes that this node leads, so the sum over all nodes is the cluster's.
+    #[schema(required)]
+    pub segments_under_replicated: Option<u64>,
+    /// Counted like `segments_under_replicated`.
+    #[schema(required)]
+    pub segments_unavailable: Option<u64>,
+    pub explanation: Explanation,
+}
+
+/// The file system that holds one of a node's data directories. Both may be on the same one.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct NodeDisk {
+    /// `log` for records, or `raft` for metadata.
+    #[schema(example = "log")]
+    pub directory: String,
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl NodeDetail {
+    pub fn new(node: &ClusterNode, explanation: &response::Explanation, names: &NodeNames) -> Self {
+        let number = |name: &str| facts(explanation, name).next()?.parse::<u64>().ok();
+        let disk = |directory: &str| {
+            Some(NodeDisk {
+                directory: directory.to_owned(),
+                total_bytes: number(&format!("{directory}_disk_total_bytes"))?,
+                free_bytes: number(&format!("{directory}_disk_free_bytes"))?,
+            })
+        };
+        Self {
+            node: node.into(),
+            disks: ["log", "raft"].into_iter().filter_map(disk).collect(),
+            replicas: number("replicas"),
+            primary_segments: number("primary_segments"),
+            segments_under_replicated: number("segments_under_replicated"),
+            segments_unavailable: number("segments_unavailable"),
+            explanation: Explanation::new(explanation, names),
+        }
+    }
+}
+
+/// Maps node ids to display names.
+#[derive(Debug)]
+pub struct NodeNames(BTreeMap<NodeId, String>);
+
+impl NodeNames {
+    pub fn from_status(status: &ClusterStatus) -> Self {
+        Self(status.nodes.iter().map(|node| (node.node, lossy(&node.name))).collect())
+    }
+
+    /// The node's name, or its id if it is not registered.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+}
+
+/// Finds a node by full name, then by id, then by a unique match on either part of `name@host`.
+pub fn find_node<'a>(status: &'a ClusterStatus, query: &str) -> Option<&'a ClusterNode> {
+    let by_name = status.nodes.iter().find(|node| node.name == query.as_bytes());
+    let found = by_name.or_else(|| status.nodes.iter().find(|node| node.node.to_string() == query));
+    let mut partial_matches = status.nodes.iter().filter(|node| {
+        lossy(&node.name).split_once('@').is_some_and(|(name, host)| name == query || host == query)
+    });
+    found.or_else(|| partial_matches.next().filter(|_| partial_matches.next().is_none()))
+}

@@ -1,0 +1,226 @@
+//! Consumer groups: members, assignment and lag.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use serde::Serialize;
+use utoipa::ToSchema;
+use wire::request::Subject;
+use wire::response::{self, GroupInfo, GroupLag, MemberInfo};
+
+use crate::explain::facts;
+use crate::{Source, lossy, wire_name};
+
+/// Marks an id that holds a group's name in base64url.
+const ENCODED: &str = "base64~";
+/// The largest integer that JavaScript reads exactly. Estimates are capped at it.
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
+
+/// A consumer group's members and lag.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Group {
+    #[schema(example = "orders")]
+    pub topic: String,
+    #[schema(example = "billing")]
+    pub group: String,
+    /// Changes with every new assignment; 0 if there is none.
+    pub generation: u64,
+    /// Records that are stored and that the group has not committed.
+    pub lag: u64,
+    /// If false, `lag` is an upper bound.
+    pub lag_exact: bool,
+    /// The lag in time: the age of the oldest uncommitted record. Null if there is none, or it was not read.
+    #[schema(required)]
+    pub oldest_age_ms: Option<u64>,
+    /// The recent commit rate; null until it is known.
+    #[schema(required)]
+    pub committed_records_per_s: Option<f64>,
+    /// Estimated time until retention deletes uncommitted records; null if no loss is expected.
+    #[schema(required)]
+    pub retention_headroom_ms: Option<u64>,
+    /// Sorted by name.
+    pub members: Vec<Member>,
+    /// The ranges that the group is reading or has yet to reach, sorted by id.
+    pub ranges: Vec<RangeLag>,
+}
+
+/// A member of a consumer group.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Member {
+    pub member: String,
+    /// Number of assigned ranges.
+    pub ranges: u32,
+    /// Ids of the assigned ranges; null if the coordinator did not report all of them.
+    #[schema(required)]
+    pub assignment: Option<Vec<u64>>,
+    /// Time since the member's last heartbeat.
+    pub idle_ms: u64,
+}
+
+/// A consumer group's lag on one range. The fields mean the same as in `Group`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RangeLag {
+    pub range: u64,
+    pub lag: u64,
+    pub lag_exact: bool,
+    #[schema(required)]
+    pub oldest_age_ms: Option<u64>,
+    #[schema(required)]
+    pub retention_headroom_ms: Option<u64>,
+}
+
+impl Group {
+    /// Combines `info` and `lag` with the assignment, which the coordinator reports in its explanation.
+    pub async fn gather(
+        source: &mut impl Source,
+        topic: &str,
+        group: &[u8],
+        info: &GroupInfo,
+        lag: &GroupLag,
+    ) -> Self {
+        let mut assignment = BTreeMap::<String, Vec<u64>>::new();
+        let subject = Subject::Group { topic: wire_name(topic), group: wire_name(group) };
+        if !info.members.is_empty()
+            && let Ok(explanation) = source.explain(subject).await
+        {
+            for fact in facts(&explanation, "assignment") {
+                let Some((member, ranges)) = fact.rsplit_once(": ") else { continue };
+                assignment
+                    .entry(member.to_owned())
+                    .or_default()
+                    .extend(ranges.split(',').flat_map(str::parse::<u64>));
+            }
+        }
+        let member = |member: &MemberInfo| {
+            let assigned = assignment.remove(&lossy(&member.name)).unwrap_or_default();
+            Member {
+                member: lossy(&member.name),
+                ranges: member.ranges,
+                assignment: (assigned.len() == member.ranges as usize).then_some(assigned),
+                idle_ms: member.idle_ms,
+            }
+        };
+        let range = |range: &response::RangeLag| RangeLag {
+            range: range.range,
+            lag: range.records,
+            lag_exact: range.exact,
+            oldest_age_ms: range.oldest_ms,
+            retention_headroom_ms: range.retention_headroom_ms.map(capped),
+        };
+        Self {
+            topic: topic.to_owned(),
+            group: lossy(group),
+            generation: info.generation,
+            lag: lag.records,
+            lag_exact: lag.exact,
+            oldest_age_ms: lag.oldest_ms,
+            committed_records_per_s: lag.commit_rate.map(per_second),
+            retention_headroom_ms: lag.retention_headroom_ms.map(capped),
+            members: info.members.iter().map(member).collect(),
+            ranges: lag.ranges.iter().map(range).collect(),
+        }
+    }
+}
+
+/// A row of a list of consumer groups. The lag fields mean the same as in `Group`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct GroupSummary {
+    #[schema(example = "orders")]
+    pub topic: String,
+    /// The name, with U+FFFD for bytes that are not UTF-8.
+    #[schema(example = "billing")]
+    pub group: String,
+    /// Stands for the group in a URL, whatever bytes its name has.
+    #[schema(example = "billing")]
+    pub id: String,
+    /// Number of members; null if the coordinator did not answer.
+    #[schema(required)]
+    pub members: Option<usize>,
+    /// Null if the lag could not be measured.
+    #[schema(required)]
+    pub lag: Option<u64>,
+    pub lag_exact: bool,
+    #[schema(required)]
+    pub oldest_age_ms: Option<u64>,
+    #[schema(required)]
+    pub committed_records_per_s: Option<f64>,
+    #[schema(required)]
+    pub retention_headroom_ms: Option<u64>,
+}
+
+impl GroupSummary {
+    pub fn new(topic: &str, group: &[u8], info: Option<&GroupInfo>, lag: Option<&GroupLag>) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            group: lossy(group),
+            id: id_of(group),
+            members: info.map(|info| info.members.len()),
+            lag: lag.map(|lag| lag.records),
+            lag_exact: lag.is_some_and(|lag| lag.exact),
+            oldest_age_ms: lag.and_then(|lag| lag.oldest_ms),
+            committed_records_per_s: lag.and_then(|lag| lag.commit_rate).map(per_second),
+            retention_headroom_ms: lag.and_then(|lag| lag.retention_headroom_ms).map(capped),
+        }
+    }
+}
+
+/// The result of resetting a group's position, or its preview. Both lags are upper bounds, in records.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct GroupReset {
+    pub topic: String,
+    pub group: String,
+    pub lag_before: u64,
+    pub lag_after: u64,
+    pub dry_run: bool,
+}
+
+/// The result of deleting a group.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct GroupDeleted {
+    pub topic: String,
+    pub group: String,
+    pub deleted: bool,
+}
+
+/// A group's name in a form that survives in a URL. Percent-encoding would not do: a name need not be UTF-8,
+/// and browsers resolve `%2E%2E` like `..`.
+pub fn id_of(name: &[u8]) -> String {
+    let is_plain = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte));
+    if is_plain && !name.starts_with(b".") {
+        lossy(name)
+    } else {
+        format!("{ENCODED}{}", URL_SAFE_NO_PAD.encode(name))
+    }
+}
+
+/// The inverse of [`id_of`]. Any other text is taken as the name itself.
+pub fn name_of(id: &str) -> Bytes {
+    let decoded = id.strip_prefix(ENCODED).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+    decoded.unwrap_or_else(|| id.into()).into()
+}
+
+/// Converts the wire unit, thousandths of a record per second, to records per second.
+pub fn per_second(rate: u64) -> f64 {
+    rate as f64 / 1000.0
+}
+
+fn capped(estimate: u64) -> u64 {
+    estimate.min(SAFE_INTEGER_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_has_an_id_that_needs_no_escaping() {
+        assert_eq!(id_of(b"billing.v2"), "billing.v2");
+        for name in [&b".."[..], b"a/b?c#d", b"\xff\0", b"base64~YQ"] {
+            let id = id_of(name);
+            assert!(id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"~_-".contains(&byte)), "{id}");
+            assert_eq!(name_of(&id), name);
+        }
+    }
+}

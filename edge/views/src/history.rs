@@ -1,0 +1,50 @@
+//! One node's recent throughput, latency and disk use.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The last 30 minutes of the node that answers. The history is kept in memory and starts over at a restart.
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
+pub struct MetricsHistory {
+    /// The node's name.
+    pub node: String,
+    /// The usual time between two points. Points are missing while the node is unresponsive.
+    pub interval_ms: u64,
+    /// Oldest first.
+    pub points: Vec<MetricsPoint>,
+}
+
+/// Averages and percentiles since the previous point. Latencies are estimated from histogram buckets, and are
+/// null if nothing was measured.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, ToSchema)]
+pub struct MetricsPoint {
+    /// Unix time in milliseconds.
+    pub time_ms: u64,
+    /// Records acknowledged to the producers that are connected to this node.
+    pub records_in_per_second: f64,
+    /// The value bytes of those records.
+    pub bytes_in_per_second: f64,
+    /// Records delivered to the consumers that are connected to this node.
+    pub records_out_per_second: f64,
+    /// The stored bytes of those records.
+    pub bytes_out_per_second: f64,
+    /// Records fsynced by this node's replicas, whichever node their producer is connected to.
+    pub records_flushed_per_second: f64,
+    /// The stored bytes of those records.
+    pub bytes_flushed_per_second: f64,
+    /// Median time from the arrival of a produce request to its acknowledgement.
+    #[schema(required)]
+    pub produce_p50_ms: Option<f64>,
+    #[schema(required)]
+    pub produce_p99_ms: Option<f64>,
+    /// Median time to write and fsync records.
+    #[schema(required)]
+    pub flush_p50_ms: Option<f64>,
+    #[schema(required)]
+    pub flush_p99_ms: Option<f64>,
+    /// Space that is used or reserved on the file system of the log directory; null if unknown.
+    #[schema(required)]
+    pub disk_used_bytes: Option<u64>,
+    #[schema(required)]
+    pub disk_total_bytes: Option<u64>,
+}

@@ -1,0 +1,63 @@
+//! The JSON shapes of the HTTP API and of the CLI's `--json` output, built from wire responses.
+//!
+//! - Doc comments here become the descriptions in the OpenAPI document.
+//! - Scripts depend on the keys: add keys, but never rename or remove one.
+//! - JavaScript rounds integers above 2^53, so node and cluster ids are strings.
+
+/// Declares the JSON form of the enum of the same name in `wire::response`, which has no serde support.
+macro_rules! wire_enum {
+    ($(#[doc = $doc:tt])* $name:ident: $($variant:ident),+) => {
+        $(#[doc = $doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, utoipa::ToSchema)]
+        #[serde(rename_all = "snake_case")]
+        pub enum $name {
+            $($variant),+
+        }
+
+        impl $name {
+            /// The name in JSON and in tables.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => wire::response::$name::$variant.name()),+
+                }
+            }
+        }
+
+        impl From<wire::response::$name> for $name {
+            fn from(value: wire::response::$name) -> Self {
+                match value {
+                    $(wire::response::$name::$variant => Self::$variant),+
+                }
+            }
+        }
+    };
+}
+
+pub mod access;
+pub mod change;
+pub mod cluster;
+pub mod explain;
+pub mod group;
+pub mod history;
+mod page;
+pub mod policy;
+mod raft_health;
+pub mod record;
+pub mod ring;
+pub mod risks;
+pub mod segment;
+pub mod setting;
+mod source;
+pub mod topic;
+
+pub use page::Page;
+pub use source::Source;
+
+/// A name as a field of a wire request.
+pub fn wire_name(name: impl AsRef<[u8]>) -> wire::Str {
+    Some(bytes::Bytes::copy_from_slice(name.as_ref()))
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

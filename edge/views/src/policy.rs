@@ -1,0 +1,102 @@
+//! Storage policies. The client protocol carries them as JSON, so these types also deserialize.
+
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+/// The response to a `ListPolicies` request.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Policies {
+    pub policies: Vec<Policy>,
+}
+
+/// A named set of storage settings that topics can be bound to.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Policy {
+    pub name: String,
+    pub settings: PolicySettings,
+}
+
+/// An absent setting inherits the cluster default, and null turns the setting off.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PolicySettings {
+    /// Sealed segments older than this are deleted.
+    #[serde(rename = "retention.max_age_ms")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_age_ms: Option<Option<u64>>,
+    /// A range's oldest sealed segments are deleted while it is larger than this.
+    #[serde(rename = "retention.max_bytes")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<Option<u64>>,
+    /// The age limit for segments that every consumer group has read. Needs `retention.unread_max_age_ms`.
+    #[serde(rename = "retention.read_max_age_ms")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub read_max_age_ms: Option<Option<u64>>,
+    /// The age limit for segments that a consumer group has not read.
+    #[serde(rename = "retention.unread_max_age_ms")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub unread_max_age_ms: Option<Option<u64>>,
+    /// The node attribute, such as `rack`, to spread a segment's replicas across.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub spread_by: Option<Option<String>>,
+    /// Whether ranges split and merge automatically.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub auto_split: Option<Option<bool>>,
+}
+
+/// Keeps null distinct from an absent key.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}
+
+/// The storage settings in effect for a topic.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TopicPolicy {
+    /// The name of the bound policy, if any.
+    #[schema(required)]
+    pub policy: Option<String>,
+    /// False if the bound policy was deleted.
+    pub defined: bool,
+    pub settings: EffectivePolicy,
+}
+
+/// The value and source of each setting in `PolicySettings`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EffectivePolicy {
+    #[serde(rename = "retention.max_age_ms")]
+    pub max_age_ms: EffectiveNumber,
+    #[serde(rename = "retention.max_bytes")]
+    pub max_bytes: EffectiveNumber,
+    #[serde(rename = "retention.read_max_age_ms")]
+    pub read_max_age_ms: EffectiveNumber,
+    #[serde(rename = "retention.unread_max_age_ms")]
+    pub unread_max_age_ms: EffectiveNumber,
+    pub spread_by: EffectiveText,
+    pub auto_split: EffectiveSwitch,
+}
+
+// A macro instead of a generic type, so that each schema has a plain name.
+macro_rules! effective {
+    ($name:ident, $value:ident) => {
+        /// One setting in effect.
+        #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+        pub struct $name {
+            /// Null if the setting is off.
+            #[schema(required)]
+            pub value: Option<$value>,
+            pub from: PolicySource,
+        }
+    };
+}
+
+effective!(EffectiveNumber, u64);
+effective!(EffectiveText, String);
+effective!(EffectiveSwitch, bool);
+
+/// Where a value comes from. `undefined` is the fallback for a topic whose policy was deleted.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PolicySource {
+    Policy,
+    Default,
+    Undefined,
+}

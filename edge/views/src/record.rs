@@ -1,0 +1,216 @@
+//! A record as JSON, for the HTTP API and for `--format json` of `consume` and `produce`.
+//!
+//! ```text
+//! {"key":"k","value":"v","timestamp":1700000000000,"headers":[["name","value"]]}
+//! ```
+//!
+//! Fields that are not valid UTF-8 use `key_base64`, `value_base64` and `headers_base64`. On input, `headers`
+//! may also be an object.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::record::{Header, Record};
+use utoipa::ToSchema;
+
+/// A record. The key, the value and the headers each appear as text or as base64, never both.
+#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JsonRecord {
+    /// Absent if the record has no key, which differs from an empty key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_base64: Option<String>,
+    /// Required unless `value_base64` is present.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_base64: Option<String>,
+    /// The producer's timestamp, by convention in Unix milliseconds. Defaults to the current time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timestamp: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers: Option<RecordHeaders>,
+    /// `[name, value]` pairs, with both parts in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers_base64: Option<Vec<[String; 2]>>,
+    /// When the broker stored the record, in Unix milliseconds. Set by HTTP reads and ignored on input.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub append_time: Option<u64>,
+    /// The range that stores the record. Set by HTTP reads and ignored on input.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range: Option<u64>,
+}
+
+/// `[name, value]` pairs. Input may use an object instead.
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
+#[serde(untagged, expecting = "headers must be [name, value] pairs or an object of strings")]
+pub enum RecordHeaders {
+    List(Vec<[String; 2]>),
+    Map(BTreeMap<String, String>),
+}
+
+/// Why JSON is not a valid record.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Invalid JSON, or JSON that does not match the schema.
+    #[error("{0}")]
+    Json(#[from] serde_json::Error),
+    #[error("{field}: {error}")]
+    Base64 { field: &'static str, error: base64::DecodeError },
+    /// A field appears both as text and as base64.
+    #[error("{0} and {0}_base64 are mutually exclusive")]
+    ConflictingFields(&'static str),
+    /// The value is absent. An empty value must be written as `""`.
+    #[error("value is missing")]
+    MissingValue,
+}
+
+/// Parses one line. `now` is the default timestamp.
+pub fn parse(line: &[u8], now: u64) -> Result<Record, Error> {
+    serde_json::from_slice::<JsonRecord>(line)?.into_record(now)
+}
+
+/// Encodes a record as one line, without the newline.
+#[must_use]
+pub fn encode(record: &Record) -> String {
+    serde_json::to_string(&JsonRecord::from(record)).expect("strings, numbers and lists always serialize")
+}
+
+impl JsonRecord {
+    /// Decodes the fields. `now` is the default timestamp.
+    pub fn into_record(self, now: u64) -> Result<Record, Error> {
+        Ok(Record {
+            key: decode_field("key", self.key, self.key_base64)?,
+            value: decode_field("value", self.value, self.value_base64)?.ok_or(Error::MissingValue)?,
+            timestamp: self.timestamp.unwrap_or(now),
+            headers: decode_headers(self.headers, self.headers_base64)?,
+        })
+    }
+}
+
+impl From<&Record> for JsonRecord {
+    fn from(record: &Record) -> Self {
+        let mut json = Self { timestamp: Some(record.timestamp), ..Self::default() };
+        (json.key, json.key_base64) = record.key.as_deref().map_or((None, None), text_or_base64);
+        (json.value, json.value_base64) = text_or_base64(&record.value);
+        if !record.headers.is_empty() {
+            let as_text = |header: &Header| Some([text(&header.name)?, text(&header.value)?]);
+            let as_base64 = |header: &Header| [STANDARD.encode(&header.name), STANDARD.encode(&header.value)];
+            match record.headers.iter().map(as_text).collect() {
+                Some(list) => json.headers = Some(RecordHeaders::List(list)),
+                None => json.headers_base64 = Some(record.headers.iter().map(as_base64).collect()),
+            }
+        }
+        json
+    }
+}
+
+/// The bytes of a field that is given as text, as base64 or not at all. `field` names it in errors.
+pub fn decode_field(
+    field: &'static str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Bytes>, Error> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => decode_base64(field, &base64).map(Some),
+        (Some(_), Some(_)) => Err(Error::ConflictingFields(field)),
+    }
+}
+
+fn decode_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|error| Error::Base64 { field, error })
+}
+
+fn decode_headers(
+    text: Option<RecordHeaders>,
+    base64: Option<Vec<[String; 2]>>,
+) -> Result<Vec<Header>, Error> {
+    let plain = |[name, value]: [String; 2]| Header { name: name.into(), value: value.into() };
+    let encoded = |[name, value]: [String; 2]| {
+        Ok(Header { name: decode_base64("headers", &name)?, value: decode_base64("headers", &value)? })
+    };
+    match (text, base64) {
+        (None, None) => Ok(Vec::new()),
+        (Some(RecordHeaders::List(list)), None) => Ok(list.into_iter().map(plain).collect()),
+        (Some(RecordHeaders::Map(map)), None) => Ok(map.into_iter().map(|pair| plain(pair.into())).collect()),
+        (None, Some(list)) => list.into_iter().map(encoded).collect(),
+        (Some(_), Some(_)) => Err(Error::ConflictingFields("headers")),
+    }
+}
+
+fn text(bytes: &[u8]) -> Option<String> {
+    std::str::from_utf8(bytes).ok().map(str::to_owned)
+}
+
+fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    match text(bytes) {
+        Some(text) => (Some(text), None),
+        None => (None, Some(STANDARD.encode(bytes))),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn utf8_record_round_trips_as_text() {
+        let line = br#"{"key":"k","value":"a\nb","timestamp":5,"headers":[["n","v"]]}"#;
+        let record = parse(line, 0).unwrap();
+        assert_eq!((&record.key.as_deref(), &record.value[..]), (&Some(&b"k"[..]), &b"a\nb"[..]));
+        assert_eq!(encode(&record).as_bytes(), line);
+    }
+
+    #[test]
+    fn omitted_fields_get_defaults() {
+        let record = parse(br#"{"value":""}"#, 9).unwrap();
+        assert_eq!(record, Record { key: None, value: Bytes::new(), timestamp: 9, headers: Vec::new() });
+        let record = parse(br#"{"key":null,"value":"","headers":{"b":"2","a":"1"}}"#, 9).unwrap();
+        assert_eq!((record.key, record.headers.len()), (None, 2));
+    }
+
+    #[test]
+    fn malformed_or_ambiguous_lines_are_rejected() {
+        let bad: [&[u8]; 8] = [
+            b"",
+            b"{}",
+            b"[]",
+            br#"{"value":1}"#,
+            br#"{"value":"a","value_base64":"YQ=="}"#,
+            br#"{"value_base64":"?"}"#,
+            br#"{"value":"a","kee":"k"}"#,
+            br#"{"value":"a"} x"#,
+        ];
+        for line in bad {
+            assert!(parse(line, 0).is_err(), "{}", line.escape_ascii());
+        }
+    }
+
+    fn any_bytes() -> impl Strategy<Value = Bytes> {
+        let text = any::<String>().prop_map(String::into_bytes);
+        prop_oneof![text, any::<Vec<u8>>()].prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn every_record_survives_the_round_trip(
+            key in prop::option::of(any_bytes()), value in any_bytes(), timestamp in any::<u64>(),
+            headers in prop::collection::vec((any_bytes(), any_bytes()), 0..3),
+        ) {
+            let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
+            let record = Record { key, value, timestamp, headers };
+            let line = encode(&record);
+            prop_assert!(!line.contains('\n'));
+            prop_assert_eq!(parse(line.as_bytes(), 0).unwrap(), record);
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The queries behind the views that combine several responses.
+
+use wire::request::{Depth, Subject};
+use wire::response::{ClusterStatus, Explanation, RingPage, SegmentPage};
+
+/// A way to query a broker: the CLI's connection, or the caller of an HTTP request.
+pub trait Source: Send {
+    type Error: std::fmt::Display + Send;
+
+    /// The cluster's status with all its nodes.
+    fn cluster(&mut self) -> impl Future<Output = Result<ClusterStatus, Self::Error>> + Send;
+
+    /// All vnodes, sorted by token.
+    fn ring(&mut self) -> impl Future<Output = Result<RingPage, Self::Error>> + Send;
+
+    fn explain(&mut self, subject: Subject) -> impl Future<Output = Result<Explanation, Self::Error>> + Send;
+
+    /// At most `max` segments, starting at the range and segment number `from`.
+    fn segments(
+        &mut self,
+        topic: &str,
+        from: (u64, u64),
+        max: u32,
+        depth: Depth,
+    ) -> impl Future<Output = Result<SegmentPage, Self::Error>> + Send;
+}

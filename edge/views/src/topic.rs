@@ -1,0 +1,214 @@
+//! Topics and their ranges.
+
+use serde::Serialize;
+use types::limits::LIST_ITEMS_MAX;
+use utoipa::ToSchema;
+use wire::request::Depth;
+use wire::response::{RangeInfo, SegmentInfo, TopicSummary};
+
+use crate::{Source, lossy};
+
+wire_enum! {
+    /// A sealed topic is permanently read-only.
+    TopicState: Active, Sealed
+}
+
+wire_enum! {
+    /// A range is `sealed` with its topic, and `replaced` once it has been split or merged.
+    RangeState: Active, Sealed, Replaced
+}
+
+/// A topic's state and totals.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Topic {
+    #[schema(example = "orders")]
+    pub topic: String,
+    pub state: TopicState,
+    /// Keys hash to `2^keyspace_bits` positions.
+    #[schema(example = 16)]
+    pub keyspace_bits: u8,
+    /// Number of ranges, including replaced ones.
+    pub ranges: u32,
+    pub active_ranges: u32,
+    pub segments: u32,
+    /// Size of one replica of the sealed segments. The ranges report the size with active segments.
+    pub sealed_bytes: u64,
+    /// Number of consumer groups with a committed position.
+    pub groups: u32,
+}
+
+impl From<&TopicSummary> for Topic {
+    fn from(topic: &TopicSummary) -> Self {
+        Self {
+            topic: lossy(&topic.name),
+            state: topic.state.into(),
+            keyspace_bits: topic.keyspace_bits,
+            ranges: topic.ranges,
+            active_ranges: topic.active_ranges,
+            segments: topic.segments,
+            sealed_bytes: topic.bytes,
+            groups: topic.groups,
+        }
+    }
+}
+
+/// A topic with all its ranges.
+#[derive(Debug, Serialize)]
+pub struct TopicWithRanges {
+    #[serde(flatten)]
+    pub topic: Topic,
+    pub range_list: Vec<Range>,
+}
+
+/// An ordered log for one span of a topic's keyspace.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Range {
+    /// Unique in the topic. A later split or merge creates higher ids.
+    pub range: u64,
+    pub state: RangeState,
+    /// First key position.
+    pub key_start: u64,
+    /// One past the last key position.
+    #[schema(example = 65536)]
+    pub key_end: u64,
+    /// The ranges it replaced: none for a topic's first range, one after a split, two after a merge.
+    pub parents: Vec<u64>,
+    pub segments: u32,
+    /// Number of retained records. A lower bound if `end_offset` is null.
+    pub records: u64,
+    /// Size of one replica of the sealed segments.
+    pub sealed_bytes: u64,
+    /// `sealed_bytes` plus the active segment. A lower bound if `end_offset` is null.
+    pub bytes: u64,
+    /// Offset of the next record. Retention does not lower it, so its rate of change is the range's load. Null
+    /// if the range has no segment, or its primary could not be queried.
+    #[schema(required)]
+    pub end_offset: Option<u64>,
+    /// Id of the node that appends to the active segment, if there is one.
+    #[schema(required)]
+    pub primary: Option<String>,
+}
+
+impl Range {
+    /// Describes `ranges`, which are sorted by id. Only a primary knows how far its active segment has grown,
+    /// so this queries the primaries. If that fails, the ranges are described from the metadata alone.
+    pub async fn gather(source: &mut impl Source, topic: &str, ranges: &[RangeInfo]) -> Vec<Self> {
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Vec::new() };
+        let (mut bounds, mut from) = (Vec::new(), (first.range, 0));
+        while from.0 <= last.range {
+            // Two segments per range, and one more to see that the last range is complete.
+            let wanted = (last.range - from.0).saturating_mul(2).saturating_add(3);
+            let max = u32::try_from(wanted).unwrap_or(LIST_ITEMS_MAX);
+            let Ok(page) = source.segments(topic, from, max, Depth::Bounds).await else {
+                bounds.clear();
+                break;
+            };
+            let next = page.segments.last().map(|info| (info.range, info.segment.saturating_add(1)));
+            bounds.extend(page.segments);
+            let Some(next) = next.filter(|next| page.more && *next > from) else { break };
+            from = next;
+        }
+        ranges.iter().map(|range| Self::new(range, &bounds)).collect()
+    }
+
+    fn new(range: &RangeInfo, bounds: &[SegmentInfo]) -> Self {
+        let bounds = &bounds[bounds.partition_point(|info| info.range < range.range)..];
+        let bounds = &bounds[..bounds.partition_point(|info| info.range == range.range)];
+        let primary = bounds.last().filter(|last| last.end.is_none()).and_then(|last| last.replicas.first());
+        let end_offset = bounds.last().and_then(|last| last.end.or_else(|| primary?.end));
+        let retained =
+            bounds.first().zip(end_offset).map_or(0, |(first, end)| end.saturating_sub(first.start));
+        Self {
+            range: range.range,
+            state: range.state.into(),
+            key_start: range.key_start,
+            key_end: range.key_end,
+            parents: range.parents.clone(),
+            segments: range.segments,
+            records: range.records.max(retained),
+            sealed_bytes: range.bytes,
+            bytes: range.bytes.saturating_add(primary.map_or(0, |replica| replica.bytes)),
+            end_offset,
+            primary: primary.map(|replica| replica.node.to_string()),
+        }
+    }
+}
+
+/// The result of creating a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopicCreated {
+    pub topic: String,
+    /// False if the topic already existed.
+    pub created: bool,
+}
+
+/// The result of sealing a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopicSealed {
+    pub topic: String,
+    pub sealed: bool,
+}
+
+/// The result of deleting a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopicDeleted {
+    pub topic: String,
+    pub deleted: bool,
+}
+
+/// `range` was replaced by its lower half `left` and its upper half `right`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RangeSplit {
+    pub topic: String,
+    pub range: u64,
+    pub left: u64,
+    pub right: u64,
+}
+
+/// The ranges `a` and `b` were replaced by `child`.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RangesMerged {
+    pub topic: String,
+    pub a: u64,
+    pub b: u64,
+    pub child: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::response::{self, ReplicaHealth, ReplicaInfo};
+
+    use super::*;
+
+    #[test]
+    fn range_counts_from_its_oldest_segment_to_the_end_on_its_primary() {
+        let segment = |range, start, end, replica_end| {
+            let (node, health) = (types::NodeId(1), ReplicaHealth::InSync);
+            let replicas = vec![ReplicaInfo { node, health, end: replica_end, bytes: 7, detail: "".into() }];
+            SegmentInfo { range, segment: start, start, end, bytes: 0, replicas }
+        };
+        let bounds = [
+            segment(0, 0, Some(10), None),
+            segment(1, 50, Some(60), None),
+            segment(1, 60, None, Some(65)),
+            segment(2, 10, None, None),
+        ];
+        let view = |range| {
+            let (state, parents) = (response::RangeState::Active, Vec::new());
+            let info = RangeInfo {
+                range,
+                state,
+                key_start: 0,
+                key_end: 1,
+                parents,
+                segments: 2,
+                records: 10,
+                bytes: 100,
+            };
+            Range::new(&info, &bounds)
+        };
+        assert_eq!((view(0).end_offset, view(0).bytes, view(0).primary), (Some(10), 100, None));
+        assert_eq!((view(1).end_offset, view(1).bytes, view(1).records), (Some(65), 107, 15));
+        assert_eq!((view(2).end_offset, view(2).records), (None, 10), "the primary did not answer");
+    }
+}
