@@ -345,6 +345,6 @@ mod tests {
         let Ok(Dispatch::Hello(hello, _)) = translate(31, &payload(&hello)) else {
             panic!("expected a local response")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b11_1111_1111_0111_1111_1111));
+        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b100_0011_1111_1111_0111_1111_1111));
     }
 }
