@@ -32,6 +32,14 @@ fn regression_seeds_pass() {
     }
 }
 
+/// A leftover poll of the previous segment made a primary with a hung disk report a stale watermark.
+#[test]
+fn hung_primary_reports_no_false_end_after_a_segment_roll() {
+    let mut options = Options::default();
+    options.scope.until = Some(3_000_000);
+    records::run(51_181_153, options).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
 #[test]
 fn acked_records_survive_lagging_and_deleted_replicas() {
     for seed in 0..20 {

@@ -142,17 +142,13 @@ impl Node {
 
     /// Responds to the range's polls if the watermark advanced or the segment changed.
     pub(crate) fn publish_watermark(&mut self, range: RangeId) {
-        let Some(segment) = self
-            .watermark_subscribers
-            .by_range
-            .get(&range)
-            .and_then(|subscribers| Some(subscribers.first()?.segment))
-        else {
-            return;
-        };
-        let reply = self.watermark_reply(segment);
-        let has_update = |subscriber: &Subscriber| match reply {
-            WatermarkReply::Committed { end } => subscriber.segment != segment || end > subscriber.known,
+        let Some(subscribers) = self.watermark_subscribers.by_range.get(&range) else { return };
+        // A leftover poll of a sealed segment must not release a query that waits on the next one.
+        let segments = subscribers.iter().map(|subscriber| subscriber.segment);
+        let replies: BTreeMap<_, _> =
+            segments.map(|segment| (segment, self.watermark_reply(segment))).collect();
+        let has_update = |subscriber: &Subscriber| match replies[&subscriber.segment] {
+            WatermarkReply::Committed { end } => end > subscriber.known,
             WatermarkReply::Sealed | WatermarkReply::NotPrimary { .. } | WatermarkReply::Overloaded => true,
         };
         for Subscriber { node, call, segment, .. } in self.watermark_subscribers.take(Some(range), has_update)
