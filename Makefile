@@ -15,7 +15,11 @@ make mutants        Report how many seeds the simulator needs to detect each inj
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n RECORD=1
-make fuzz           Run the decoders' property tests with many more cases: CASES=n
+make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
+make audit          Check the dependencies' licences and security advisories (needs cargo-deny)
+make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler): ONLY=name SECONDS_EACH=n
+                    Replay a failure: ONLY=name INPUT=file
+make proptest       Run the decoders' property tests with many more cases: CASES=n
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
 make bench          Run a benchmark:
                       NAME=storage        the storage engine (default): ARGS=...
@@ -38,12 +42,15 @@ SEEDS ?= 12000
 export SEEDS
 
 .PHONY: help run check test test-console screenshots verify fix dist sim mutants
-.PHONY: drill-chaos drill-storage drill-disks fuzz fuzz-http bench
+.PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
 
 help:
 	@:$(info $(HELP))
 
 run check test test-console screenshots verify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
+	@$(CARGO) xtask $@
+
+proptest audit drill-overload:
 	@$(CARGO) xtask $@
 
 # The benchmarks open thousands of connections.

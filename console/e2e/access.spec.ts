@@ -9,7 +9,7 @@ test("a user is created, given rights, unlocked and deleted", async ({ page, clu
   await page.goto("/access");
   await button(page, "Create user").click();
   await page.getByLabel("Username").fill(username);
-  await page.getByLabel("Password").fill("the-first-password");
+  await page.getByRole("dialog").getByLabel("Password").fill("the-first-password");
   await confirm(page, "Create user");
 
   await button(row, "Role").click();
@@ -21,9 +21,14 @@ test("a user is created, given rights, unlocked and deleted", async ({ page, clu
   await page.getByLabel("New password").fill("the-second-password");
   await confirm(page, "Change password");
 
+  await button(row, "Permissions").click();
+  await page.getByRole("checkbox", { name: "Consume" }).check();
+  await confirm(page, "Change permissions");
+
   await button(row, "ACLs").click();
   await page.getByRole("textbox").fill("web.*");
   await button(page, "Grant").click();
+  await expect(page.getByText("has the global consume permission")).toBeVisible();
   await button(page.getByRole("row", { name: "consume web.*" }), "Revoke").click();
   await confirm(page, "Revoke access");
   await expect(page.getByText("No ACLs")).toBeVisible();
@@ -42,4 +47,29 @@ test("a user is created, given rights, unlocked and deleted", async ({ page, clu
   await confirm(page, "Delete user");
   await expect(row).toBeHidden();
   await expect(logIn()).rejects.toThrow("invalid_credentials");
+});
+
+test("users are imported and exported, and change their own password", async ({ page }) => {
+  // The hash of "password".
+  const password_hash =
+    "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
+  await page.goto("/access");
+  const download = page.waitForEvent("download");
+  await button(page, "Export").click();
+  expect((await download).suggestedFilename()).toBe("users.json");
+
+  await button(page, "Import").click();
+  await page
+    .getByRole("textbox")
+    .fill(JSON.stringify([{ username: "ivy", password_hash, role: "viewer" }, {}]));
+  await button(page, "Import users").click();
+  await expect(page.getByText("Imported 1, skipped 1")).toBeVisible();
+
+  await page.request.post("/api/v1/login", { data: { username: "ivy", password: "password" } });
+  await page.goto("/");
+  await button(page, "Change your password").click();
+  await page.getByLabel("Current password").fill("password");
+  await page.getByLabel("New password").fill("chosen-by-herself");
+  await button(page, "Change password").click();
+  await expect(page.getByLabel("Username")).toBeVisible();
 });

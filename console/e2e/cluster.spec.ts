@@ -38,4 +38,5 @@ test("the overview still explains a cluster that has lost its quorum", async ({ 
   await page.goto("/");
   await expect(page.getByText(/^n\d@127.0.0.1 is down$/)).toHaveCount(2);
   await expect(page.getByText(/Raft groups? without a leader/)).toBeVisible();
+  await expect(page.getByRole("heading", { name: /cluster is unavailable/ })).toBeVisible();
 });

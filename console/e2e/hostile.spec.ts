@@ -13,7 +13,9 @@ test("hostile names and records are shown as text", { tag: "@short" }, async ({ 
   await cluster.api("POST", "/topics/index.html/records", {
     records: [{ key: MARKUP, value: MARKUP, headers: { [MARKUP]: MARKUP } }],
   });
-  await catchUp(cluster, "index.html", MARKUP);
+  await expect(catchUp(cluster, "index.html", MARKUP)).rejects.toThrow("invalid_group");
+  const group = "//example.com/../a+b";
+  await catchUp(cluster, "index.html", group);
 
   await page.goto("/topics/index.html/records");
   await expectInert("tbody");
@@ -21,12 +23,11 @@ test("hostile names and records are shown as text", { tag: "@short" }, async ({ 
   await expectInert("[role=dialog]");
 
   await page.goto("/groups");
-  await expectInert("tbody");
-  await page.getByRole("link", { name: MARKUP }).click();
-  await expectInert("h1");
+  await page.getByRole("link", { name: group }).click();
+  await expect(page.locator("h1")).toContainText(group);
   await page.reload();
   await button(page, "Delete group").click();
-  await expectInert("[role=dialog]");
+  await expect(page.getByRole("dialog")).toContainText(group);
 
   await page.goto(`/topics/${encodeURIComponent("<img src=x id=injected>")}/`);
   await expect(page.locator("h1")).toHaveText("<img src=x id=injected>");

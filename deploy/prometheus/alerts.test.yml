@@ -476,3 +476,48 @@ tests:
               summary: a dropped log or audit lines
               runbook: docs/operators/alerts.md#malachiloglinesdropped
       - { eval_time: 30m, alertname: MalachiLogLinesDropped }
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tls_certificate_expiry_timestamp_seconds{job="malachi",instance="a",listener="peer"}
+        values: 1210200x20 9999999x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiCertificateExpiring }
+      - eval_time: 11m
+        alertname: MalachiCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a, listener: peer }
+            exp_annotations:
+              summary: "a: the peer certificate expires within 14 days"
+              runbook: docs/operators/alerts.md#malachicertificateexpiring
+      - { eval_time: 30m, alertname: MalachiCertificateExpiring }
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tls_reload_failing{job="malachi",instance="a",listener="peer"}
+        values: 0x4 1x15 0x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiCertificateReloadFailing }
+      - eval_time: 11m
+        alertname: MalachiCertificateReloadFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a, listener: peer }
+            exp_annotations:
+              summary: "a refuses its new peer TLS files"
+              runbook: docs/operators/alerts.md#malachicertificatereloadfailing
+      - { eval_time: 30m, alertname: MalachiCertificateReloadFailing }
+
+  - interval: 1m
+    input_series:
+      - series: malachi_audit_events_dropped_total{job="malachi",instance="a"}
+        values: 3x9 4x60
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiAuditEventsDropped }
+      - eval_time: 11m
+        alertname: MalachiAuditEventsDropped
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a }
+            exp_annotations:
+              summary: "a lost audit events"
+              runbook: docs/operators/alerts.md#malachiauditeventsdropped
+      - { eval_time: 30m, alertname: MalachiAuditEventsDropped }

@@ -247,3 +247,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} dropped log or audit lines"
           runbook: docs/operators/alerts.md#malachiloglinesdropped
+
+      - alert: MalachiCertificateExpiring
+        expr: malachi_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the {{ $labels.listener }} certificate expires within 14 days"
+          runbook: docs/operators/alerts.md#malachicertificateexpiring
+
+      - alert: MalachiCertificateReloadFailing
+        expr: malachi_tls_reload_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses its new {{ $labels.listener }} TLS files"
+          runbook: docs/operators/alerts.md#malachicertificatereloadfailing
+
+      - alert: MalachiAuditEventsDropped
+        expr: increase(malachi_audit_events_dropped_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lost audit events"
+          runbook: docs/operators/alerts.md#malachiauditeventsdropped

@@ -44,7 +44,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         // Every crate may use `types`.
         "cli" => vec!["types", "views", "server", "client"],
         "sim" => core().chain(["client"]).collect(),
-        "bench" => core().chain(["server", "client"]).collect(),
+        "bench" | "fuzz" => core().chain(["server", "client"]).collect(),
         // Reuses the machine description from `bench`.
         "compare" => vec!["types", "client", "bench"],
         "probe" => vec!["types", "client"],

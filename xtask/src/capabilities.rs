@@ -5,6 +5,7 @@ const PROBES: &[(&str, &str)] = &[
     ("chromium", r#""${CHROMIUM:-chromium}" --version"#),
     ("ext4", EXT4),
     ("faketime", FAKETIME),
+    ("haproxy", "haproxy -v"),
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
     ("netns", NETNS),
     ("node", NODE),

@@ -5,6 +5,7 @@
 mod capabilities;
 mod check;
 mod console;
+mod fuzz;
 mod shell;
 mod test;
 
@@ -36,8 +37,11 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["dist"] => dist(),
         ["drill-chaos"] => test::drill("process_and_network_faults"),
         ["drill-storage"] => test::drill("storage_faults"),
+        ["drill-overload"] => test::drill_overload(),
         ["drill-disks"] => test::drill("power_cuts_and_disk_failures"),
-        ["fuzz"] => fuzz(),
+        ["fuzz"] => fuzz::targets(),
+        ["proptest"] => proptest(),
+        ["audit"] => audit(),
         ["fuzz-http"] => fuzz_http(),
         ["bench", name, arguments @ ..] => bench(name, arguments),
         _ => Err("unknown task; see `make help`".into()),
@@ -71,7 +75,7 @@ Starting a broker on port 4040 with its data in ./data. Ctrl-C stops it. In anot
     let settings = [
         ("MALACHI_CONFIG_ENV", "dev"),
         ("MALACHI_LOG_DATA_DIR", "data/log"),
-        ("MALACHI_RA_DATA_DIR", "data/raft"),
+        ("MALACHI_RAFT_DATA_DIR", "data/raft"),
     ];
     Err(command(&malachi, "server").envs(settings).exec().into())
 }
@@ -115,7 +119,14 @@ fn dist() -> Result {
     Ok(())
 }
 
-fn fuzz() -> Result {
+/// Checks the dependencies against `deny.toml`. The advisories are downloaded, so this is not in `make test`.
+fn audit() -> Result {
+    output(&mut cargo("deny --version")).map_err(|_| "run `cargo install --locked cargo-deny` first")?;
+    run(&mut cargo("deny --locked check licenses bans sources"))?;
+    run(&mut cargo("deny --locked check advisories"))
+}
+
+fn proptest() -> Result {
     let crates = ["types", "compression", "wire", "storage", "raft", "consensus", "metadata", "peer"];
     run(cargo("test --release --locked")
         .args(crates.map(|name| format!("--package=malachi-{name}")))

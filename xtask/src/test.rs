@@ -46,6 +46,15 @@ pub(crate) fn drill(faults: &str) -> Result {
     run_ignored(cargo(TESTS).envs(variable("SEED").map(|seed| ("DRILL_SEED", seed))), &[&name])
 }
 
+/// Runs the overload drill, by default for five minutes.
+pub(crate) fn drill_overload() -> Result {
+    let binary = variable("DRILL_BINARY").map(std::path::absolute).transpose()?;
+    run(cargo(TESTS)
+        .env("DRILL_SECONDS", variable("DRILL_SECONDS").as_deref().unwrap_or("300"))
+        .envs(binary.map(|path| ("DRILL_BINARY", path)))
+        .args(["--test", "program", "drills::a_well_behaved_client_is_served_under_overload"]))
+}
+
 /// Says why an ignored test will not run: a capability is missing, or the test's name contains one of the
 /// words in `SKIP_TESTS`.
 pub(crate) fn skip_reason(name: &str, needs: &str) -> Result<Option<String>> {

@@ -15,7 +15,7 @@ export function Verdict({ explanation, open }: { explanation: Schema<"Explanatio
   return (
     <Stack gap="xs">
       <Notice
-        tone={verdictTone(verdict)}
+        tone={cause === "degraded" ? "warn" : verdictTone(verdict)}
         title={`${humanize(verdict)} · ${humanize(cause)}${duration_ms ? ` for ${formatDuration(duration_ms)}` : ""}`}
       >
         <Message>{detail}</Message>

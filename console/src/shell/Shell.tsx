@@ -13,13 +13,14 @@ import {
 import { useDidUpdate, useDisclosure } from "@mantine/hooks";
 import { spotlight } from "@mantine/spotlight";
 import { useMutation, useQuery } from "@tanstack/react-query";
-import { Braces, LogOut, Search, SunMoon } from "lucide-react";
+import { Braces, KeyRound, LogOut, Search, SunMoon } from "lucide-react";
 import { useRef } from "react";
 import { NavLink, Outlet, ScrollRestoration, useLocation } from "react-router";
 import { api, unwrap } from "@/api/client";
 import { ErrorNotice, Notice } from "@/components";
 import { formatTime } from "@/lib/format";
 import { HealthBadge } from "@/pages/overview/Health";
+import { ChangeOwnPassword } from "@/session/ChangeOwnPassword";
 import { roleOf, sessionQuery, useSession } from "@/session/session";
 import { SECTIONS, useSectionKeys } from "./navigation";
 import { Palette } from "./Palette";
@@ -92,6 +93,7 @@ export function Shell() {
 
 function Account() {
   const session = useSession();
+  const [changingPassword, passwordDialog] = useDisclosure();
   const logout = useMutation({
     mutationFn: () => unwrap(api.POST("/api/v1/logout")),
     // Reloading leaves nothing of this session in memory.
@@ -99,6 +101,7 @@ function Account() {
   });
   return (
     <>
+      {changingPassword && <ChangeOwnPassword onClose={passwordDialog.close} />}
       <ErrorNotice error={logout.error && "Could not log out"} />
       <Group gap={10} wrap="nowrap" className={classes.account}>
         <Avatar name={session.username} color="malachite" size={32} aria-hidden />
@@ -110,6 +113,16 @@ function Account() {
             Role: {roleOf(session)}
           </Text>
         </Box>
+        <Tooltip label="Change your password">
+          <ActionIcon
+            variant="subtle"
+            color="gray"
+            aria-label="Change your password"
+            onClick={passwordDialog.open}
+          >
+            <KeyRound size={16} />
+          </ActionIcon>
+        </Tooltip>
         <Tooltip label="Log out">
           <ActionIcon variant="subtle" color="gray" aria-label="Log out" onClick={() => logout.mutate()}>
             <LogOut size={16} />

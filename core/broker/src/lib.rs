@@ -12,6 +12,7 @@
 //! | [`read`] | Fetch, long polls, push streams and seek. |
 //! | [`groups`] | Consumer groups: membership, assignment, commits and lag. |
 //! | [`auth`] | Logins, users and ACLs. |
+//! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
 //! | `admin` | Topic and policy operations, and `explain`. |
 //! | [`maintenance`] | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and feature flags. |
@@ -23,6 +24,7 @@
 mod admin;
 pub mod api;
 pub mod auth;
+pub mod budget;
 pub mod cluster_clock;
 pub mod control;
 pub mod groups;

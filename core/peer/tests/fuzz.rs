@@ -346,6 +346,7 @@ fn message() -> impl Strategy<Value = Message> {
                 trace: offset.into(),
                 span: a,
             }),
+            Kind::Gossip => Message::Gossip(a.to_string().into()),
             Kind::ClockProbe => Message::ClockProbe(Instant(a)),
             Kind::ClockSample => Message::ClockSample(ClockSample {
                 probed_at: Instant(a),

@@ -372,6 +372,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             Message::TraceParent(TraceParent { range: load().range, index: 3, crc: 4, trace: 5, span: 6 }),
             format!("{:032x}{}0000000300000004{:032x}{}", 1, n(2), 5, n(6)),
         ),
+        (Message::Gossip("a".into()), "0000000161".to_owned()),
         (Message::ClockProbe(Instant(1)), n(1)),
         (
             Message::ClockSample(ClockSample {

@@ -113,9 +113,9 @@ impl std::borrow::Borrow<str> for TopicName {
 impl TopicName {
     /// Validates an untrusted name.
     pub fn new(name: &[u8]) -> Result<Self, InvalidName> {
-        let allowed = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-        let valid_len = !name.is_empty() && name.len() <= limits::TOPIC_NAME_BYTES_MAX;
-        if !valid_len || name == b"." || name == b".." || !name.iter().all(allowed) {
+        if !crate::name::is_valid(name, limits::TOPIC_NAME_BYTES_MAX)
+            || name.iter().any(|b| b"@:/+".contains(b))
+        {
             return Err(InvalidName);
         }
         let name = std::str::from_utf8(name).map_err(|_| InvalidName)?;
@@ -161,11 +161,11 @@ macro_rules! bytes_name {
 }
 
 bytes_name! {
-    /// A consumer group's name: at most 255 bytes, any bytes, may be empty.
+    /// A consumer group's name as stored: any 0 to 255 bytes. New names also follow [`crate::name`].
     GroupName
 }
 bytes_name! {
-    /// A group member's name: at most 255 bytes, any bytes, may be empty.
+    /// A group member's name as stored: any 0 to 255 bytes. New names also follow [`crate::name`].
     MemberName
 }
 

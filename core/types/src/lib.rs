@@ -11,6 +11,7 @@ pub mod cursor;
 pub mod ids;
 pub mod keyspace;
 pub mod limits;
+pub mod name;
 pub mod offset;
 pub mod producer;
 pub mod quorum;

@@ -100,6 +100,8 @@ pub enum ApiKey {
     ResetGroup = 61,
     /// Deletes a consumer group and its committed positions.
     DeleteGroup = 62,
+    /// Authentication by the session token of an earlier password login; first frame only.
+    ResumeSession = 63,
     /// Moves the Raft replicas of vnodes to their preferred nodes.
     Rebalance = 64,
     /// Lists the cluster's feature flags.
@@ -120,11 +122,19 @@ pub enum ApiKey {
     CloseStream = 72,
     /// An idempotent produce that is appended only if a given earlier request is stored.
     ProduceAfter = 73,
+    /// Replaces a user's global permissions.
+    SetPermissions = 74,
+    /// Sets the password of the session's user, who proves the current one.
+    ChangeOwnPassword = 75,
+    /// Creates a user from an Argon2 hash in PHC format.
+    ImportUser = 76,
+    /// Lists one page of users with their creation and modification times.
+    DescribeUsers = 77,
 }
 
 impl ApiKey {
     /// All operations, sorted by number.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 63] = [
         Self::Auth,
         Self::CreateTopic,
         Self::Produce,
@@ -173,6 +183,7 @@ impl ApiKey {
         Self::ProduceIdempotent,
         Self::ResetGroup,
         Self::DeleteGroup,
+        Self::ResumeSession,
         Self::Rebalance,
         Self::ListFlags,
         Self::EnableFlag,
@@ -183,6 +194,10 @@ impl ApiKey {
         Self::AckStream,
         Self::CloseStream,
         Self::ProduceAfter,
+        Self::SetPermissions,
+        Self::ChangeOwnPassword,
+        Self::ImportUser,
+        Self::DescribeUsers,
     ];
 
     /// The number on the wire.
@@ -251,6 +266,7 @@ impl ApiKey {
             Self::ProduceAfter => "produce_after",
             Self::ResetGroup => "reset_group",
             Self::DeleteGroup => "delete_group",
+            Self::ResumeSession => "resume_session",
             Self::Rebalance => "rebalance",
             Self::ListFlags => "list_flags",
             Self::EnableFlag => "enable_flag",
@@ -260,6 +276,10 @@ impl ApiKey {
             Self::OpenStream => "open_stream",
             Self::AckStream => "ack_stream",
             Self::CloseStream => "close_stream",
+            Self::SetPermissions => "set_permissions",
+            Self::ChangeOwnPassword => "change_own_password",
+            Self::ImportUser => "import_user",
+            Self::DescribeUsers => "describe_users",
         }
     }
 
@@ -267,7 +287,7 @@ impl ApiKey {
     /// must not.
     #[must_use]
     pub fn is_authentication(self) -> bool {
-        matches!(self, Self::Auth | Self::MtlsAuth | Self::TokenAuth)
+        matches!(self, Self::Auth | Self::MtlsAuth | Self::TokenAuth | Self::ResumeSession)
     }
 }
 
@@ -283,7 +303,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=62).chain(64..=73);
+        let expected = (0..=16).chain(31..=38).chain(40..=77);
         assert_eq!(actual, expected.collect::<Vec<_>>());
     }
 }

@@ -50,6 +50,16 @@ pub const KEEPALIVE: u64 = 1 << 20;
 pub const BROKER_DISCOVERY: u64 = 1 << 21;
 /// The error `storage_full`. A client that does not advertise this gets `storage` instead.
 pub const STORAGE_FULL: u64 = 1 << 26;
+/// `resume_session`, and a retry delay in the refusal of a login. To get the delay, a client sends its `hello`
+/// in the same write as the login.
+pub const LOGIN_RETRY: u64 = 1 << 30;
+/// The ACL operation `group`, `set_permissions`, `change_own_password`, `import_user` and `describe_users`.
+pub const ACCESS_CONTROL: u64 = 1 << 31;
+/// One `hello` before the login, so that a client can identify the broker before it sends credentials. The
+/// client sets this bit in that request. Older brokers answer `auth_required` and close the connection.
+pub const EARLY_HELLO: u64 = 1 << 34;
+/// The broker is not in production mode. Set only in the response to an [`EARLY_HELLO`].
+pub const DEVELOPMENT: u64 = 1 << 35;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

@@ -58,9 +58,9 @@ reasons! {
     /// The range covers a single hash value, so it cannot be split.
     CannotSplit = "cannot_split" =>
         "Spread the load over more keys, or create a topic with more `--keyspace-bits`.",
-    /// The broker has too many connections from this IP address.
+    /// The broker has too many connections from this IP address or user.
     ConnectionLimitExceeded = "connection_limit_exceeded" =>
-        "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP`.",
+        "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP` or `MALACHI_MAX_TOTAL_CONN`.",
     /// The next records are lost, and `MALACHI_STOP_AT_DATA_LOSS` forbids skipping them.
     DataLoss = "data_loss" =>
         "See `malachi explain range`. Restore a replica, or move past the gap with `malachi group reset \
@@ -79,36 +79,39 @@ reasons! {
         "Stop the consumers shown by `malachi group describe TOPIC GROUP`, or use `--force`.",
     /// Too few failure domains, such as racks, are available for a new segment's replicas.
     InsufficientDomains = "insufficient_domains" =>
-        "Restore the missing nodes (see `malachi cluster status`), or lower `MALACHI_LOG_MIN_DOMAINS`.",
+        "Restore the missing nodes (see `malachi cluster status`), or lower `MALACHI_MIN_DOMAINS`.",
     /// The broker failed unexpectedly.
     InternalError = "internal_error" =>
         "Retry. If it fails again, report a bug and include the broker's log.",
     /// The ACL pattern is invalid.
     InvalidAcl = "invalid_acl" =>
-        "Use a topic name, or a prefix followed by `*`. Quote the pattern in the shell.",
-    /// The user name or password is wrong.
+        "Use a topic or group name, or a prefix followed by `*`. Quote the pattern in the shell.",
+    /// The user name or password is wrong, or the token or certificate was not accepted.
     InvalidCredentials = "invalid_credentials" =>
-        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`.",
+        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`. For a token or \
+         certificate, the broker's audit log has the cause.",
     /// The cursor (read position) is corrupt or was not issued for this topic.
     InvalidCursor = "invalid_cursor" =>
         "Restart the consumer without its saved cursor, or set a group's position with `malachi group \
          reset`.",
     /// The feature flag name is invalid.
     InvalidFlag = "invalid_flag" => "Use a name from `malachi flag list`.",
-    /// The consumer group or member name is missing or too long.
-    InvalidGroup = "invalid_group" => "Use a name of at most 255 bytes.",
-    /// The ACL entry has an invalid operation (allowed: produce, consume).
+    /// The consumer group or member name is missing or invalid.
+    InvalidGroup = "invalid_group" =>
+        "Use at most 255 characters from `A-Z a-z 0-9 . _ @ : / + -`, other than `.` and `..`.",
+    /// The ACL entry has an invalid operation (allowed: produce, consume, group).
     InvalidOperation = "invalid_operation" => "Use one of the allowed operations.",
     /// The new password is empty, too short or too common.
     InvalidPassword = "invalid_password" =>
-        "Choose a stronger one. See the broker's `MALACHI_MIN_PASSWORD_LEN` and \
-         `MALACHI_REQUIRE_STRONG_PASSWORDS`.",
+        "Use at least 8 characters, or the broker's `MALACHI_MIN_PASSWORD_LEN`. Avoid the user name, common \
+         words, repetitions and sequences.",
     /// The request has invalid permissions (allowed: admin, produce, consume).
     InvalidPermissions = "invalid_permissions" =>
         "Pass a comma-separated list of allowed permissions to `--perms`.",
     /// The storage policy has an invalid name or setting.
     InvalidPolicy = "invalid_policy" =>
-        "Keep names within 128 bytes, and use `--read-max-age-ms` only with `--unread-max-age-ms`.",
+        "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
+         only with `--unread-max-age-ms`.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
     InvalidRole = "invalid_role" => "Assign an allowed role with `malachi user role USER ROLE`.",
     /// The topic name is invalid.
@@ -126,9 +129,10 @@ reasons! {
     /// The topic's metadata is moving to another metadata shard.
     Migrating = "migrating" => "Retry shortly. `malachi ring` shows the move.",
     /// Certificate authentication is disabled.
-    MtlsAuthDisabled = "mtls_auth_disabled" => "Log in with a user name and password.",
+    MtlsAuthDisabled = "mtls_auth_disabled" =>
+        "Log in with a user name and password, or set the broker's `MALACHI_MTLS_AUTH`.",
     /// The listener does not check client certificates.
-    MtlsAuthUnavailable = "mtls_auth_unavailable" => "Log in with a user name and password.",
+    MtlsAuthUnavailable = "mtls_auth_unavailable" => "Set the broker's `MALACHI_TLS_VERIFY=verify_peer`.",
     /// No live broker can store a new segment.
     NoBrokers = "no_brokers" =>
         "Look for dead, draining or full nodes with `malachi cluster status` and `malachi explain node \
@@ -140,7 +144,7 @@ reasons! {
         "Restore the nodes that `malachi cluster status` shows as down, then retry. `malachi explain range \
          TOPIC RANGE` shows what blocks writes.",
     /// The cluster is still bootstrapping and has no metadata shards yet.
-    NoRing = "no_ring" => "Check that the nodes in `MALACHI_LOG_NODES` are running, then retry.",
+    NoRing = "no_ring" => "Check that the nodes in `MALACHI_SEED_NODES` are running, then retry.",
     /// No consumer group with that name has committed on the topic.
     NoSuchGroup = "no_such_group" => "See `malachi group list TOPIC`.",
     /// The node is unknown or was removed.
@@ -168,9 +172,11 @@ reasons! {
     /// This node no longer coordinates the member's consumer group.
     NotOwner = "not_owner" => "Retry shortly, to reach the new group coordinator.",
     /// Token authentication is disabled.
-    OidcAuthDisabled = "oidc_auth_disabled" => "Log in with a user name and password.",
+    OidcAuthDisabled = "oidc_auth_disabled" =>
+        "Log in with a user name and password, or set the broker's `MALACHI_OIDC_AUTH`.",
     /// Token authentication is not configured.
-    OidcMisconfigured = "oidc_misconfigured" => "Log in with a user name and password.",
+    OidcMisconfigured = "oidc_misconfigured" =>
+        "See the broker's log: an `OIDC` setting is unusable, or the provider has not supplied its keys.",
     /// The producer's previous batch is not stored yet.
     OutOfOrder = "out_of_order" => "Resend the unacknowledged batches in order.",
     /// The retry is older than the deduplication window, so the broker cannot tell whether an earlier attempt
@@ -184,7 +190,7 @@ reasons! {
     /// The user lacks permission for the operation.
     PermissionDenied = "permission_denied" =>
         "Log in as another user with `--user`, or ask an administrator to check `malachi user list` and \
-         `malachi acl list USER`.",
+         `malachi acl list USER`. A consumer group may need `malachi acl grant USER group GROUP`.",
     /// The cluster could not commit the change to its metadata.
     PersistFailed = "persist_failed" =>
         "Check with `malachi cluster status` that a majority of the nodes is up, then retry.",
@@ -207,6 +213,9 @@ reasons! {
     /// The broker is shutting down.
     ServerShutdown = "server_shutdown" =>
         "Connect to another broker (see `--fallback-brokers`), or retry after the restart.",
+    /// The token that the connection logged in with has expired.
+    SessionExpired = "session_expired" =>
+        "Connect again with a new token. `--token-file` is read again for every connection.",
     /// A broker disk is full, failing or corrupt.
     Storage = "storage" =>
         "Check the broker's log and `malachi explain node NODE`, then free space or replace the disk.",
@@ -225,9 +234,10 @@ reasons! {
         "Merge ranges with `malachi range merge`. If that is refused too, use a new topic.",
     /// The connection has reached its stream limit.
     TooManyStreams = "too_many_streams" => "Close a subscription, or open another connection.",
-    /// A metadata shard would exceed its topic limit.
+    /// A broker or a metadata shard would exceed its topic limit.
     TooManyTopics = "too_many_topics" =>
-        "Delete unused topics, or use more metadata shards (see `malachi reshard`).",
+        "Delete unused topics, raise `MALACHI_MEMORY_LIMIT`, or use more metadata shards \
+         (see `malachi reshard`).",
     /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
     TopicTooLarge = "topic_too_large" =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",
@@ -303,9 +313,12 @@ impl Reason {
     #[must_use]
     pub fn retry(self) -> Retry {
         match self {
-            Self::Migrating | Self::NotLeaseHolder | Self::NotOwner | Self::OutOfOrder | Self::Sealed => {
-                Retry::Soon
-            }
+            Self::Migrating
+            | Self::NotLeaseHolder
+            | Self::NotOwner
+            | Self::OutOfOrder
+            | Self::Sealed
+            | Self::SessionExpired => Retry::Soon,
             Self::InternalError
             | Self::NoBrokers
             | Self::NoQuorum
@@ -451,6 +464,7 @@ impl Reason {
             | Self::ProducerForgotten
             | Self::RateLimitExceeded
             | Self::RateLimited
+            | Self::SessionExpired
             | Self::TooManyGroups
             | Self::TooManyRanges
             | Self::TooManyStreams
@@ -484,7 +498,8 @@ impl Reason {
             | Self::OidcAuthDisabled
             | Self::OidcMisconfigured
             | Self::RateLimitExceeded
-            | Self::ServerShutdown => true,
+            | Self::ServerShutdown
+            | Self::SessionExpired => true,
             Self::AlreadyExists
             | Self::CannotSplit
             | Self::DataLoss

@@ -99,10 +99,17 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ListUsers => Request::ListUsers,
         ApiKey::MtlsAuth => Request::MtlsAuth,
         ApiKey::TokenAuth => Request::TokenAuth { jwt: a },
+        ApiKey::ResumeSession => Request::ResumeSession { token: a },
         ApiKey::GrantAcl => Request::GrantAcl(Acl { username: a, operation: b, pattern: c }),
         ApiKey::RevokeAcl => Request::RevokeAcl(Acl { username: a, operation: b, pattern: c }),
         ApiKey::ListAcls => Request::ListAcls { username: a },
         ApiKey::Hello => Request::Hello { client: a, features: x },
+        ApiKey::SetPermissions => Request::SetPermissions { username: a, permissions: vec![b, c] },
+        ApiKey::ChangeOwnPassword => Request::ChangeOwnPassword { current_password: a, new_password: b },
+        ApiKey::ImportUser => {
+            Request::ImportUser { username: a, password_hash: b, role: c.clone(), permissions: vec![c] }
+        }
+        ApiKey::DescribeUsers => Request::DescribeUsers { from: a, max: n },
         ApiKey::SetRole => Request::SetRole { username: a, role: b },
         ApiKey::ListUsersV2 => Request::ListUsersV2,
         ApiKey::DefinePolicy => Request::DefinePolicy { name: a, json: b.unwrap_or_default() },

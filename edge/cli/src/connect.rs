@@ -4,12 +4,13 @@ use std::io::BufRead;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use client::{Client, ClusterId, Compression, Options, Reason, Tls, TlsFiles};
+use client::{Client, ClusterId, Compression, Credentials, Options, Reason, Tls, TlsFiles, TokenSource};
 
+use crate::environment;
 use crate::failure;
 use crate::print;
 
-/// Default credentials of a development broker. Production brokers have none.
+/// Default credentials of a development broker. They are never sent to any other broker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Login {
     user: &'static str,
@@ -42,17 +43,18 @@ fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectArgs {
     /// Host name or IP address of any broker in the cluster (the bootstrap server)
-    #[arg(long, env = "MALACHI_HOST", default_value = "localhost")]
+    #[arg(long, env = "MALACHI_HOST", default_value = "localhost", value_parser = environment::parse_host)]
     host: String,
     /// Client port of that broker
-    #[arg(long, env = "MALACHI_PORT", default_value_t = 4040, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, env = environment::port_variable(), default_value_t = 4040, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
     /// Comma-separated brokers of the same cluster to try if --host is unreachable
     #[arg(
         long = "fallback-brokers",
         env = "MALACHI_FALLBACK_BROKERS",
         value_name = "HOST:PORT",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = environment::parse_address
     )]
     fallback_addresses: Vec<String>,
     /// Connect only to --host and --fallback-brokers, never to the addresses that brokers advertise
@@ -64,11 +66,18 @@ pub(crate) struct ConnectArgs {
     cluster_id: Option<ClusterId>,
     /// User to authenticate as, with the password in MALACHI_PASS (default: a development broker's built-in
     /// producer, consumer, app or admin user, depending on the command)
-    #[arg(long, env = "MALACHI_USER")]
+    #[arg(long, env = "MALACHI_USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// Read the password from the first line of standard input
     #[arg(long)]
     pub(crate) password_stdin: bool,
+    /// Log in with this JSON Web Token instead of a password. Prefer the variable: other users of this host can
+    /// see arguments
+    #[arg(long, env = "MALACHI_TOKEN", hide_env_values = true, value_name = "JWT", conflicts_with_all = ["token_file", "password_stdin"])]
+    token: Option<String>,
+    /// Log in with the JSON Web Token in this file, which is read again for every connection
+    #[arg(long, env = "MALACHI_TOKEN_FILE", value_name = "FILE", conflicts_with = "password_stdin")]
+    token_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsFlags,
 }
@@ -83,7 +92,7 @@ struct TlsFlags {
     /// PEM file of trusted CA certificates (default: the system trust store)
     #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
     ca: Option<PathBuf>,
-    /// PEM client certificate for mutual TLS
+    /// PEM client certificate for mutual TLS. Without a user, password or token, it is also the login
     #[arg(long, value_name = "FILE", requires = "cert_key")]
     cert: Option<PathBuf>,
     /// PEM private key for --cert
@@ -134,28 +143,63 @@ impl ConnectArgs {
         [&[self.address()], &self.fallback_addresses[..]].concat().join(",")
     }
 
-    /// The user that will log in.
+    /// The user that will log in, for display. Only the broker knows whom a token or certificate names.
     pub(crate) fn user(&self, default: Login) -> &str {
-        self.user.as_deref().unwrap_or(default.user)
+        if self.token.is_some() || self.token_file.is_some() {
+            "<token>"
+        } else if self.logs_in_by_certificate() {
+            "<certificate>"
+        } else {
+            self.user.as_deref().unwrap_or(default.user)
+        }
+    }
+
+    fn logs_in_by_certificate(&self) -> bool {
+        let has_password = self.password_stdin || std::env::var_os("MALACHI_PASS").is_some();
+        self.tls.cert.is_some() && self.user.is_none() && !has_password
+    }
+
+    /// Chooses a token, else a password, else the certificate, else the development default.
+    fn credentials(&self, default: Login) -> anyhow::Result<Credentials> {
+        if let Some(token) = &self.token {
+            anyhow::ensure!(!token.trim().is_empty(), failure::usage("--token or MALACHI_TOKEN is empty"));
+            return Ok(Credentials::Token(TokenSource::fixed(token)));
+        }
+        if let Some(path) = &self.token_file {
+            let file = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
+            // A pipe could be read for the first connection only.
+            anyhow::ensure!(
+                file.is_file() && file.len() > 0,
+                failure::usage("--token-file is empty or not a regular file")
+            );
+            return Ok(Credentials::Token(TokenSource::file(path)));
+        }
+        if self.logs_in_by_certificate() {
+            return Ok(Credentials::Certificate);
+        }
+        let user = self.user(default).to_owned();
+        Ok(match std::env::var("MALACHI_PASS") {
+            _ if self.password_stdin => Credentials::Password { user, password: password_from_stdin()? },
+            Ok(password) => Credentials::Password { user, password },
+            Err(std::env::VarError::NotPresent) => {
+                Credentials::DevelopmentPassword { user, password: default.password.to_owned() }
+            }
+            Err(std::env::VarError::NotUnicode(_)) => bail!(failure::usage("MALACHI_PASS is not UTF-8")),
+        })
     }
 
     /// Builds the client options, reading the password and the TLS files.
     pub(crate) fn options(&self, default: Login) -> anyhow::Result<Options> {
         failure::set_user(self.user(default));
         let tls = self.tls.load()?;
-        let password = match std::env::var("MALACHI_PASS") {
-            _ if self.password_stdin => password_from_stdin()?,
-            Ok(password) => password,
-            Err(std::env::VarError::NotPresent) => default.password.to_owned(),
-            Err(std::env::VarError::NotUnicode(_)) => bail!(failure::usage("MALACHI_PASS is not UTF-8")),
-        };
         let fallback_addresses = self.fallback_addresses.clone();
         Ok(Options {
             tls,
             fallback_addresses,
             direct_routing: !self.no_direct_routing,
             cluster_id: self.cluster_id,
-            ..Options::new(self.address(), self.user(default), password)
+            on_login_retry: failure::RetryLog::record_login,
+            ..Options::with_credentials(self.address(), self.credentials(default)?)
         })
     }
 

@@ -8,6 +8,7 @@ mod command;
 mod connect;
 #[cfg(all(test, feature = "server"))]
 mod docs;
+mod environment;
 mod failure;
 mod input;
 mod interrupt;
@@ -41,12 +42,20 @@ struct Cli {
 }
 
 fn main() -> ExitCode {
+    #[cfg(feature = "server")]
+    if std::env::args_os().nth(1).is_some_and(|command| command == "server") {
+        // Parsing takes milliseconds, in which a reload would kill the broker. `server::run` reports a failure.
+        drop(server::survive_sighup());
+    }
     let matches = Cli::command().try_get_matches().inspect(failure::set_invocation);
     match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli.command.run(),
         Err(error) => {
             // A failure to print cannot be reported anywhere.
             let _ = error.print();
+            if let Some(variable) = environment::variable_at_fault(Cli::command(), &error) {
+                print::note(&format_args!("The value comes from the environment variable {variable}."));
+            }
             ExitCode::from(u8::from(error.use_stderr()))
         }
     }

@@ -139,15 +139,7 @@ impl Table {
 
 /// Escapes control characters, so that `text` cannot inject terminal sequences, tabs or newlines.
 pub(crate) fn printable(text: &str) -> String {
-    let mut clean = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            clean.extend(c.escape_default());
-        } else {
-            clean.push(c);
-        }
-    }
-    clean
+    types::name::escape(text.as_bytes())
 }
 
 /// The field separator for lines outside a table.

@@ -42,11 +42,13 @@ impl Backoff {
     }
 
     /// Returns the delay before automatically retrying a request refused with `reason`, or `None` if the
-    /// caller must decide. Only `migrating`, `not_owner` and `overloaded` are retried: they are transient and
-    /// unambiguous.
+    /// caller must decide. Only `migrating`, `not_owner`, `session_expired` and `overloaded` are retried:
+    /// they are transient and unambiguous.
     pub fn retry_delay(&mut self, reason: Reason) -> Option<Duration> {
         match reason.retry() {
-            Retry::Soon if matches!(reason, Reason::Migrating | Reason::NotOwner) => {
+            Retry::Soon
+                if matches!(reason, Reason::Migrating | Reason::NotOwner | Reason::SessionExpired) =>
+            {
                 Some(ROUTING_RETRY_DELAY)
             }
             Retry::BackOff if reason == Reason::Overloaded => Some(self.next_delay()),
@@ -98,6 +100,6 @@ mod tests {
             .filter(|reason| Backoff::new(1).retry_delay(**reason).is_some())
             .map(|reason| reason.as_str())
             .collect();
-        assert_eq!(retried, ["migrating", "not_owner", "overloaded"]);
+        assert_eq!(retried, ["migrating", "not_owner", "overloaded", "session_expired"]);
     }
 }

@@ -32,6 +32,9 @@ pub enum Error {
     /// The broker did not report the expected cluster id. The request was not sent.
     #[error("{0}")]
     WrongCluster(Arc<ClusterMismatch>),
+    /// The client has only a development password, and did not send it to this broker.
+    #[error("the broker does not report development mode, so it needs real credentials")]
+    CredentialsRequired,
     /// The broker closed the connection without sending an error.
     #[error("the server closed the connection")]
     Closed,
@@ -63,6 +66,7 @@ impl Error {
             Self::ConnectFailed(_)
             | Self::Tls(_)
             | Self::WrongCluster(_)
+            | Self::CredentialsRequired
             | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => Effect::None,
             Self::RefusedUnknown(_)
@@ -85,6 +89,7 @@ impl Error {
             | Self::ConnectFailed(_)
             | Self::Tls(_)
             | Self::WrongCluster(_)
+            | Self::CredentialsRequired
             | Self::Closed
             | Self::TimedOut
             | Self::Protocol(_)
@@ -103,6 +108,7 @@ impl Error {
             | Self::RefusedUnknown(_)
             | Self::Tls(_)
             | Self::WrongCluster(_)
+            | Self::CredentialsRequired
             | Self::TimedOut
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
@@ -121,6 +127,7 @@ impl Error {
             Self::RefusedUnknown(_)
             | Self::Tls(_)
             | Self::WrongCluster(_)
+            | Self::CredentialsRequired
             | Self::Protocol(_)
             | Self::InvalidUsage(_)
             | Self::TooLarge { .. } => false,

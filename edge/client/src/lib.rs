@@ -38,8 +38,9 @@ pub use batch::Batch;
 pub use error::{ClusterMismatch, Error};
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, GroupReset, Options, Producer,
-    Progress, Push, Receipt, ResetTarget, RetryState, Subscription, SubscriptionBuilder, Transport,
+    BufferOptions, BufferedProducer, Client, Consumer, ConsumerBuilder, Credentials, GroupReset, Options,
+    Producer, Progress, Push, Receipt, ResetTarget, RetryState, Subscription, SubscriptionBuilder,
+    TokenSource, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
@@ -52,6 +53,6 @@ pub use wire::response::{
     GroupNames, Hello, MemberInfo, NodeChanged, NodeHealth, NodeState, Page, RaftGroupStatus, RaftMemberInfo,
     RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Resharding,
     RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, User,
-    UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};

@@ -1,29 +1,20 @@
-//! The audit log: one fixed-format record per login or administrative change.
+//! The audit log: one event per login, session change or administrative request, including denied ones.
 //!
-//! Every record has the target `audit`, the message `audit` and the same fields, so a log collector can
-//! filter and parse them:
-//!
-//! | field | content |
-//! |---|---|
-//! | `event_type` | a stable name from [`Kind::as_str`] |
-//! | `actor` | the username, or `unknown` |
-//! | `client` | the client's IP address |
-//! | `action` | the operation |
-//! | `result` | `success` or `failure` |
-//! | `reason` | the failure reason; empty on success |
-//! | `object` | the affected user, topic or node |
-//! | `detail` | request arguments, never passwords |
-//!
-//! Denied requests are audited too. Client-supplied text is truncated. The broker does not store audit
-//! records; that is the log collector's job.
+//! This file lists the event types and describes requests. Events never contain passwords or whole tokens.
+//! Like the log stream, the outputs are global to the process. See `docs/operators/audit-log.md`.
 
-use std::fmt::Write;
+mod event;
+mod output;
+
 use std::net::IpAddr;
 
 use broker::{AclGrant, AdminRequest, ClusterRequest, PolicyRequest, Reply, Request, UserRequest};
+use serde_json::Value;
 use wire::Reason;
 use wire::request::NodeChange;
 
+pub(crate) use self::event::{Event, count};
+pub(crate) use self::output::{Settings, dropped_events, flush, start};
 use crate::telemetry::{to_bounded_string, truncate};
 
 /// The type of an audit event.
@@ -44,6 +35,7 @@ pub(crate) enum Kind {
     UserDeleted,
     PasswordChanged,
     RoleChanged,
+    PermissionsChanged,
     AclGranted,
     AclRevoked,
     TopicCreated,
@@ -62,10 +54,11 @@ pub(crate) enum Kind {
     RingResharded,
     VnodesRebalanced,
     FlagEnabled,
+    ConfigValidationFailed,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 33] = [
+    pub(crate) const ALL: [Self; 35] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -81,6 +74,7 @@ impl Kind {
         Self::UserDeleted,
         Self::PasswordChanged,
         Self::RoleChanged,
+        Self::PermissionsChanged,
         Self::AclGranted,
         Self::AclRevoked,
         Self::TopicCreated,
@@ -99,6 +93,7 @@ impl Kind {
         Self::RingResharded,
         Self::VnodesRebalanced,
         Self::FlagEnabled,
+        Self::ConfigValidationFailed,
     ];
 
     /// The name used in audit records and metric labels.
@@ -119,6 +114,7 @@ impl Kind {
             Self::UserDeleted => "user_deleted",
             Self::PasswordChanged => "password_changed",
             Self::RoleChanged => "role_changed",
+            Self::PermissionsChanged => "permissions_changed",
             Self::AclGranted => "acl_granted",
             Self::AclRevoked => "acl_revoked",
             Self::TopicCreated => "topic_created",
@@ -137,6 +133,7 @@ impl Kind {
             Self::RingResharded => "ring_resharded",
             Self::VnodesRebalanced => "vnodes_rebalanced",
             Self::FlagEnabled => "flag_enabled",
+            Self::ConfigValidationFailed => "config_validation_failed",
         }
     }
 }
@@ -146,51 +143,16 @@ impl Kind {
 pub(crate) struct Change {
     kind: Kind,
     object: String,
-    detail: String,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AuditRecord<'a> {
-    pub(crate) kind: Kind,
-    pub(crate) actor: &'a str,
-    pub(crate) client: Option<IpAddr>,
-    pub(crate) action: &'a str,
-    /// The failure reason, or `None` on success.
-    pub(crate) failure: Option<&'a str>,
-    pub(crate) object: &'a str,
-    pub(crate) detail: &'a str,
-}
-
-impl AuditRecord<'_> {
-    pub(crate) fn write(&self) {
-        let Self { kind, actor, action, failure, object, detail, .. } = *self;
-        let actor = if actor.is_empty() { "unknown" } else { truncate(actor) };
-        let client = self.client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
-        let (event_type, result) = (kind.as_str(), if failure.is_some() { "failure" } else { "success" });
-        let (reason, object) = (failure.unwrap_or_default(), truncate(object));
-        tracing::info!(
-            target: "audit",
-            event_type,
-            actor,
-            client,
-            action,
-            result,
-            reason,
-            object,
-            detail,
-            "audit"
-        );
-    }
+    details: Vec<(&'static str, Value)>,
 }
 
 impl Change {
     /// Describes the change that `request` would make, or returns `None` if the request is not audited.
     pub(crate) fn from_request(request: &Request) -> Option<Self> {
         match request {
-            Request::CreateTopic { topic, keyspace_bits } => Some(
-                Self::for_topic(Kind::TopicCreated, topic)
-                    .with_detail(|out| write!(out, "keyspace_bits={keyspace_bits}")),
-            ),
+            Request::CreateTopic { topic, keyspace_bits } => {
+                Some(Self::for_topic(Kind::TopicCreated, topic).with("keyspace_bits", *keyspace_bits))
+            }
             Request::Admin(admin) => Self::from_admin(admin),
             Request::Users(users) => Self::from_users(users),
             Request::Cluster(request) => Self::from_cluster(request),
@@ -214,22 +176,20 @@ impl Change {
             AdminRequest::SealTopic { topic } => Some(Self::for_topic(Kind::TopicSealed, topic)),
             AdminRequest::DeleteTopic { topic } => Some(Self::for_topic(Kind::TopicDeleted, topic)),
             AdminRequest::SplitRange { topic, range } => {
-                Some(Self::for_topic(Kind::RangeSplit, topic).with_detail(|out| write!(out, "range={range}")))
+                Some(Self::for_topic(Kind::RangeSplit, topic).with("range", range.to_string()))
             }
-            AdminRequest::MergeRanges { topic, a, b } => Some(
-                Self::for_topic(Kind::RangesMerged, topic).with_detail(|out| write!(out, "ranges={a},{b}")),
-            ),
+            AdminRequest::MergeRanges { topic, a, b } => {
+                Some(Self::for_topic(Kind::RangesMerged, topic).with("ranges", format!("{a},{b}")))
+            }
             AdminRequest::ResetGroup(reset) if reset.dry_run => None,
-            AdminRequest::ResetGroup(reset) => {
-                Some(Self::for_topic(Kind::GroupReset, &reset.topic).with_detail(|out| {
-                    write!(out, "group={}", to_bounded_string(reset.group.as_deref().unwrap_or_default()))
-                }))
-            }
-            AdminRequest::DeleteGroup { topic, group, .. } => {
-                Some(Self::for_topic(Kind::GroupDeleted, topic).with_detail(|out| {
-                    write!(out, "group={}", to_bounded_string(group.as_deref().unwrap_or_default()))
-                }))
-            }
+            AdminRequest::ResetGroup(reset) => Some(
+                Self::for_topic(Kind::GroupReset, &reset.topic)
+                    .with("group", to_bounded_string(reset.group.as_deref().unwrap_or_default())),
+            ),
+            AdminRequest::DeleteGroup { topic, group, .. } => Some(
+                Self::for_topic(Kind::GroupDeleted, topic)
+                    .with("group", to_bounded_string(group.as_deref().unwrap_or_default())),
+            ),
             AdminRequest::ListTopics { .. }
             | AdminRequest::DescribeTopic { .. }
             | AdminRequest::Layout { .. }
@@ -245,22 +205,34 @@ impl Change {
             UserRequest::Create { username, permissions, .. } => {
                 Some(Self::user_created(username, *permissions))
             }
+            UserRequest::Import { username, permissions, role, .. } => Some(
+                Self::user_created(username, *permissions)
+                    .with("role", role.as_deref().map(to_bounded_string)),
+            ),
+            UserRequest::SetPermissions { username, permissions } => {
+                Some(Self::new(Kind::PermissionsChanged, username).with_permissions(*permissions))
+            }
+            // The actor is the target.
+            UserRequest::ChangeOwnPassword { .. } => Some(Self::password_changed(b"")),
             UserRequest::Delete { username } => Some(Self::new(Kind::UserDeleted, username)),
             UserRequest::ChangePassword { username, .. } => Some(Self::password_changed(username)),
             UserRequest::SetRole { username, role } => {
                 let role = to_bounded_string(role.as_deref().unwrap_or(b"none"));
-                Some(Self::new(Kind::RoleChanged, username).with_detail(|out| write!(out, "role={role}")))
+                Some(Self::new(Kind::RoleChanged, username).with("role", role))
             }
             UserRequest::Grant(grant) => Some(Self::for_grant(Kind::AclGranted, grant)),
             UserRequest::Revoke(grant) => Some(Self::for_grant(Kind::AclRevoked, grant)),
             UserRequest::Unlock { username, address } => {
-                let address = address.as_deref().unwrap_or("all");
                 let change = Self::new(Kind::AccountUnlocked, username);
-                Some(change.with_detail(|out| write!(out, "address={}", truncate(address))))
+                Some(match address {
+                    Some(address) => change.with("address", truncate(address)),
+                    None => change,
+                })
             }
             UserRequest::CheckAdmin
             | UserRequest::List
             | UserRequest::ListRoles
+            | UserRequest::Describe { .. }
             | UserRequest::ListPage { .. }
             | UserRequest::ListGrants { .. } => None,
         }
@@ -272,19 +244,14 @@ impl Change {
                 // The policy's spread attribute is client-supplied, so it is truncated too.
                 let settings = serde_json::Value::from(crate::tcp::policy_settings(policy));
                 let description = to_bounded_string(settings.to_string().as_bytes());
-                Some(
-                    Self::new(Kind::PolicyDefined, name)
-                        .with_detail(|out| write!(out, "policy={description}")),
-                )
+                Some(Self::new(Kind::PolicyDefined, name).with("policy", description))
             }
             PolicyRequest::Delete { name, force } => {
-                Some(Self::new(Kind::PolicyDeleted, name).with_detail(|out| write!(out, "force={force}")))
+                Some(Self::new(Kind::PolicyDeleted, name).with("force", *force))
             }
             PolicyRequest::Bind { topic, name } => {
                 let name = to_bounded_string(name.as_deref().unwrap_or(b"none"));
-                Some(
-                    Self::for_topic(Kind::PolicyBound, topic).with_detail(|out| write!(out, "policy={name}")),
-                )
+                Some(Self::for_topic(Kind::PolicyBound, topic).with("policy", name))
             }
             PolicyRequest::Get { .. } | PolicyRequest::List => None,
         }
@@ -301,10 +268,10 @@ impl Change {
                     NodeChange::ForceRemove => (Kind::NodeRemoved, true),
                 };
                 let change = Self::new(kind, node.to_string().as_bytes());
-                Some(if forced { change.with_detail(|out| write!(out, "force=true")) } else { change })
+                Some(if forced { change.with("force", true) } else { change })
             }
             ClusterRequest::Reshard { to, dry_run: false } => {
-                Some(Self::new(Kind::RingResharded, b"").with_detail(|out| write!(out, "vnodes={to}")))
+                Some(Self::new(Kind::RingResharded, b"").with("vnodes", *to))
             }
             ClusterRequest::Rebalance { dry_run: false } => Some(Self::new(Kind::VnodesRebalanced, b"")),
             ClusterRequest::EnableFlag { flag, dry_run: false } => {
@@ -323,11 +290,14 @@ impl Change {
     }
 
     pub(crate) fn user_created(username: &[u8], permissions: broker::Permissions) -> Self {
+        Self::new(Kind::UserCreated, username).with_permissions(permissions)
+    }
+
+    fn with_permissions(self, permissions: broker::Permissions) -> Self {
         let broker::Permissions { admin, produce, consume } = permissions;
         let all = [("admin", admin), ("produce", produce), ("consume", consume)];
         let granted: Vec<&str> = all.iter().filter(|(_, granted)| *granted).map(|(name, _)| *name).collect();
-        Self::new(Kind::UserCreated, username)
-            .with_detail(|out| write!(out, "permissions={}", granted.join(",")))
+        self.with("permissions", granted.join(","))
     }
 
     pub(crate) fn password_changed(username: &[u8]) -> Self {
@@ -337,7 +307,7 @@ impl Change {
     fn for_grant(kind: Kind, grant: &AclGrant) -> Self {
         let (operation, pattern) = (to_bounded_string(&grant.operation), to_bounded_string(&grant.pattern));
         let change = Self::new(kind, &grant.username);
-        change.with_detail(|out| write!(out, "operation={operation} pattern={pattern}"))
+        change.with("operation", operation).with("pattern", pattern)
     }
 
     fn for_topic(kind: Kind, topic: &Option<bytes::Bytes>) -> Self {
@@ -345,32 +315,41 @@ impl Change {
     }
 
     fn new(kind: Kind, object: &[u8]) -> Self {
-        Self { kind, object: to_bounded_string(object), detail: String::new() }
+        Self { kind, object: to_bounded_string(object), details: Vec::new() }
     }
 
-    fn with_detail(mut self, write: impl FnOnce(&mut String) -> std::fmt::Result) -> Self {
-        write(&mut self.detail).expect("writing to a String cannot fail");
+    fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
+        self.details.push((key, value.into()));
         self
-    }
-
-    pub(crate) fn kind(&self) -> Kind {
-        self.kind
     }
 
     /// Writes the audit record for a request that the core replied to.
     pub(crate) fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
-        self.write(actor, client, action, failure_reason(reply));
+        let cleared = if let Reply::Unlocked(count) = reply { Some(*count) } else { None };
+        self.event(actor, client, action, failure_reason(reply)).with("cleared_ips", cleared).emit();
     }
 
     /// Writes the audit record for a request that was refused before it reached the core.
     pub(crate) fn log_refusal(&self, actor: &str, client: IpAddr, action: &str, reason: Reason) {
-        self.write(actor, client, action, Some(reason));
+        self.event(actor, client, action, Some(reason)).emit();
     }
 
-    fn write(&self, actor: &str, client: IpAddr, action: &str, reason: Option<Reason>) {
-        let Self { kind, object, detail } = self;
-        let failure = reason.map(Reason::as_str);
-        AuditRecord { kind: *kind, actor, client: Some(client), action, failure, object, detail }.write();
+    fn event<'a>(
+        &self,
+        actor: &'a str,
+        client: IpAddr,
+        action: &'a str,
+        reason: Option<Reason>,
+    ) -> Event<'a> {
+        let Self { kind, object, details } = self;
+        let action = match kind {
+            Kind::AccountUnlocked if details.is_empty() => "unlock_all_ips",
+            Kind::AccountUnlocked => "unlock_account",
+            _ => action,
+        };
+        let event = Event::new(*kind, action).user(actor).client(client).failure(reason.map(Reason::as_str));
+        let event = event.with("target", (!object.is_empty()).then_some(object.as_str()));
+        details.iter().fold(event, |event, (key, value)| event.with(key, value.clone()))
     }
 }
 
@@ -451,21 +430,11 @@ mod tests {
         };
         let change = Change::from_request(&Request::Users(create)).unwrap();
         assert!(!format!("{change:?}").contains("secret"));
-        assert_eq!((change.object.len(), &*change.detail), (FIELD_BYTES_MAX, "permissions=produce"));
+        assert_eq!(change.object.len(), FIELD_BYTES_MAX);
+        assert_eq!(change.details, [("permissions", Value::from("produce"))]);
         let lines = capture_logs(|| {
             let actor = "x".repeat(1000);
-            let kind = Kind::AuthFailure;
-            let failure = Some("invalid_credentials");
-            AuditRecord {
-                kind,
-                actor: &actor,
-                client: None,
-                action: "auth",
-                failure,
-                object: "",
-                detail: "",
-            }
-            .write();
+            Event::new(Kind::AuthFailure, "authenticate").user(&actor).emit();
         });
         assert_eq!(lines[0]["actor"].as_str().unwrap().len(), FIELD_BYTES_MAX);
         assert_eq!(lines[0]["client"], "unknown");
@@ -485,7 +454,7 @@ mod tests {
             Change::from_request(&Request::Cluster(ClusterRequest::ChangeNode { node, change, dry_run }))
         };
         assert_eq!(drain(true), None);
-        assert_eq!(drain(false).unwrap().kind(), Kind::NodeDrained);
+        assert_eq!(drain(false).unwrap().kind, Kind::NodeDrained);
     }
 
     #[test]

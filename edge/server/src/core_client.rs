@@ -33,11 +33,11 @@ pub(crate) enum ClientEvent {
     SessionRenewed(Session),
     /// The user was modified or deleted, so the connection must close.
     SessionRevoked,
-    /// The result of hashing a password (`None` on failure). Sent by the hashing pool, not by the core.
+    /// The result of hashing a password for a request. Not sent by the core.
     PasswordHashed {
         /// Number of the request that needs the hash.
         number: u64,
-        hash: Option<std::sync::Arc<str>>,
+        hash: Result<std::sync::Arc<str>, Reason>,
     },
 }
 

@@ -53,6 +53,10 @@ impl<T> Handle<T> {
         true
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
     fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
@@ -117,6 +121,8 @@ impl<T> Drop for Sender<T> {
 impl<T> Drop for Inbox<T> {
     fn drop(&mut self) {
         self.0.close();
+        // A session's handle can outlive the connection, and must not keep unread replies in memory.
+        self.0.lock().queue = Vec::new();
     }
 }
 
@@ -124,6 +130,15 @@ impl<T> Drop for Inbox<T> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remaining_handle_keeps_no_message_alive() {
+        let (message, (_sender, inbox)) = (Arc::new(()), new(1));
+        let handle = inbox.handle();
+        assert!(handle.try_send(message.clone()));
+        drop(inbox);
+        assert_eq!(Arc::strong_count(&message), 1);
+    }
 
     #[tokio::test]
     async fn inbox_is_bounded_fifo_and_drains_after_close() {

@@ -11,6 +11,7 @@
 
 mod audit;
 mod boot;
+mod budget;
 mod clock;
 mod cluster;
 pub mod config;
@@ -22,6 +23,7 @@ mod http;
 mod identity;
 mod inbox;
 mod log_events;
+mod log_limit;
 mod metrics;
 pub mod offline;
 mod panics;
@@ -35,7 +37,9 @@ mod tls;
 mod traces;
 
 pub use http::EmbeddedFiles;
+pub use identity::generate_password;
 pub use run::{Options, run};
+pub use tls::survive_sighup;
 
 // Cargo unifies features, so building the server together with the simulator enables mutants in both. Debug
 // builds may do that, for `cargo clippy --workspace`.

@@ -19,7 +19,7 @@ use storage::{raft_log, store};
 use types::NodeId;
 
 use self::names::{NameCache, NameSource, Names, join};
-use crate::audit::{AuditRecord, Kind};
+use crate::audit::{self, Kind};
 use crate::metrics::{Metrics, seal_cause_label};
 use crate::telemetry::truncate;
 
@@ -98,7 +98,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             let group = String::from_utf8_lossy(group);
             tracing::info!(topic, group = truncate(&group), generation, members, "consumer group rebalanced");
         }
-        LogEvent::AccountLocked { user, address, failures, until } => {
+        LogEvent::AccountLocked { user, address, failures, duration_ms, until } => {
             tracing::warn!(
                 user = &**user,
                 client = &**address,
@@ -106,17 +106,13 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 until_ms = until.0,
                 "account locked"
             );
-            let detail = format!("attempt_count={failures} locked_until={}", until.0);
-            AuditRecord {
-                kind: Kind::AuthLockout,
-                actor: user,
-                client: address.parse().ok(),
-                action: "account_locked",
-                failure: None,
-                object: user,
-                detail: &detail,
-            }
-            .write();
+            audit::Event::new(Kind::AuthLockout, "account_locked")
+                .user(user)
+                .client(address.parse::<std::net::IpAddr>().ok())
+                .with("attempt_count", *failures)
+                .with("lockout_duration_ms", *duration_ms)
+                .with("locked_until", until.0)
+                .emit();
         }
         LogEvent::SeedFailed { detail } => tracing::warn!(reason = detail, "failed to create default users"),
         LogEvent::SegmentSealed { segment, end, cause } => {
@@ -339,7 +335,6 @@ pub(crate) fn count(event: &LogEvent, metrics: &Metrics) {
         LogEvent::SegmentSealed { cause, .. } => metrics.record_segment_sealed(*cause),
         LogEvent::AccountLocked { .. } => {
             metrics.lockouts.inc();
-            metrics.record_audit_event(Kind::AuthLockout);
         }
         LogEvent::Maintenance(event) => metrics.record_maintenance(event),
         _ => {}

@@ -22,6 +22,7 @@ pub(crate) fn install_hook() {
         }
         if ISOLATED.try_with(|()| ()).is_err() {
             tracing::error!("essential task failed; exiting");
+            crate::audit::flush();
             stderr::flush();
             std::process::exit(1);
         }

@@ -17,7 +17,9 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
+use crate::audit;
 use crate::boot::{self, ClusterIdentity, DataDirs, FatalError};
+use crate::budget::Budgets;
 use crate::clock::Clock;
 use crate::cluster::{self, Cluster, FatalReceiver, Identity, PeerRouter, Sockets};
 use crate::config::{self, Config};
@@ -29,14 +31,10 @@ use crate::metrics::{Metrics, history};
 use crate::panics;
 use crate::readiness::{Phase, Readiness};
 use crate::stderr;
-use crate::tcp::recv_budget::RecvBudget;
 use crate::tcp::{self, Shared};
 use crate::telemetry;
-use crate::tls::Tls;
+use crate::tls::{self, Tls};
 use crate::traces::{self, Traces};
-
-/// Upper bound on the interval between sweeps of expired sessions.
-const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 const RECOVER_HINT: &str = "or run `malachi data recover --dry-run` to see what can be rebuilt from it";
 
@@ -69,13 +67,16 @@ pub fn run(options: Options) -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     };
+    crate::log_limit::flush();
+    audit::flush();
     stderr::flush();
     status
 }
 
 fn start(options: &Options) -> Result<(), FatalError> {
+    tls::survive_sighup().map_err(signal_error)?;
     let config::LoadedConfig { config, warnings } =
-        config::load(options.config_file.as_deref()).map_err(config_error)?;
+        config::load(options.config_file.as_deref()).map_err(|problems| config_error(options, &problems))?;
     let runtime = match config.connection_threads {
         0 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -85,8 +86,12 @@ fn start(options: &Options) -> Result<(), FatalError> {
     // By default, SIGXFSZ kills the process when its log file reaches `ulimit -f`. Now the write just fails.
     let _file_too_large = runtime
         .block_on(async { signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())) })
-        .map_err(|error| FatalError::General(format!("cannot install signal handler: {error}")))?;
+        .map_err(signal_error)?;
     telemetry::init(config.log_format);
+    crate::log_limit::start(config.repeated_log_lines)
+        .map_err(|error| FatalError::General(format!("cannot start the logging thread: {error}")))?;
+    audit::start(config.audit.clone())
+        .map_err(|error| FatalError::General(format!("cannot start the audit thread: {error}")))?;
     for warning in warnings {
         tracing::warn!(detail = warning, "configuration");
     }
@@ -96,9 +101,14 @@ fn start(options: &Options) -> Result<(), FatalError> {
     result
 }
 
-/// Combines configuration problems into one error, one line each.
-fn config_error(problems: Vec<config::ConfigError>) -> FatalError {
+/// Audits configuration problems and combines them into one error, one line each.
+fn config_error(options: &Options, problems: &[config::ConfigError]) -> FatalError {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    if audit::start(config::audit_settings(options.config_file.as_deref())).is_ok() {
+        for line in &lines {
+            audit::Event::new(audit::Kind::ConfigValidationFailed, "startup").with("check", &**line).emit();
+        }
+    }
     FatalError::General(lines.join("\n"))
 }
 
@@ -107,13 +117,18 @@ async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), 
     let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
     let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
     let sockets = Sockets::bind(&config)?;
-    let auth = Auth::open(&config.identity, config.connections.publish)
-        .map_err(|error| FatalError::General(format!("cannot start the hashing threads: {error}")))?;
+    let auth =
+        Auth::open(&config.identity, config.connections.publish, config.memory.password_hashing_bytes())
+            .map_err(|error| FatalError::General(format!("cannot start the hashing threads: {error}")))?;
     let auth = Arc::new(auth);
     let tls = open_tls(config.tls.clone())?;
     let http_tls = open_tls(config.http.tls.clone())?;
     let metrics = Arc::new(Metrics::new(config.metrics));
     metrics.set_tls_enabled(tls.is_some());
+    for listener in tls.iter().chain(&http_tls).chain(config.peer_tls.iter().map(|peer| &peer.0)) {
+        tls::watch(listener.clone(), metrics.certificates.clone()).map_err(signal_error)?;
+    }
+    let budgets = Budgets::new(&config, metrics.budget.clone());
     let queues = Queues::new();
     let data_dirs = boot::open(&config, &queues)?;
     let ready = Readiness::new(&data_dirs.disks.health());
@@ -126,7 +141,7 @@ async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), 
         cluster_id: Arc::default(),
         config: config.clone(),
         tls: http_tls,
-        streams: http::StreamSlots::default(),
+        budgets: budgets.clone(),
         draining,
     };
     let cluster_id = shared.cluster_id.clone();
@@ -135,11 +150,13 @@ async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), 
     let dashboard = http::start(dashboard, console, shared, dashboard_stopped)
         .await
         .map_err(|error| FatalError::General(format!("cannot start the HTTP thread: {error}")))?;
+    let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
-    let clients = ClientPort { socket: client, cluster_id, auth, metrics, tls, stop_clients };
+    let clients = ClientPort { socket: client, budgets, cluster_id, auth, metrics, tls, stop_clients };
     let result = serve_node(&config, queues, data_dirs, sockets, clients, &ready, stop).await;
     sweeper.abort();
+    key_refresher.abort();
     sampler.abort();
     ready.set_phase(Phase::ShuttingDown);
     dashboard_stop.send_replace(true);
@@ -200,7 +217,7 @@ async fn serve_node(
 
 /// Periodically evicts idle rate-limit buckets and expired sessions.
 async fn sweep(auth: Arc<Auth>, interval: Duration) {
-    let mut timer = tokio::time::interval(interval.min(SWEEP_INTERVAL_MAX));
+    let mut timer = tokio::time::interval(interval);
     loop {
         timer.tick().await;
         auth.sweep();
@@ -209,6 +226,7 @@ async fn sweep(auth: Arc<Auth>, interval: Duration) {
 
 /// The client socket and the state needed to serve it.
 struct ClientPort {
+    budgets: Arc<Budgets>,
     /// Shared with the HTTP API, which starts before the id is known.
     cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
     socket: TcpSocket,
@@ -219,15 +237,13 @@ struct ClientPort {
     stop_clients: watch::Sender<bool>,
 }
 
-/// Loads the certificates and spawns the task that reloads them.
-fn open_tls(settings: Option<crate::tls::Settings>) -> Result<Option<Arc<Tls>>, FatalError> {
-    let Some(settings) = settings else { return Ok(None) };
-    let tls = Arc::new(Tls::open(settings).map_err(|error| FatalError::General(error.to_string()))?);
-    let hangup = signal(SignalKind::hangup())
-        .map_err(|error| FatalError::General(format!("cannot install signal handler: {error}")))?;
-    let watched = tls.clone();
-    tokio::spawn(async move { watched.watch(hangup).await });
-    Ok(Some(tls))
+fn open_tls(settings: Option<tls::Settings>) -> Result<Option<Arc<Tls>>, FatalError> {
+    let opened = settings.map(|settings| Tls::open(settings).map(Arc::new));
+    opened.transpose().map_err(|error| FatalError::General(error.to_string()))
+}
+
+fn signal_error(error: std::io::Error) -> FatalError {
+    FatalError::General(format!("cannot install signal handler: {error}"))
 }
 
 struct ServeOutcome {
@@ -260,25 +276,28 @@ async fn serve_clients(
     if let Err(error) = mark_initialized(config, cluster_identity).await {
         return early_exit(Err(error));
     }
-    let ClientPort { socket, auth, metrics, tls, stop_clients, .. } = clients;
+    let ClientPort { socket, budgets, auth, metrics, tls, stop_clients, .. } = clients;
     let listener = match listen(socket, config.ports.tcp, "MALACHI_TCP_PORT") {
         Ok(listener) => listener,
         Err(error) => return early_exit(Err(error)),
     };
+    if cluster_identity.initialized || !cluster_identity.founded {
+        tokio::spawn(config.initial_state.clone().report_drift(core.weak(), auth.clone()));
+    }
     let clients_stopped = stop_clients.subscribe();
     let limits = config.connections;
-    let recv_budget =
-        RecvBudget::new(limits.receive_bytes_max, limits.frame_bytes_max, metrics.recv_budget.clone());
     let decompress_permits =
         tokio::sync::Semaphore::new(tokio::runtime::Handle::current().metrics().num_workers());
     let cluster_id = cluster_identity.control_plane;
     let shared = Shared {
         cluster_id,
+        is_development: config.identity.is_development,
         limits,
+        balancers: tcp::proxy::Balancers::new(&config.identity.balancers),
         auth,
         core: core.clone(),
         metrics,
-        recv_budget,
+        budgets,
         decompress_permits,
         tls,
         readiness: ready.clone(),
@@ -409,6 +428,8 @@ fn start_core(
     node.balance_replicas = config.storage.balance_replicas;
     node.store.interval = config.storage.flush_interval;
     node.records_in_flight_max = config.storage.in_flight_records_max;
+    config.memory.apply_to(&mut node);
+    node.budget.consume_rates = config.consume_rates.clone();
     node.frame_bytes_max = config.connections.frame_bytes_max;
     node.segment_age = Some(config.storage.segment_age);
     node.orphans = config.storage.orphans;
@@ -418,6 +439,7 @@ fn start_core(
     node.auto_split = maintenance.auto_split;
     node.lag = maintenance.lag;
     node.acl_strict = config.identity.acl_strict;
+    node.group_acl_strict = config.identity.group_acl_strict;
     let lockout = config.identity.lockout;
     node.lockout.attempts_max = lockout.attempts_max;
     node.lockout.duration_ms = u64::try_from(lockout.base.as_millis()).unwrap_or(u64::MAX);
@@ -438,6 +460,7 @@ fn start_core(
         log_dir = %config.storage.log_dir.display(),
         raft_dir = %config.storage.raft_dir.display(),
         descriptors,
+        memory_limit_bytes = config.memory.0,
         "starting"
     );
     let clock_steps = boot::clock_steps::ClockSteps::open(&config.storage.log_dir, clock.wall())?;
@@ -510,10 +533,7 @@ struct ShutdownSignal {
 
 impl ShutdownSignal {
     fn install() -> Result<Self, FatalError> {
-        let install = |kind| {
-            signal(kind)
-                .map_err(|error| FatalError::General(format!("cannot install signal handler: {error}")))
-        };
+        let install = |kind| signal(kind).map_err(signal_error);
         Ok(Self {
             terminate: install(SignalKind::terminate())?,
             interrupt: install(SignalKind::interrupt())?,

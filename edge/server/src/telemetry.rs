@@ -5,8 +5,10 @@
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, LevelFilter};
+use tracing_subscriber::prelude::*;
 
 use crate::config::LogFormat;
+use crate::log_limit::LimitLayer;
 use crate::stderr::LogWriter;
 
 /// Maximum length of untrusted text in a log field, before escaping.
@@ -28,8 +30,8 @@ pub(crate) fn init(format: LogFormat) {
         .with_ansi(terminal);
     // A test that embeds the server may have installed one already.
     match format {
-        LogFormat::Text => drop(subscriber.try_init()),
-        LogFormat::Json => drop(subscriber.json().flatten_event(true).try_init()),
+        LogFormat::Text => drop(subscriber.finish().with(LimitLayer).try_init()),
+        LogFormat::Json => drop(subscriber.json().flatten_event(true).finish().with(LimitLayer).try_init()),
     }
     for directive in invalid {
         tracing::warn!(detail = format!("RUST_LOG: ignored invalid directive {directive}"), "configuration");
@@ -39,7 +41,7 @@ pub(crate) fn init(format: LogFormat) {
 /// Converts client-supplied bytes to lossy UTF-8 of at most `FIELD_BYTES_MAX` bytes.
 pub(crate) fn to_bounded_string(bytes: &[u8]) -> String {
     let end = bytes.len().min(FIELD_BYTES_MAX);
-    truncate(&String::from_utf8_lossy(&bytes[..end])).to_owned()
+    truncate(&types::name::escape(&bytes[..end])).to_owned()
 }
 
 /// Truncates `text` to `FIELD_BYTES_MAX` bytes at a character boundary.

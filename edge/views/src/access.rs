@@ -33,6 +33,7 @@ pub enum Permission {
 pub enum AclOperation {
     Produce,
     Consume,
+    Group,
 }
 
 /// A user account.
@@ -55,12 +56,12 @@ impl From<response::UserV2> for User {
     }
 }
 
-/// Allows one operation on the matching topics.
+/// Allows one operation on the matching topics or consumer groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct AclEntry {
     #[schema(value_type = AclOperation)]
     pub operation: String,
-    /// A topic name, or a prefix followed by `*`.
+    /// A topic or group name, or a prefix followed by `*`.
     pub resource: String,
 }
 
@@ -68,6 +69,24 @@ impl From<response::Grant> for AclEntry {
     fn from(grant: response::Grant) -> Self {
         Self { operation: text(grant.operation), resource: text(grant.pattern) }
     }
+}
+
+/// Says why granting or revoking `operation` does not change what `username` may do, if that is so.
+///
+/// `page` is a `describe_users` response that starts at `username`.
+pub fn acl_warning(page: &response::UserDetailsPage, username: &str, operation: &str) -> Option<String> {
+    let user = page.users.first().map(|details| User::from(details.user.clone()));
+    let Some(user) = user.filter(|user| user.username == username) else {
+        return Some(format!("there is no user {username:?} yet"));
+    };
+    let covers =
+        |permission: &&String| *permission == "admin" || (*permission == operation && !page.acl_strict);
+    let permission = user.permissions.iter().find(covers)?;
+    let resource = if operation == "group" { "group" } else { "topic" };
+    Some(format!(
+        "{username:?} has the global {permission} permission, which covers every {resource}, so ACL entries \
+         do not limit this user until that permission is removed"
+    ))
 }
 
 /// A user name that may not log in from one address, after too many failures.

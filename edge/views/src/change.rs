@@ -13,9 +13,9 @@ use crate::ring::RingStep;
 /// What a new node needs in order to join, besides a name, an address and the cluster's secret or certificate.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct JoinSettings {
-    /// Peer addresses for the new node's `MALACHI_LOG_NODES`, which takes them separated by commas.
+    /// Peer addresses for the new node's `MALACHI_SEED_NODES`, which takes them separated by commas.
     pub seeds: Vec<String>,
-    /// A single node accepts peers only if it was started with `MALACHI_CLUSTER_SECRET` (or `MALACHI_DIST_TLS`)
+    /// A single node accepts peers only if it was started with `MALACHI_CLUSTER_SECRET` (or `MALACHI_PEER_TLS`)
     /// and a reachable `MALACHI_PEER_ADDRESS`.
     pub single_node: bool,
 }

@@ -49,6 +49,7 @@ pub mod segment;
 pub mod setting;
 mod source;
 pub mod topic;
+pub mod user_transfer;
 
 pub use page::Page;
 pub use source::Source;

@@ -147,6 +147,7 @@ impl super::client::Client {
         let granted = match operation {
             Operation::Produce => permissions.produce,
             Operation::Consume => permissions.consume,
+            Operation::Group => false,
         };
         permissions.admin || granted
     }

@@ -5,7 +5,7 @@ import type { ColumnDef } from "@tanstack/react-table";
 import { KeyRound } from "lucide-react";
 import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
-import { Confirm, DataTable, Empty, ErrorNotice, Pager, Panel } from "@/components";
+import { Confirm, DataTable, Empty, ErrorNotice, Notice, Pager, Panel } from "@/components";
 import { useReturnFocus } from "@/lib/focus";
 import { usePaging } from "@/lib/url";
 
@@ -24,6 +24,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
   });
 
   const form = useForm<Acl>({ initialValues: { operation: "consume", resource: "" } });
+  const isGroup = form.values.operation === "group";
   const request = ({ operation, resource }: Acl) => ({
     params: { path },
     body: { operation, pattern: resource },
@@ -37,12 +38,19 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
 
   const columns: ColumnDef<Acl>[] = [
     { header: "Operation", accessorKey: "operation" },
-    { header: "Topics", cell: ({ row }) => <Code>{row.original.resource}</Code> },
+    { header: "Topics or groups", cell: ({ row }) => <Code>{row.original.resource}</Code> },
     {
       header: "Actions",
       meta: { numeric: true },
       cell: ({ row }) => (
-        <Button variant="default" size="xs" onClick={() => setRevoking(row.original)}>
+        <Button
+          variant="default"
+          size="xs"
+          onClick={() => {
+            grant.reset();
+            setRevoking(row.original);
+          }}
+        >
           Revoke
         </Button>
       ),
@@ -63,11 +71,11 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           <Group align="end" gap="xs">
             <NativeSelect
               label="Operation"
-              data={["consume", "produce"]}
+              data={["consume", "produce", "group"]}
               {...form.getInputProps("operation")}
             />
             <TextInput
-              label="Topic, or a prefix followed by *"
+              label={`${isGroup ? "Group" : "Topic"}, or a prefix followed by *`}
               placeholder="orders.*"
               required
               withAsterisk={false}
@@ -80,7 +88,18 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
             </Button>
           </Group>
         </form>
+        {isGroup && (
+          <Notice tone="info">
+            The user may use, reset and delete the matching consumer groups. Unless the pattern is just *,
+            users without such a grant lose access to them at once.
+          </Notice>
+        )}
         <ErrorNotice error={grant.error} />
+        {grant.data?.warning && (
+          <Notice tone="warn" role="alert" title="This grant has no effect yet">
+            {grant.data.warning}.
+          </Notice>
+        )}
         <Panel
           query={acls}
           flush
@@ -113,6 +132,8 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           <div>
             {username} loses {revoking.operation} access to <Code>{revoking.resource}</Code> at once, unless a
             permission or another ACL grants it.
+            {revoking.operation === "group" &&
+              " By default, a group that no grant reserves is open to all consumers."}
           </div>
         </Confirm>
       )}

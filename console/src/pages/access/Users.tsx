@@ -11,7 +11,8 @@ import { humanize } from "@/lib/format";
 import { usePaging } from "@/lib/url";
 import { roleOf, useSession } from "@/session/session";
 import { Acls } from "./Acls";
-import { ChangePassword, ChangeRole, CreateUser, DeleteUser } from "./dialogs";
+import { ChangePassword, ChangePermissions, ChangeRole, CreateUser, DeleteUser } from "./dialogs";
+import { ExportUsers, ImportUsers } from "./transfer";
 
 type User = Schema<"User">;
 
@@ -86,6 +87,9 @@ export function Users() {
         <Button {...small} onClick={() => showAcls(user.username)}>
           ACLs
         </Button>
+        <Button {...small} onClick={() => edit({ user, Dialog: ChangePermissions })}>
+          Permissions
+        </Button>
         <ActionButton
           {...small}
           disabledReason={
@@ -116,9 +120,13 @@ export function Users() {
         query={users}
         flush
         actions={
-          <Button leftSection={<Plus size={16} />} onClick={create.open}>
-            Create user
-          </Button>
+          <Group gap="xs">
+            <ImportUsers />
+            <ExportUsers />
+            <Button leftSection={<Plus size={16} />} onClick={create.open}>
+              Create user
+            </Button>
+          </Group>
         }
       >
         {(page) => (

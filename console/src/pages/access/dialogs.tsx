@@ -48,19 +48,39 @@ export function CreateUser({ onClose }: { onClose: () => void }) {
         value={password}
         onChange={setPassword}
       />
-      <Checkbox.Group
-        label="Permissions"
-        description="To limit the user to some topics, select none and add ACLs afterwards."
-        value={permissions}
-        onChange={(names) => setPermissions(names as Permission[])}
-      >
-        <Stack gap="xs" mt="xs">
-          {Object.entries(PERMISSIONS).map(([name, right]) => (
-            <Checkbox key={name} value={name} label={humanize(name)} description={right} />
-          ))}
-        </Stack>
-      </Checkbox.Group>
+      <PermissionsInput value={permissions} onChange={setPermissions} />
       <RoleInput value={role} onChange={setRole} />
+    </Confirm>
+  );
+}
+
+export function ChangePermissions({ user, onClose }: Props) {
+  const { username } = user;
+  const isSelf = useSession().username === username;
+  const [permissions, setPermissions] = useState(user.permissions);
+  const change = useMutation({
+    mutationFn: () =>
+      unwrap(
+        api.PUT("/api/v1/users/{username}/permissions", {
+          params: { path: { username } },
+          body: { permissions },
+        }),
+      ),
+    meta: { success: `Changed the permissions of ${username}` },
+  });
+  return (
+    <Confirm
+      title={`Access of ${username}`}
+      confirmLabel="Change permissions"
+      mutation={change}
+      onConfirm={change.mutate}
+      onClose={onClose}
+    >
+      Producers and consumers that lose access stop at once.
+      <PermissionsInput value={permissions} onChange={setPermissions} />
+      {isSelf && roleOf({ ...user, permissions }) !== "admin" && (
+        <Notice tone="warn">You will lose access to this page, and cannot undo that yourself.</Notice>
+      )}
     </Confirm>
   );
 }
@@ -155,5 +175,28 @@ function RoleInput({ value, onChange }: { value: Role | null; onChange: (role: R
         ))}
       </Stack>
     </Radio.Group>
+  );
+}
+
+function PermissionsInput({
+  value,
+  onChange,
+}: {
+  value: Permission[];
+  onChange: (names: Permission[]) => void;
+}) {
+  return (
+    <Checkbox.Group
+      label="Permissions"
+      description="To limit the user to some topics, select none and add ACLs afterwards."
+      value={value}
+      onChange={(names) => onChange(names as Permission[])}
+    >
+      <Stack gap="xs" mt="xs">
+        {Object.entries(PERMISSIONS).map(([name, right]) => (
+          <Checkbox key={name} value={name} label={humanize(name)} description={right} />
+        ))}
+      </Stack>
+    </Checkbox.Group>
   );
 }

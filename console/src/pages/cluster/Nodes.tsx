@@ -162,8 +162,8 @@ function JoinInstructions() {
         <Stack>
           {single_node && (
             <Notice tone="info">
-              A single broker accepts peers only if it was started with <Code>MALACHI_CLUSTER_SECRET</Code>{" "}
-              and a reachable <Code>MALACHI_PEER_ADDRESS</Code>.
+              A single broker accepts peers only if it was started with a peer certificate or a cluster
+              secret, and a reachable <Code>MALACHI_PEER_ADDRESS</Code>.
             </Notice>
           )}
           Start a broker with empty data directories and these settings. It joins by itself and receives its
@@ -172,8 +172,11 @@ function JoinInstructions() {
             {[
               "MALACHI_NODE_NAME=<a unique name>",
               "MALACHI_PEER_ADDRESS=<the new node's address>",
-              "MALACHI_CLUSTER_SECRET=<the secret of the other nodes>",
-              `MALACHI_LOG_NODES=${seeds.join()}`,
+              "MALACHI_PEER_TLS_CERTFILE=<from malachi cert node>",
+              "MALACHI_PEER_TLS_KEYFILE=<its key>",
+              "MALACHI_PEER_TLS_CACERTFILE=<the cluster's CA>",
+              "MALACHI_CLUSTER_SECRET=<if the other nodes have one>",
+              `MALACHI_SEED_NODES=${seeds.join()}`,
             ].join("\n")}
           </Code>
         </Stack>

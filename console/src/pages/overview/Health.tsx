@@ -34,6 +34,8 @@ function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boo
   const complete = !stale && reports.every((report) => report.isSuccess);
   const worst = problems[0]?.tone;
   const tone = worst && worst !== "info" ? worst : complete ? "good" : "neutral";
+  const scope = cluster.leaderless_groups === raft_groups ? "The cluster" : "Part of the cluster";
+  const outage = cluster.leaderless_groups > 0 ? `${scope} is unavailable` : undefined;
   const { title, Icon } = HEADLINES[tone];
   return (
     <Stack gap="xs">
@@ -43,7 +45,7 @@ function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boo
         </ThemeIcon>
         <Box flex="1 1 14rem" role="status">
           <Title order={2} fz={17}>
-            {title}
+            {outage ?? title}
           </Title>
           <Text size="sm" c="dimmed">
             {nodesUp(nodes)} · {raft_groups - degraded_groups} of {plural(raft_groups, "Raft group")} in sync
@@ -73,7 +75,7 @@ function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boo
             </Link>
           }
         >
-          {detail && <Message>{detail}</Message>}
+          {detail && detail !== problems[index - 1]?.detail && <Message>{detail}</Message>}
           <div>
             <b>Next:</b> <Message>{next}</Message>
           </div>

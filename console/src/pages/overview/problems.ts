@@ -77,6 +77,7 @@ function* ofSegments(reports: Schema<"NodeDetail">[]): Generator<Problem> {
     yield {
       tone: "warn",
       title: plural(underReplicated, "under-replicated segment"),
+      detail: "this counts sealed segments. Active ones also have fewer replicas while too few nodes are up",
       next: "do not stop another node. The cluster rebuilds the replicas by itself once enough nodes are up",
       to: "/cluster",
     };

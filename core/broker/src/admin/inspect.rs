@@ -24,6 +24,18 @@ pub struct RangeOutline {
 }
 
 impl Node {
+    /// The number of vnodes on the ring, or `None` before the cluster has one.
+    #[must_use]
+    pub fn vnode_count(&self) -> Option<usize> {
+        self.ctx.meta.cluster().topology().map(|topology| topology.ring.len())
+    }
+
+    /// A user's password hash and global permissions, as this node knows them.
+    #[must_use]
+    pub fn stored_user(&self, name: &str) -> Option<(std::sync::Arc<str>, crate::Permissions)> {
+        self.ctx.meta.cluster().user(name).map(|user| (user.hash.shared(), user.permissions))
+    }
+
     /// All ranges of a topic, in order, or `None` if there is no such topic. The caller checks access.
     ///
     /// # Errors
@@ -154,7 +166,9 @@ impl Node {
         let reply = self.accessible_topic(session, topic).map(|topic| {
             let groups = self.ctx.meta.state_for(topic).groups_of(topic);
             let is_after = |group: &&GroupName| after.is_none_or(|after| group.as_bytes() > &after[..]);
-            let names = groups.filter(is_after).map(|group| Bytes::copy_from_slice(group.as_bytes()));
+            let visible =
+                groups.filter(is_after).filter(|group| self.can_describe_group(session, group.as_bytes()));
+            let names = visible.map(|group| Bytes::copy_from_slice(group.as_bytes()));
             let mut names: Vec<Bytes> = names.take(page_size(max) + 1).collect();
             let more = names.len() > page_size(max);
             names.truncate(page_size(max));
@@ -171,11 +185,7 @@ impl Node {
         topic: Option<&Bytes>,
         group: Option<&Bytes>,
     ) {
-        let key = self.accessible_topic(session, topic).and_then(|topic| {
-            let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
-            Ok(groups::GroupKey { topic, group })
-        });
-        let reply = match key {
+        let reply = match self.describable_group(session, topic, group) {
             Err(reason) => Reply::Failed(reason),
             Ok(key) if self.is_coordinator(&key) => Reply::Group(self.group_info(&key)),
             // Only the coordinator knows the members.
@@ -183,6 +193,21 @@ impl Node {
             Ok(_) => Reply::Failed(Reason::NotOwner),
         };
         self.ctx.reply(id, reply);
+    }
+
+    /// Resolves a consumer group if the session may see both it and its topic.
+    pub(crate) fn describable_group(
+        &mut self,
+        session: &Session,
+        topic: Option<&Bytes>,
+        group: Option<&Bytes>,
+    ) -> Result<groups::GroupKey, Reason> {
+        let topic = self.accessible_topic(session, topic)?;
+        let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
+        if !self.can_describe_group(session, group.as_bytes()) {
+            return Err(Reason::PermissionDenied);
+        }
+        Ok(groups::GroupKey { topic, group })
     }
 
     /// Resolves a topic name if the session may produce to it or consume from it.

@@ -71,8 +71,11 @@ impl Node {
     ) -> Result<Option<Reply>, Reason> {
         match request {
             PolicyRequest::Define { name, policy } => {
-                PolicyName::new(&name).map_err(|_| Reason::InvalidPolicy)?;
-                if !policy.is_valid() {
+                let parsed = PolicyName::new(&name).map_err(|_| Reason::InvalidPolicy)?;
+                // An existing policy may be older than the rule for names.
+                let is_name_usable = types::name::is_valid(&name, limits::POLICY_NAME_BYTES_MAX)
+                    || self.ctx.meta.cluster().policy(parsed.as_str()).is_some();
+                if !is_name_usable || !policy.is_valid() {
                     return Err(Reason::InvalidPolicy);
                 }
                 self.ctx.propose_cluster(&Command::DefinePolicy { name, policy }, Continuation::Policy(id));

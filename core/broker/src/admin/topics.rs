@@ -26,12 +26,26 @@ impl Node {
         let Some(Ok(name)) = topic.map(|name| TopicName::new(name)) else {
             return self.ctx.reply(id, Reply::Failed(Reason::InvalidTopicName));
         };
+        if !self.admit_topic(session, &name) {
+            return self.ctx.reply(id, Reply::Failed(Reason::TooManyTopics));
+        }
         let keyspace = Keyspace::requested(bits)
             .or_else(|| Keyspace::from_bits(Keyspace::DEFAULT_BITS))
             .expect("the default width is allowed");
         // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
         let topic = TopicId(self.ctx.rng.u128().max(1));
         self.ctx.create_topic(id, name, topic, keyspace, KeyHash::Xxh32);
+    }
+
+    /// Whether there is memory for the topic. The last quarter of the limit is rationed, except to operators.
+    fn admit_topic(&mut self, session: &Session, name: &TopicName) -> bool {
+        let (count, max) = (self.ctx.meta.topic_count(), self.ctx.config.budget.topics);
+        if count < max / 4 * 3 || self.topic(&name.as_str().to_owned().into()).is_some() {
+            return true;
+        }
+        count < max
+            && (self.has_role(session, Role::Operator)
+                || self.topic_reserve.take(&session.user, name, self.ctx.now))
     }
 
     pub(crate) fn on_topic_created(

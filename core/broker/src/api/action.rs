@@ -147,6 +147,14 @@ pub enum Reply {
     UsersAndRoles(Vec<UserInfo>),
     /// A page of users with their roles, and whether more follow.
     UserPage(Vec<UserInfo>, bool),
+    UserDetails {
+        /// Each user with the times of their creation and last change.
+        users: Vec<(UserInfo, types::WallTime, types::WallTime)>,
+        /// The first user of the next page.
+        next: Option<Arc<str>>,
+        /// See [`Config::acl_strict`](crate::Config::acl_strict).
+        acl_strict: bool,
+    },
     /// The number of addresses whose failed logins were cleared.
     Unlocked(u32),
     /// ACL grants as (operation, topic pattern).
@@ -192,6 +200,8 @@ pub struct Fetched {
     pub lost: u64,
     /// Offsets skipped before `cursor` because retention deleted them.
     pub expired: u64,
+    /// Counts `slices` against the user's share of the reply memory. Keep it until they are sent.
+    pub memory: crate::budget::Charge,
 }
 
 /// Consecutive records from one stored batch.
@@ -465,6 +475,7 @@ pub enum LogEvent {
         address: Arc<str>,
         /// Number of failures counted toward the lockout.
         failures: u32,
+        duration_ms: u64,
         /// When the lockout expires.
         until: WallTime,
     },

@@ -77,6 +77,9 @@ pub struct Config {
     pub records_in_flight_max: Option<u64>,
     /// Maximum number of pending long polls.
     pub long_polls_max: usize,
+    /// Memory for the committed positions of all consumer groups. New groups are refused beyond it.
+    pub position_bytes_max: usize,
+    pub budget: crate::budget::Limits,
     /// Snapshot the metadata and compact the Raft log after this many bytes of entries.
     pub snapshot_bytes: u64,
     /// Snapshot the metadata and compact the Raft log after this many entries.
@@ -97,6 +100,8 @@ pub struct Config {
     pub seed_users: Vec<SeedUser>,
     /// Require ACL grants for topic access and ignore the global produce and consume permissions.
     pub acl_strict: bool,
+    /// Whether every consumer group needs a `group` grant, and not only those that a grant reserves.
+    pub group_acl_strict: bool,
     /// When failed logins lock an account.
     pub lockout: LockoutRules,
     pub store: storage::store::Config,
@@ -217,6 +222,8 @@ impl Config {
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
             records_in_flight_max: None,
             long_polls_max: limits::PENDING_FETCHES_MAX,
+            position_bytes_max: 256 * 1024 * 1024,
+            budget: crate::budget::Limits::default(),
             snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
             orphans: OrphanPolicy::Delete,
@@ -227,6 +234,7 @@ impl Config {
             lag: LagConfig::default(),
             seed_users: Vec::new(),
             acl_strict: false,
+            group_acl_strict: false,
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),
             raft_log: storage::raft_log::Config::default(),

@@ -376,6 +376,9 @@ pub enum Login {
         /// The user's revision when the credentials were looked up.
         revision: u64,
     },
+    /// Reports an identity that was proved without a password, and replies like `Succeeded`. Lockouts are
+    /// neither checked nor cleared, because they protect only the password.
+    Proven { username: Bytes },
 }
 
 /// User administration. The server has already hashed passwords into PHC strings.
@@ -399,6 +402,31 @@ pub enum UserRequest {
         username: Bytes,
         /// PHC string.
         hash: Arc<str>,
+    },
+    /// Sets the password of the session's user, whose current one the server has verified. Needs no permission.
+    ChangeOwnPassword {
+        /// PHC string.
+        hash: Arc<str>,
+    },
+    /// Replaces the permissions that apply to all topics.
+    SetPermissions {
+        username: Bytes,
+        permissions: Permissions,
+    },
+    /// Creates a user and their role in one step.
+    Import {
+        username: Bytes,
+        /// PHC string, whose cost the server has checked.
+        hash: Arc<str>,
+        permissions: Permissions,
+        role: Option<Bytes>,
+    },
+    /// Lists one page of users with their times, sorted by name.
+    Describe {
+        /// The first name, inclusive.
+        from: Bytes,
+        /// Page size; 0 selects the default.
+        max: u32,
     },
     /// Lists all users by name. The result must fit in one frame.
     List,
@@ -494,7 +522,7 @@ pub enum ClusterRequest {
     Explain(wire::request::Subject),
 }
 
-/// Allows a user one operation on the topics that match a pattern. The fields are not validated yet.
+/// Allows a user one operation on the matching topics or groups. The fields are not validated yet.
 #[derive(Clone, Debug)]
 pub struct AclGrant {
     pub username: Bytes,

@@ -50,6 +50,7 @@ pub struct Gauges {
     pub failures: StorageFailures,
     /// Local replicas that are not in the metadata, including those being deleted.
     pub orphan_replicas: usize,
+    pub reads: crate::budget::ReadGauges,
     pub store: store::Gauges,
     pub raft_log: raft_log::Gauges,
     pub cluster: ClusterGauges,
@@ -148,6 +149,7 @@ impl Node {
             streams: self.streams.len(),
             groups: self.groups.count(),
             orphan_replicas: self.orphans.count(),
+            reads: self.reads.gauges(),
             store: self.ctx.store().gauges(),
             raft_log: self.ctx.meta.log_gauges(),
             cluster: self.ctx.meta.cluster_gauges(),

@@ -42,6 +42,13 @@ impl Node {
                 };
                 self.ctx.reply(id, Reply::Credentials(credentials));
             }
+            Login::Proven { username } => {
+                let session = user_name(&username).and_then(|user| self.ctx.session_of(&user));
+                self.ctx.reply(
+                    id,
+                    session.map_or(Reply::Failed(Reason::InvalidCredentials), Reply::Authenticated),
+                );
+            }
             Login::Failed { username, address } => self.login_failed(id, &username, address),
             Login::Succeeded { username, address, revision } => {
                 if let Err(reason) = self.login_succeeded(id, &username, &address, revision) {
@@ -85,7 +92,8 @@ impl Node {
             locked_now: true,
         }) = result
         {
-            self.ctx.log(LogEvent::AccountLocked { user, address, failures: count, until });
+            let duration_ms = self.ctx.config.lockout.lock_ms(count).unwrap_or_default();
+            self.ctx.log(LogEvent::AccountLocked { user, address, failures: count, duration_ms, until });
         }
         if self.ctx.config.has_mutant(Mutant::CountLate) {
             return;

@@ -1,9 +1,11 @@
 //! Authorization of client requests.
 //!
-//! Every request is checked against the current user record, so permission and ACL changes apply from the
-//! next request. Authentication happens in `login` and in the server.
+//! Every request is checked against the current user record, and `revocation` applies changes to requests in
+//! progress. Authentication happens in `login` and in the server.
 
+mod groups;
 pub(crate) mod login;
+pub(crate) mod revocation;
 pub(crate) mod users;
 
 use std::sync::Arc;
@@ -35,18 +37,18 @@ pub struct LockedUser<'a> {
 }
 
 impl Node {
-    /// Whether the session may perform `operation` on the named topic.
-    pub(crate) fn is_authorized(&self, session: &Session, operation: Operation, topic: &[u8]) -> bool {
+    /// Whether a permission or grant allows `operation` on the named topic or consumer group.
+    pub(crate) fn is_authorized(&self, session: &Session, operation: Operation, name: &[u8]) -> bool {
         let Some(user) = self.session_user(session) else { return false };
+        let is_granted = |name: &str| self.ctx.meta.cluster().is_granted(&session.user, operation, name);
         let on_all_topics = match operation {
             Operation::Produce => user.permissions.produce,
             Operation::Consume => user.permissions.consume,
+            Operation::Group => return user.permissions.admin || is_granted(&groups::acl_name(name)),
         };
-        let granted = || {
-            let topic = TopicName::new(topic);
-            topic.is_ok_and(|topic| self.ctx.meta.cluster().is_granted(&session.user, operation, &topic))
-        };
-        user.permissions.admin || (on_all_topics && !self.ctx.config.acl_strict) || granted()
+        user.permissions.admin
+            || (on_all_topics && !self.ctx.config.acl_strict)
+            || TopicName::new(name).is_ok_and(|topic| is_granted(topic.as_str()))
     }
 
     /// Whether the session may do what `role` allows. The admin permission includes every role.

@@ -4,13 +4,12 @@
 //! merges the new positions with the stored ones.
 
 use bytes::Bytes;
-use types::GroupName;
 use types::cursor::Cursor;
 use wire::Reason;
 
 use crate::api::action::Reply;
 use crate::api::event::{Commit, RequestId};
-use crate::auth::{Operation, Session};
+use crate::auth::Session;
 use crate::groups;
 use crate::metadata::MetadataError;
 use crate::metadata::stale_wait::DeferredRequest;
@@ -23,7 +22,7 @@ pub enum Error {
     /// The session may not consume.
     #[error("not allowed to consume")]
     Denied,
-    /// The group's name is null or too long.
+    /// The group's name is null or invalid.
     #[error("invalid group name")]
     InvalidGroup,
     #[error("no such topic")]
@@ -86,7 +85,9 @@ impl Node {
         let cursor = request.cursor.as_ref().and_then(|token| Cursor::decode(token).ok());
         let Some(cursor) = cursor.filter(|cursor| !cursor.is_for_missing_topic()) else { return false };
         let topic = request.topic.as_ref().and_then(|name| self.topic(name));
-        topic.is_none_or(|topic| cursor.topic != topic || !self.knows_positions(topic, &cursor.positions))
+        topic.is_none_or(|topic| {
+            cursor.topic != topic || !self.could_issue_positions(topic, &cursor.positions)
+        })
     }
 
     /// Handles a commit request without waiting for the metadata to catch up.
@@ -102,13 +103,15 @@ impl Node {
 
     fn try_commit(&mut self, id: RequestId, session: &Session, request: &Commit) -> Result<Proposed, Error> {
         let name = request.topic.clone().unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, &name) {
+        if !self.can_consume(session, &name, request.group.as_deref()) {
             return Err(Error::Denied);
         }
         let group = request.group.as_ref().ok_or(Error::InvalidGroup)?;
-        let group = GroupName::new(group).map_err(|_| Error::InvalidGroup)?;
+        let group = self.check_group_names(&name, group, None).map_err(|_| Error::InvalidGroup)?;
         let topic = self.topic(&name).ok_or(Error::NoSuchTopic)?;
-        self.propose_positions(id, groups::GroupKey { topic, group }, request.cursor.as_ref())
+        let key = groups::GroupKey { topic, group };
+        self.admit_group(session, &key)?;
+        self.propose_positions(id, key, request.cursor.as_ref())
     }
 
     /// Proposes the cursor's positions, limited to a member's own assignment. Completes in
@@ -131,6 +134,12 @@ impl Node {
         let Cursor { member, mut positions, .. } = cursor;
         if member.is_some() && !self.is_coordinator(&key) {
             return self.forward_commit(id, key, token.clone()).map(|()| Proposed::Yes);
+        }
+        // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
+        if !self.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions)
+            || self.is_past_end(topic, &positions)
+        {
+            return Err(Error::InvalidCursor);
         }
         if let Some(identity) = &member
             && !self.ctx.config.has_mutant(Mutant::CommitForOthers)

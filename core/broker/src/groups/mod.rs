@@ -10,6 +10,7 @@
 //! - A member does not expire while it has a pending request or an open stream.
 //! - A member cannot commit positions for a range that was reassigned after it read them.
 
+mod admission;
 mod assignment;
 pub mod commit;
 mod commit_forwarding;
@@ -32,7 +33,7 @@ use types::{Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId
 use self::assignment::Assignment;
 use crate::api::action::{GroupInfo, LogEvent, MemberInfo, Reply};
 use crate::api::event::{Membership, RequestId};
-use crate::auth::{Operation, Session};
+use crate::auth::Session;
 use crate::mutants::Mutant;
 use crate::node::Node;
 use wire::Reason;
@@ -68,6 +69,7 @@ pub(crate) struct Groups {
     /// every event batch.
     delayed: BTreeSet<(Instant, GroupKey)>,
     leader_terms: initial_rebalance_delay::LeaderTerms,
+    reserve: crate::budget::Reserve<GroupKey>,
 }
 
 #[derive(Debug)]
@@ -339,10 +341,10 @@ impl Node {
         MemberAssignment { cursor: CursorMember { member: member.clone(), generation }, spans }
     }
 
-    /// Handles a leave request. Always succeeds if the session may consume the topic.
+    /// Handles a leave request. Always succeeds if the session may use the topic and the group.
     pub(crate) fn leave_group(&mut self, id: RequestId, session: &Session, request: &Membership) {
         let name = request.topic.clone().unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, &name) {
+        if !self.can_consume(session, &name, request.group.as_deref()) {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         if let Some((key, member)) = self.resolve_membership(request) {
@@ -361,7 +363,7 @@ impl Node {
     }
 
     /// Resolves the request's group and member. Returns `None` if the topic is unknown or a name is invalid.
-    fn resolve_membership(&mut self, request: &Membership) -> Option<(GroupKey, MemberName)> {
+    pub(crate) fn resolve_membership(&mut self, request: &Membership) -> Option<(GroupKey, MemberName)> {
         let topic = self.topic(request.topic.as_ref()?)?;
         let group = GroupName::new(request.group.as_ref()?).ok()?;
         let member = MemberName::new(request.member.as_ref()?).ok()?;

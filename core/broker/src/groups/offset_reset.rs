@@ -17,7 +17,7 @@ use wire::request::ResetGroup;
 use super::GroupKey;
 use crate::api::action::Reply;
 use crate::api::event::RequestId;
-use crate::auth::{Operation, Role, Session};
+use crate::auth::Session;
 use crate::groups::lag::LagRequester;
 use crate::metadata::MetadataError;
 use crate::node::Node;
@@ -60,9 +60,13 @@ impl Node {
         let operation = self.authorize_group(session, topic.as_ref(), group.as_ref()).and_then(|key| {
             let positions = match (cursor, source_group) {
                 (Some(cursor), None) => self.reset_positions_from_cursor(key.topic, cursor)?,
+                (None, Some(like)) if !self.can_describe_group(session, like) => {
+                    return Err(Reason::PermissionDenied);
+                }
                 (None, Some(like)) => self.reset_positions_from_group(key.topic, like)?,
                 (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
             };
+            self.admit_group(session, &key).map_err(super::commit::Error::reason)?;
             Ok((key, GroupOperation::Reset { positions, dry_run: *dry_run }))
         });
         self.start_group_operation(id, operation, *force);
@@ -175,11 +179,11 @@ impl Node {
         topic: Option<&Bytes>,
         group: Option<&Bytes>,
     ) -> Result<GroupKey, Reason> {
-        let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name) && !self.has_role(session, Role::Operator) {
+        let name = topic.cloned().unwrap_or_default();
+        if !self.can_manage_group(session, &name, group.map_or(&[], |group| group)) {
             return Err(Reason::PermissionDenied);
         }
-        let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
+        let group = self.check_group_names(&name, group.ok_or(Reason::InvalidGroup)?, None)?;
         let topic = topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)?;
         Ok(GroupKey { topic, group })
     }
@@ -194,7 +198,10 @@ impl Node {
         let full_span = self.ctx.meta.state_for(topic).full_span_of(topic).ok_or(Reason::NoSuchTopic)?;
         let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
         let is_valid = cursor.topic == topic && cursor.member.is_none() && covered == full_span.size();
-        if is_valid && self.knows_positions(topic, &cursor.positions) {
+        if is_valid
+            && self.could_issue_positions(topic, &cursor.positions)
+            && !self.is_past_end(topic, &cursor.positions)
+        {
             Ok(cursor.positions)
         } else {
             Err(Reason::InvalidCursor)

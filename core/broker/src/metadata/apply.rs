@@ -87,6 +87,13 @@ impl Metadata {
         self.report_unsupported_version(CLUSTER, unsupported_version);
     }
 
+    /// A snapshot may contain any change, and no events were emitted for the entries that it covers.
+    pub(super) fn on_cluster_state_replaced(&mut self) {
+        self.cluster_changed = true;
+        let event = MetadataEvent::Cluster(cluster_events::ClusterEvent::AccessChanged);
+        self.events.extend(self.ready.0.then_some(event));
+    }
+
     fn on_vnode_entry_applied(
         &mut self,
         group: VnodeId,

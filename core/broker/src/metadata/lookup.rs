@@ -175,6 +175,27 @@ impl Node {
             .all(|position| range(position.range).is_some_and(|range| range.span.covers(position.span)))
     }
 
+    /// Whether a broker could have issued the positions. This bounds their number by the topic's ranges.
+    pub(crate) fn could_issue_positions(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
+        self.knows_positions(topic, positions)
+            && self.ctx.meta.state_for(topic).are_at_range_boundaries(topic, positions)
+    }
+
+    /// Whether a position is certainly beyond the end of its range. Only a single node knows the exact end.
+    pub(crate) fn is_past_end(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
+        /// Far more records than a range can gain while a node's metadata lags.
+        const UNSEEN_RECORDS_MAX: u64 = 1 << 36;
+        positions.iter().any(|position| {
+            let id = RangeId { topic, seq: position.range };
+            let sealed_end = self.ctx.meta.state_for(topic).range(id).map_or(0, |range| range.sealed_end.0);
+            match position.next.0.saturating_sub(sealed_end) {
+                0 => false,
+                beyond if self.metadata_may_be_stale() => beyond > UNSEEN_RECORDS_MAX,
+                _ => matches!(self.locate(id, Offset(position.next.0 - 1)), Location::End),
+            }
+        })
+    }
+
     /// Finds the record at `offset`, or the next one that is still retained.
     pub(crate) fn locate(&self, range: RangeId, offset: Offset) -> Location {
         let Some((segment, entry)) = self.ctx.meta.state_for(range.topic).segment_at(range, offset) else {

@@ -84,6 +84,8 @@ const CLUSTER_PROPOSAL_BASE: u64 = 1 << 62;
 
 /// Maximum number of position commits batched into one entry.
 const COMMITS_PER_ENTRY_MAX: usize = 1024;
+/// Keeps an entry of large commits at a few megabytes.
+const POSITIONS_PER_ENTRY_MAX: usize = 131_072;
 /// Deleted topics tolerated in the topic-to-vnode map, on top of one per live topic, before it is pruned.
 const DELETED_TOPICS_MAX: usize = 1024;
 
@@ -468,7 +470,7 @@ impl Metadata {
         state: Option<Bytes>,
     ) -> Result<(), state_machine::RestoreError> {
         if group == CLUSTER {
-            self.cluster_changed = true;
+            self.on_cluster_state_replaced();
             return self.cluster.restore(state);
         }
         let state_machine = &mut self.shards.entry(group).or_default().state_machine;
@@ -488,7 +490,7 @@ impl Metadata {
 
     fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
         let result = if group == CLUSTER {
-            self.cluster_changed = true;
+            self.on_cluster_state_replaced();
             self.cluster.restore_observed(state)
         } else {
             let state_machine = &mut self.shards.entry(group).or_default().state_machine;
@@ -633,7 +635,12 @@ impl Metadata {
             |(_, shard): &(&VnodeId, &mut Shard)| !shard.commit_in_flight && !shard.commits.is_empty();
         let Some((&vnode, shard)) = self.shards.iter_mut().find(can_propose) else { return false };
         shard.commit_in_flight = true;
-        let count = shard.commits.len().min(COMMITS_PER_ENTRY_MAX);
+        let mut positions = 0;
+        let fitting = shard.commits.iter().take(COMMITS_PER_ENTRY_MAX).take_while(|(_, commit, _)| {
+            positions += commit.positions.len();
+            positions <= POSITIONS_PER_ENTRY_MAX
+        });
+        let count = fitting.count().max(1);
         let (ids, commits) =
             shard.commits.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
         self.propose(

@@ -128,6 +128,11 @@ impl Metadata {
         self.in_transit.values().map(|in_transit| &in_transit.state)
     }
 
+    /// Estimated memory of all committed positions, in bytes.
+    pub(crate) fn position_bytes(&self) -> usize {
+        self.all_states().map(|(_, state)| state.position_usage().bytes()).sum()
+    }
+
     pub(crate) fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Topic)> {
         let at_owner = self.vnode_state(self.vnode_for_name(name)).topic_by_name(name);
         let anywhere = || self.vnodes().find_map(|vnode| vnode.topic_by_name(name));

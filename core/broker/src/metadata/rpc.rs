@@ -96,7 +96,10 @@ impl Metadata {
             | Message::MembersReply(_)
             | Message::Loads(_) => None,
             // Handled by the driver.
-            Message::ClockProbe(_) | Message::ClockSample(_) | Message::TraceParent(_) => None,
+            Message::ClockProbe(_)
+            | Message::ClockSample(_)
+            | Message::TraceParent(_)
+            | Message::Gossip(_) => None,
             // Handled by the node before they get here.
             Message::Replica(_)
             | Message::Append(_)

@@ -68,6 +68,8 @@ pub(crate) enum ClusterEvent {
     ProposalCompleted { continuation: Continuation, result: Result<Reply, Error> },
     /// The user's sessions older than `revision` are invalid. Emitted on every node.
     SessionsRevoked { user: Arc<str>, revision: UserRevision },
+    /// A user may have lost access to a topic or consumer group. Emitted on every node.
+    AccessChanged,
 }
 
 /// Converts an outcome into events. The proposer's completion precedes any session revocation.
@@ -78,11 +80,16 @@ pub(crate) fn events_from_outcome(
     match outcome {
         Outcome::Applied { reply, continuation } => {
             let revoked = revoked_sessions(&reply);
+            let changed = matches!(
+                reply,
+                Reply::UserChanged | Reply::UserDeleted { .. } | Reply::Granted | Reply::Revoked
+            );
+            let changed = changed.then_some(ClusterEvent::AccessChanged);
             let result =
                 if let Reply::Refused(refusal) = reply { Err(Error::Refused(refusal)) } else { Ok(reply) };
             let done =
                 continuation.map(|continuation| ClusterEvent::ProposalCompleted { continuation, result });
-            done.into_iter().chain(revoked).map(Event::Cluster).collect()
+            done.into_iter().chain(revoked).chain(changed).map(Event::Cluster).collect()
         }
         Outcome::Failed { continuation, failure } => {
             vec![Event::Cluster(ClusterEvent::ProposalCompleted {
@@ -126,9 +133,10 @@ impl Context {
         user: Bytes,
         hash: PasswordHash,
         permissions: Permissions,
+        role: Option<Role>,
         continuation: Continuation,
     ) {
-        let create = CreateUser { user, hash, permissions, role: None, at: self.wall };
+        let create = CreateUser { user, hash, permissions, role, at: self.wall };
         self.propose_cluster(&Command::CreateUser(create), continuation);
     }
 
@@ -145,6 +153,11 @@ impl Context {
     ) {
         let continuation = Continuation::Password { id, own_user };
         self.propose_cluster(&Command::ChangePassword { user, hash, at: self.wall }, continuation);
+    }
+
+    pub(crate) fn set_permissions(&mut self, id: RequestId, user: Bytes, permissions: Permissions) {
+        let command = Command::SetPermissions { user, permissions, at: self.wall };
+        self.propose_cluster(&command, Continuation::User(id));
     }
 
     pub(crate) fn set_role(&mut self, id: RequestId, user: Bytes, role: Option<Role>) {

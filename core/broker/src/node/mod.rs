@@ -75,6 +75,7 @@ pub struct Node {
     pub(crate) ctx: Context,
     /// Cache of topic ids by name.
     pub(crate) topics: BTreeMap<Bytes, TopicId>,
+    pub(crate) topic_reserve: crate::budget::Reserve<types::TopicName>,
     pub(crate) ranges: BTreeMap<RangeId, RangeWriter>,
     pub(crate) admission: Admission,
     /// Writes being forwarded to the primaries on other nodes.
@@ -184,12 +185,13 @@ impl Node {
         let long_polls = LongPolls::new(config.long_polls_max);
         let (control, admission) = (Control::new(&config), Admission::new(config.records_in_flight_max));
         Self {
+            reads: Reads::new(&config.budget),
             ctx: Context::new(config),
             topics: BTreeMap::new(),
+            topic_reserve: crate::budget::Reserve::default(),
             ranges: BTreeMap::new(),
             admission,
             forwarders: Forwarders::default(),
-            reads: Reads::default(),
             watermarks: RemoteWatermarks::default(),
             watermark_subscribers: WatermarkSubscribers::default(),
             long_polls,
@@ -562,10 +564,11 @@ impl Node {
         let now = self.ctx.now;
         if self.ctx.store_tick_at <= now {
             self.ctx.tick_store();
-            self.reads.readahead.tick();
+            self.reads.tick();
             self.tick_health();
         }
         self.expire_long_polls();
+        self.resume_queued_readers();
         self.tick_forwarders();
         self.tick_watermarks();
         self.evict_members();
@@ -584,6 +587,7 @@ impl Node {
             self.ctx.store.next_flush(),
             metadata,
             self.long_polls.next_deadline(),
+            self.reads.budget.next_retry(now),
             self.watermarks.next_retry(),
             self.watermark_subscribers.next_due(),
             self.next_lag_deadline(),

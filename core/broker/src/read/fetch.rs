@@ -11,7 +11,7 @@ use wire::Reason;
 
 use crate::api::action::{Fetched, Reply};
 use crate::api::event::{Fetch, RequestId};
-use crate::auth::{Operation, Session};
+use crate::auth::Session;
 use crate::groups::{self, JoinResult};
 use crate::metadata::stale_wait::DeferredRequest;
 use crate::node::Node;
@@ -60,6 +60,7 @@ impl Error {
 
 /// A long poll or stream that is waiting for records.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly every entry is the large variant")]
 pub(crate) enum PendingFetch {
     /// A fetch waiting until the deadline for its topic to be created. It restarts from scratch when woken.
     NoTopic(Fetch, Instant),
@@ -96,10 +97,20 @@ enum FetchStart {
 impl Node {
     /// Handles a fetch request. The reply follows when records are available or the wait time expires.
     pub(crate) fn fetch(&mut self, id: RequestId, session: &Session, request: Fetch) {
-        let name = request.topic.as_deref().unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, name) {
+        let name = request.topic.clone().unwrap_or_default();
+        if !self.can_consume(session, &name, request.group.as_deref()) {
             return self.ctx.reply(id, Reply::Failed(Error::Denied.reason()));
         }
+        if let Some(group) = &request.group
+            && let Err(reason) = self.check_group_names(&name, group, request.member.as_deref())
+        {
+            return self.ctx.reply(id, Reply::Failed(reason));
+        }
+        if !self.reads.consumers.admit_member(session, &request, self.ctx.now) {
+            return self.ctx.reply(id, Reply::Failed(Error::Overloaded.reason()));
+        }
+        self.reads.budget.register(id.connection, &session.user);
+        self.reads.fetches.insert(id, session, &request);
         let wait = Duration::from_millis(u64::from(request.wait_ms.min(limits::FETCH_WAIT_MS_MAX)));
         let deadline = self.ctx.now.plus(wait);
         self.start_fetch(id, request, deadline, false);
@@ -108,6 +119,9 @@ impl Node {
     /// Starts or restarts a fetch. `is_fresh` means that a read barrier has completed since the request
     /// arrived.
     pub(crate) fn start_fetch(&mut self, id: RequestId, request: Fetch, deadline: Instant, is_fresh: bool) {
+        if self.reads.fetches.is_revoked(id) {
+            return self.ctx.reply(id, Reply::Failed(Error::Denied.reason()));
+        }
         let from_committed = request.group.is_some() && request.member.is_none() && request.cursor.is_none();
         if from_committed && !is_fresh && self.metadata_may_be_stale() {
             // The fetch must see positions that the group committed through other nodes.
@@ -157,7 +171,6 @@ impl Node {
         let Some((name, topic)) = request.topic.as_ref().and_then(|name| self.topic_entry(name)) else {
             return Ok(FetchStart::NoTopic);
         };
-        // An overlong group name cannot have committed positions.
         let group = request.group.as_ref().and_then(|group| GroupName::new(group).ok());
         let member = member.and_then(|member| MemberName::new(member).ok()).zip(group.clone());
         if let Some((member, group)) = member {
@@ -166,7 +179,12 @@ impl Node {
         let saved = match (cursor, &group) {
             (Some(cursor), _) if cursor.is_for_missing_topic() => Vec::new(),
             (Some(cursor), _) => {
-                if cursor.topic != topic || !self.knows_positions(topic, &cursor.positions) {
+                let is_known = match &cursor.positions[..] {
+                    // A search by key has one position, for the key's hash slot.
+                    one @ [_] if request.scan.is_some() => self.knows_positions(topic, one),
+                    all => self.could_issue_positions(topic, all),
+                };
+                if cursor.topic != topic || !is_known {
                     return Ok(FetchStart::UnknownCursor);
                 }
                 cursor.positions
@@ -221,7 +239,8 @@ impl Node {
         }
         let cursor = request.cursor.unwrap_or_else(|| Cursor::for_missing_topic().encode());
         let topic = request.topic.unwrap_or_default();
-        let fetched = Fetched { topic, count: 0, slices: Vec::new(), cursor, lost: 0, expired: 0 };
+        let memory = crate::budget::Charge::default();
+        let fetched = Fetched { topic, count: 0, slices: Vec::new(), cursor, lost: 0, expired: 0, memory };
         self.ctx.reply(id, Reply::Fetched(fetched));
     }
 
@@ -256,6 +275,9 @@ impl Node {
     }
 
     pub(super) fn start_long_poll(&mut self, id: RequestId, deadline: Instant, reader: Reader) {
+        if self.reads.fetches.is_revoked(id) {
+            return self.ctx.reply(id, Reply::Failed(Error::Denied.reason()));
+        }
         if let ReadPurpose::Fetch { member: Some(member), since, .. } = &reader.purpose {
             if !self.has_member(&member.key, &member.cursor.member) {
                 // The member left during the read. A long poll would make it rejoin.
@@ -278,6 +300,9 @@ impl Node {
     }
 
     pub(super) fn reply_to_fetch(&mut self, id: RequestId, reader: Reader) {
+        if self.reads.fetches.is_revoked(id) {
+            return self.ctx.reply(id, Reply::Failed(Error::Denied.reason()));
+        }
         if let Some(error) = reader.failed().filter(|_| reader.is_empty()) {
             return self.ctx.reply(id, Reply::Failed(error.reason()));
         }

@@ -11,36 +11,46 @@ use crate::read::batch_slice::BatchSlice;
 
 /// Maximum number of entries, shared by all readers.
 const ENTRIES_MAX: usize = 128;
-/// Maximum total size of the cached records.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct PartialBatchCache {
-    slices: BTreeMap<(SegmentId, Offset), (u64, BatchSlice)>,
+    /// Each slice with its key in `order`, and the size of the buffer that it keeps alive.
+    slices: BTreeMap<(SegmentId, Offset), (u64, BatchSlice, usize)>,
     order: BTreeMap<u64, (SegmentId, Offset)>,
     bytes: usize,
+    bytes_max: usize,
     next: u64,
 }
 
 impl PartialBatchCache {
-    pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<BatchSlice> {
-        let (order, slice) = self.slices.remove(&(segment, first))?;
-        self.order.remove(&order);
-        self.bytes -= slice.records.len();
-        Some(slice)
+    /// The newest entry is kept even if it exceeds `bytes_max`.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
     }
 
-    pub(crate) fn put(&mut self, segment: SegmentId, slice: BatchSlice) {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Removes a slice, and returns it with the size of its buffer.
+    pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<(BatchSlice, usize)> {
+        let (order, slice, buffer_bytes) = self.slices.remove(&(segment, first))?;
+        self.order.remove(&order);
+        self.bytes -= buffer_bytes;
+        Some((slice, buffer_bytes))
+    }
+
+    pub(crate) fn put(&mut self, segment: SegmentId, slice: BatchSlice, buffer_bytes: usize) {
         if slice.count == 0 {
             return;
         }
         drop(self.take(segment, slice.first));
         let key = (segment, slice.first);
-        self.bytes += slice.records.len();
+        self.bytes += buffer_bytes;
         self.order.insert(self.next, key);
-        self.slices.insert(key, (self.next, slice));
+        self.slices.insert(key, (self.next, slice, buffer_bytes));
         self.next += 1;
-        while self.slices.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
+        while self.slices.len() > ENTRIES_MAX || (self.bytes > self.bytes_max && self.slices.len() > 1) {
             let Some((_, (segment, first))) = self.order.pop_first() else { return };
             drop(self.take(segment, first));
         }

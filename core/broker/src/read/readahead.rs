@@ -7,7 +7,7 @@
 //! - The cache never affects results. A failed or evicted read is repeated on demand, and cached batches pass
 //!   the same visibility checks as any others.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use storage::format::batch::Batch;
 use types::{Offset, SegmentId, limits};
@@ -20,15 +20,38 @@ pub(crate) type Key = (SegmentId, Offset);
 
 #[derive(Debug, Default)]
 pub(crate) struct Readahead {
-    in_flight: BTreeSet<Key>,
-    /// Prefetched batches and the tick at which they arrived.
-    completed: BTreeMap<Key, (u64, Vec<Batch>)>,
+    /// The expected size of each read.
+    in_flight: BTreeMap<Key, usize>,
+    completed: BTreeMap<Key, Entry>,
     ticks: u64,
     /// Keys of `completed`, oldest first. May include keys that have since been taken.
     order: VecDeque<Key>,
+    bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The tick at which the batches arrived.
+    completed_at: u64,
+    batches: Vec<Batch>,
+    /// The size of the read that the batches come from, all of which they keep alive.
+    buffer_bytes: usize,
 }
 
 impl Readahead {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    /// Bytes in flight and cached.
+    pub(crate) fn bytes(&self) -> usize {
+        self.in_flight.values().chain(self.completed.values().map(|entry| &entry.buffer_bytes)).sum()
+    }
+
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.bytes() + bytes <= self.bytes_max
+    }
+
     /// Whether another prefetch may start.
     pub(crate) fn has_capacity(&self) -> bool {
         self.in_flight.len() < limits::READS_AHEAD_MAX
@@ -42,42 +65,43 @@ impl Readahead {
     /// Expires unused entries. Called on every store tick.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
-        self.completed.retain(|_, (completed_at, _)| *completed_at + TTL_TICKS > self.ticks);
+        self.completed.retain(|_, entry| entry.completed_at + TTL_TICKS > self.ticks);
         self.order.retain(|key| self.completed.contains_key(key));
     }
 
     /// Whether the read is in flight or cached.
     pub(crate) fn contains(&self, key: Key) -> bool {
-        self.in_flight.contains(&key) || self.completed.contains_key(&key)
+        self.in_flight.contains_key(&key) || self.completed.contains_key(&key)
     }
 
-    pub(crate) fn on_started(&mut self, key: Key) {
-        self.in_flight.insert(key);
+    pub(crate) fn on_started(&mut self, key: Key, bytes: usize) {
+        self.in_flight.insert(key, bytes);
     }
 
     /// Marks a read as finished and returns whether it was a prefetch.
     pub(crate) fn on_completed(&mut self, key: Key) -> bool {
-        self.in_flight.remove(&key)
+        self.in_flight.remove(&key).is_some()
     }
 
     /// Caches batches that no reader has requested yet.
-    pub(crate) fn insert(&mut self, key: Key, batches: Vec<Batch>) {
-        if self.completed.insert(key, (self.ticks, batches)).is_none() {
+    pub(crate) fn insert(&mut self, key: Key, batches: Vec<Batch>, buffer_bytes: usize) {
+        if self.completed.insert(key, Entry { completed_at: self.ticks, batches, buffer_bytes }).is_none() {
             self.order.push_back(key);
         }
-        while self.order.len() > limits::READS_AHEAD_MAX {
+        while self.order.len() > limits::READS_AHEAD_MAX || !self.has_room_for(0) {
             let Some(oldest) = self.order.pop_front() else { return };
             self.completed.remove(&oldest);
         }
     }
 
-    pub(crate) fn take(&mut self, key: Key) -> Option<Vec<Batch>> {
-        let (_, batches) = self.completed.remove(&key)?;
+    /// Removes a read, and returns its batches with the size of their buffer.
+    pub(crate) fn take(&mut self, key: Key) -> Option<(Vec<Batch>, usize)> {
+        let Entry { batches, buffer_bytes, .. } = self.completed.remove(&key)?;
         // Readers consume entries in request order, so the key is usually near the front.
         if let Some(index) = self.order.iter().position(|entry| *entry == key) {
             self.order.remove(index);
         }
-        Some(batches)
+        Some((batches, buffer_bytes))
     }
 }
 
@@ -96,20 +120,22 @@ mod tests {
     #[test]
     fn oldest_entries_are_evicted() {
         let capacity = limits::READS_AHEAD_MAX as u64;
-        let mut readahead = Readahead::default();
-        (0..capacity).for_each(|offset| readahead.on_started(key(offset)));
+        let mut readahead = Readahead::new(1000);
+        (0..capacity).for_each(|offset| readahead.on_started(key(offset), 1));
         assert!(!readahead.has_capacity() && readahead.contains(key(0)));
         assert!(
             readahead.on_completed(key(0)) && !readahead.on_completed(key(0)) && readahead.has_capacity()
         );
-        (0..=capacity).for_each(|offset| readahead.insert(key(offset), Vec::new()));
+        (0..=capacity).for_each(|offset| readahead.insert(key(offset), Vec::new(), 1));
         assert_eq!(readahead.take(key(0)), None);
-        assert_eq!(readahead.take(key(1)), Some(Vec::new()));
+        assert_eq!(readahead.take(key(1)), Some((Vec::new(), 1)));
         // An entry that was taken frees its slot.
-        readahead.insert(key(0), Vec::new());
+        readahead.insert(key(0), Vec::new(), 1);
         assert_eq!(
             (readahead.take(key(2)), readahead.completed.len()),
-            (Some(Vec::new()), readahead.order.len())
+            (Some((Vec::new(), 1)), readahead.order.len())
         );
+        readahead.insert(key(1), Vec::new(), 850);
+        assert_eq!(readahead.bytes(), 1000);
     }
 }

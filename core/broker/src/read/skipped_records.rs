@@ -205,7 +205,7 @@ impl Node {
         let suppressed = self.skips.throttle_log((topic, group.clone()), self.ctx.now, interval, skips_max);
         self.ctx.log_maintenance(LogEvent::Skipped {
             topic: self.topic_display_name(topic),
-            group: group.map(|group| String::from_utf8_lossy(group.as_bytes()).into_owned()),
+            group: group.map(|group| types::name::escape(group.as_bytes())),
             range,
             to,
             offsets,

@@ -16,7 +16,7 @@ use wire::Reason;
 
 use crate::api::action::{Action, Reply};
 use crate::api::event::{ConnectionId, RequestId, StreamAck, Subscribe};
-use crate::auth::{Operation, Session};
+use crate::auth::Session;
 use crate::groups::commit::{self, Proposed};
 use crate::groups::{self, JoinResult};
 use crate::metadata::stale_wait::DeferredRequest;
@@ -52,6 +52,7 @@ struct Stream {
     /// The assignment changed during a read, so the read must be repeated.
     reassigned: bool,
     ack_state: AckState,
+    _slot: crate::budget::Charge,
 }
 
 /// Whether a group member has committed everything that was pushed to it.
@@ -132,6 +133,13 @@ impl Streams {
         self.streams.len()
     }
 
+    /// Keeps a connection's streams authorized after it changed its user's password.
+    pub(crate) fn renew_session(&mut self, connection: ConnectionId, session: &Session) {
+        for id in self.of_connection(connection).collect::<Vec<_>>() {
+            self.streams.entry(id).and_modify(|stream| stream.session = session.clone());
+        }
+    }
+
     /// The streams of one consumer group.
     pub(crate) fn of_group(&self, key: &groups::GroupKey) -> impl Iterator<Item = StreamInfo> {
         self.ids_of(key).filter_map(|id| self.streams.get(&id)).map(|stream| StreamInfo {
@@ -177,6 +185,7 @@ impl Node {
             Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
             Ok(stream) => {
                 self.ctx.reply(id, Reply::Subscribed);
+                self.reads.budget.register(id.connection, &session.user);
                 // A member needs no read barrier, because its assignment says how fresh the metadata must be.
                 let needs_barrier =
                     (stream.member.is_none() && self.metadata_may_be_stale()).then(|| stream.topic.clone());
@@ -196,16 +205,14 @@ impl Node {
         bytes_max: usize,
     ) -> Result<Stream, Reason> {
         let name = consumer.topic.clone().unwrap_or_default();
-        if !self.is_authorized(session, Operation::Consume, &name) {
+        if !self.can_consume(session, &name, consumer.group.as_deref()) {
             return Err(Reason::PermissionDenied);
         }
-        let group = consumer.group.as_ref().and_then(|group| GroupName::new(group).ok());
-        let group = group.ok_or(Reason::InvalidGroup)?;
+        let group = consumer.group.as_ref().ok_or(Reason::InvalidGroup)?;
+        let group = self.check_group_names(&name, group, consumer.member.as_deref())?;
         let member = consumer.member.as_ref().map(|member| MemberName::new(member));
         let member = member.transpose().map_err(|_| Reason::InvalidGroup)?;
-        if self.streams.len() >= limits::STREAMS_MAX {
-            return Err(Reason::Overloaded);
-        }
+        let slot = self.reads.consumers.take(&session.user, self.ctx.now).ok_or(Reason::Overloaded)?;
         if self.is_cut_off_from_topic(&name) {
             return Err(Reason::Unavailable);
         }
@@ -229,6 +236,7 @@ impl Node {
             pushed_at: None,
             reassigned: false,
             ack_state: AckState::Idle,
+            _slot: slot,
         })
     }
 
@@ -306,9 +314,9 @@ impl Node {
     /// Pushes the collected records, or waits if there are none.
     pub(crate) fn finish_stream_read(&mut self, id: RequestId, reader: Reader) {
         let now = self.ctx.now;
-        let is_denied =
-            |stream: &Stream| !self.is_authorized(&stream.session, Operation::Consume, &stream.topic);
-        if !reader.is_empty() && self.streams.streams.get(&id).is_some_and(is_denied) {
+        if !reader.is_empty()
+            && self.streams.streams.get(&id).is_some_and(|stream| self.is_stream_denied(stream))
+        {
             return self.end_stream(id, Reason::PermissionDenied);
         }
         let Some(stream) = self.streams.streams.get_mut(&id) else { return };
@@ -413,14 +421,18 @@ impl Node {
         cursor: Option<&Bytes>,
     ) -> Result<Proposed, Reason> {
         let stream = self.streams.streams.get(&stream_id).ok_or(Reason::NoSuchStream)?;
-        if !self.is_authorized(&stream.session, Operation::Consume, &stream.topic) {
+        if self.is_stream_denied(stream) {
             let session_ended = Reason::PermissionDenied;
             self.end_stream(stream_id, session_ended);
             return Err(session_ended);
         }
         let Some(progress) = &stream.progress else { return Ok(Proposed::Nothing) };
         let key = groups::GroupKey { topic: progress.topic, group: stream.group.clone() };
-        if let Some(member) = stream.member.clone() {
+        let (session, member) = (stream.session.clone(), stream.member.clone());
+        if cursor.is_some() {
+            self.admit_group(&session, &key).map_err(commit::Error::reason)?;
+        }
+        if let Some(member) = member {
             // This counts as a heartbeat. An evicted member rejoins with a new assignment.
             self.join_or_refresh_member(&key, &member)
                 .map_err(|groups::TooManyMembers| Reason::Overloaded)?;
@@ -532,6 +544,17 @@ impl Node {
         }
     }
 
+    fn is_stream_denied(&self, stream: &Stream) -> bool {
+        !self.can_consume(&stream.session, &stream.topic, Some(stream.group.as_bytes()))
+    }
+
+    pub(crate) fn end_denied_streams(&mut self) {
+        let denied = self.streams.streams.iter().filter(|(_, stream)| self.is_stream_denied(stream));
+        for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.end_stream(id, Reason::PermissionDenied);
+        }
+    }
+
     pub(crate) fn end_all_streams(&mut self, reason: Reason) {
         for id in self.streams.streams.keys().copied().collect::<Vec<_>>() {
             self.end_stream(id, reason);
@@ -555,6 +578,7 @@ impl Node {
     }
 
     fn drop_stream(&mut self, id: RequestId) {
+        self.reads.cancel_queued(id);
         drop(self.long_polls.take(id));
         let Some(stream) = self.streams.streams.remove(&id) else { return };
         if let Some(progress) = &stream.progress {

@@ -97,10 +97,10 @@ impl ReplicaClient {
         self.pending.contains_key(&rpc)
     }
 
-    fn admit(&mut self, node: NodeId, bytes: usize) -> bool {
+    fn admit(&mut self, node: NodeId, bytes: usize, bytes_max: usize) -> bool {
         let inbound = self.inbound.entry(node).or_default();
         let fits = inbound.calls < limits::REPLICA_CALLS_PER_NODE_MAX
-            && inbound.bytes.saturating_add(bytes) <= limits::REPLICA_CALL_BYTES_PER_NODE_MAX;
+            && inbound.bytes.saturating_add(bytes) <= bytes_max;
         // Admit an oversized request if it is the only one.
         let admitted = fits || inbound.calls == 0;
         if admitted {
@@ -245,7 +245,7 @@ impl Node {
         if !self.ctx.replica_client.delete_precondition.check(node, &request) {
             return self.ctx.send_replica_response(node, call, replica::Reply::NotServed);
         }
-        if !self.ctx.replica_client.admit(node, bytes) {
+        if !self.ctx.replica_client.admit(node, bytes, self.ctx.config.budget.replica_bytes) {
             return self.ctx.send_replica_response(
                 node,
                 call,

@@ -107,3 +107,65 @@ fn metadata_log_failure_fails_the_commit() {
     broker.restart();
     assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::Committed);
 }
+
+/// Divides the cursor's first position into `parts` spans with alternating offsets.
+fn divided(cursor: &Bytes, parts: u64) -> types::cursor::Cursor {
+    let mut cursor = types::cursor::Cursor::decode(cursor).unwrap();
+    let whole = cursor.positions[0];
+    let size = whole.span.size() / parts;
+    let part = |index: u64| types::cursor::SpanPosition {
+        span: types::KeySpan::new(index * size, (index + 1) * size).unwrap(),
+        next: types::Offset(index % 2),
+        ..whole
+    };
+    cursor.positions = (0..parts).map(part).collect();
+    cursor
+}
+
+#[test]
+fn positions_finer_than_the_ranges_are_refused() {
+    let mut broker = TestBroker::with_topic();
+    let start = broker.fetch_page(fetch("t")).cursor;
+    assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
+    let mut one_piece = divided(&start, 16);
+    one_piece.positions.truncate(1);
+    for forged in [divided(&start, 2).encode(), divided(&start, 16).encode(), one_piece.encode()] {
+        assert_eq!(broker.call(commit("t", "g", &forged)), failed(Reason::InvalidCursor));
+        let read = Request::Fetch(Fetch { cursor: Some(forged), ..fetch("t") });
+        assert_eq!(broker.call(read), failed(Reason::InvalidCursor));
+    }
+    for next in [2, 1 << 62] {
+        let mut ahead = divided(&start, 1);
+        ahead.positions[0].next = types::Offset(next);
+        assert_eq!(broker.call(commit("t", "g", &ahead.encode())), failed(Reason::InvalidCursor));
+    }
+    // Two members could have reached these positions while the topic had two ranges.
+    broker.call(split(0));
+    broker.call(merge(1, 2));
+    broker.restart();
+    assert_eq!(broker.call(commit("t", "g", &divided(&start, 2).encode())), Reply::Committed);
+    assert_eq!(broker.call(commit("t", "g", &divided(&start, 4).encode())), failed(Reason::InvalidCursor));
+}
+
+#[test]
+fn inventing_group_names_leaves_room_for_other_users_and_topics() {
+    const BUDGET: usize = 128 * 1024;
+    let mut broker = TestBroker::with(|config| config.position_bytes_max = BUDGET);
+    assert_eq!((broker.call(create("t")), broker.call(create("other"))), (Reply::Created, Reply::Created));
+    let (cursor, other) = (broker.fetch_page(fetch("t")).cursor, broker.fetch_page(fetch("other")).cursor);
+    let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
+    let mut invent = |number: usize| {
+        let group = Some(format!("g{number}").into());
+        broker.call_as(
+            consumer,
+            Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }),
+        )
+    };
+    let created = (0..1000).filter(|number| invent(*number) == Reply::Committed).count();
+    assert!((100..200).contains(&created), "{created}");
+    assert_eq!(invent(1000), failed(Reason::TooManyGroups));
+    assert_eq!(invent(0), Reply::Committed, "an existing group keeps working");
+    assert!(broker.node.ctx.meta.position_bytes() < BUDGET / 2);
+    assert_eq!(broker.call(commit("t", "another-team", &cursor)), Reply::Committed);
+    assert_eq!(broker.call_as(consumer, commit("other", "g", &other)), Reply::Committed);
+}

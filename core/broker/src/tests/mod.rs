@@ -1,6 +1,7 @@
 //! Broker unit tests, and their harness: one node on two in-memory disks.
 
 mod auto_split;
+mod budget;
 mod clocks;
 mod cluster;
 mod commit;

@@ -332,6 +332,82 @@ fn acl_change_applies_to_the_next_request() {
 }
 
 #[test]
+fn group_grant_excludes_other_users_from_every_operation() {
+    use crate::{AdminRequest as Admin, Subscribe};
+    let mut broker = TestBroker::with_topic();
+    let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
+    broker.call(produce("t", &["a"]));
+    let cursor = broker.fetch_page(fetch("t")).cursor;
+    let reset = |group, cursor, source_group| {
+        let reset = wire::request::ResetGroup {
+            topic: name("t"),
+            group: name(group),
+            cursor,
+            source_group,
+            force: true,
+            dry_run: false,
+        };
+        Request::Admin(Admin::ResetGroup(reset))
+    };
+    let requests = [
+        Request::Fetch(Fetch { group: name("g"), ..fetch("t") }),
+        Request::Fetch(Fetch { group: name("g"), member: name("m"), ..fetch("t") }),
+        commit("t", "g", &cursor),
+        Request::Subscribe(Subscribe { consumer: member("g", "m"), window: 0, max: 0 }),
+        Request::LeaveGroup(member("g", "m")),
+        Request::Admin(Admin::DescribeGroup { topic: name("t"), group: name("g") }),
+        Request::Admin(Admin::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }),
+        reset("own", None, name("g")),
+        reset("g", Some(cursor.clone()), None),
+        Request::Admin(Admin::DeleteGroup { topic: name("t"), group: name("g"), force: true }),
+    ];
+    let allow_first = |broker: &mut TestBroker, count| {
+        for (index, request) in requests.iter().enumerate() {
+            let error = if let Reply::Failed(reason) = broker.call_as(consumer, request.clone()) {
+                Some(reason)
+            } else {
+                None
+            };
+            assert_eq!(error, (index >= count).then_some(Reason::PermissionDenied), "{request:?}");
+        }
+    };
+    let user: &'static str = user_with(consumer).leak();
+    broker.call(grant(user, "group", "own"));
+    allow_first(&mut broker, 8);
+    broker.call(grant("ann", "group", "g*"));
+    allow_first(&mut broker, 0);
+    let list = Request::Admin(Admin::ListGroups { topic: name("t"), after: None, max: 0 });
+    assert_eq!(broker.call_as(consumer, list), Reply::Groups(vec![text("own")], false));
+    broker.call(grant(user, "group", "g"));
+    allow_first(&mut broker, requests.len());
+    broker.node.ctx.config.group_acl_strict = true;
+    assert_eq!(broker.call_as(consumer, commit("t", "other", &cursor)), failed(Reason::PermissionDenied));
+}
+
+#[test]
+fn stored_group_name_stays_usable_until_it_is_deleted() {
+    const OLD: &str = "old\n\x1b[2J";
+    let mut broker = TestBroker::with_topic();
+    broker.call(produce("t", &["a"]));
+    let token = broker.fetch_page(fetch("t")).cursor;
+    let cursor = types::cursor::Cursor::decode(&token).unwrap();
+    let stored = ::metadata::vnode::Commit {
+        topic: cursor.topic,
+        group: text(OLD),
+        positions: cursor.positions,
+        at: broker.node.ctx.wall,
+    };
+    broker.apply_command(&Command::CommitPositions { commits: vec![stored] });
+    broker.restart();
+    assert_eq!(broker.call(commit("t", OLD, &token)), Reply::Committed);
+    let delete = crate::AdminRequest::DeleteGroup { topic: name("t"), group: name(OLD), force: false };
+    assert_eq!(broker.call(Request::Admin(delete)), Reply::Done);
+    assert_eq!(broker.call(commit("t", OLD, &token)), failed(Reason::InvalidGroup));
+    let join = Fetch { group: name("g"), member: name(OLD), ..fetch("t") };
+    assert_eq!(broker.call(Request::Fetch(join)), failed(Reason::InvalidGroup));
+}
+
+#[test]
 fn strict_mode_requires_acl_grants() {
     let mut broker = TestBroker::with(|config| config.acl_strict = true);
     assert_eq!(broker.call(create("t")), Reply::Created);

@@ -1,4 +1,4 @@
-//! Topic ACLs. There are only grants, and no deny rules.
+//! ACLs on topics and consumer groups. There are only grants, and no deny rules.
 //!
 //! A grant may name a user or topic that does not exist. The caller decides from the user's global
 //! permissions whether a grant is needed.
@@ -19,6 +19,8 @@ pub enum Operation {
     Produce,
     /// Read records and commit positions.
     Consume,
+    /// Use, reset and delete a consumer group. The pattern matches group names, on every topic.
+    Group,
 }
 
 impl Operation {
@@ -26,6 +28,7 @@ impl Operation {
         match self {
             Self::Produce => 1,
             Self::Consume => 2,
+            Self::Group => 3,
         }
     }
 
@@ -33,45 +36,48 @@ impl Operation {
         match byte {
             1 => Some(Self::Produce),
             2 => Some(Self::Consume),
+            3 => Some(Self::Group),
             _ => None,
         }
     }
 }
 
-/// The topics that a grant applies to.
+/// The topics or consumer groups that a grant applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
-    /// One topic.
-    Exact(TopicName),
-    /// Every topic whose name has this prefix. The empty prefix matches all topics. Contains only characters
-    /// that are valid in topic names.
+    /// One name.
+    Exact(Arc<str>),
+    /// Every name with this prefix, which may be empty. Contains only characters that are valid in a name.
     Prefix(Arc<str>),
 }
 
-/// A pattern that no topic name can match.
+/// A pattern that no valid name can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a pattern must be a topic name, or a name prefix followed by *")]
+#[error("a pattern must be a name, or a name prefix followed by *")]
 pub struct InvalidPattern;
 
 impl Pattern {
-    /// Parses a pattern. A trailing `*` makes it a prefix.
-    pub fn new(pattern: &[u8]) -> Result<Self, InvalidPattern> {
-        let Some(prefix) = pattern.strip_suffix(b"*") else {
-            return TopicName::new(pattern).map(Self::Exact).map_err(|_| InvalidPattern);
+    /// Parses a pattern for the kind of name that `operation` applies to. A trailing `*` makes it a prefix.
+    pub fn new(operation: Operation, pattern: &[u8]) -> Result<Self, InvalidPattern> {
+        let is_name = |name: &str| match operation {
+            Operation::Produce | Operation::Consume => TopicName::new(name.as_bytes()).is_ok(),
+            Operation::Group => types::name::is_valid(name.as_bytes(), limits::GROUP_NAME_BYTES_MAX),
         };
-        let allowed = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-        if prefix.len() > limits::TOPIC_NAME_BYTES_MAX || !prefix.iter().all(allowed) {
-            return Err(InvalidPattern);
+        let pattern = std::str::from_utf8(pattern).map_err(|_| InvalidPattern)?;
+        match pattern.strip_suffix('*') {
+            None if is_name(pattern) => Ok(Self::Exact(pattern.into())),
+            Some(prefix) if matches!(prefix, "" | "." | "..") || is_name(prefix) => {
+                Ok(Self::Prefix(prefix.into()))
+            }
+            None | Some(_) => Err(InvalidPattern),
         }
-        let prefix = std::str::from_utf8(prefix).map_err(|_| InvalidPattern)?;
-        Ok(Self::Prefix(prefix.into()))
     }
 }
 
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Exact(topic) => topic.fmt(f),
+            Self::Exact(name) => name.fmt(f),
             Self::Prefix(prefix) => write!(f, "{prefix}*"),
         }
     }
@@ -80,28 +86,28 @@ impl fmt::Display for Pattern {
 /// Patterns of one user for one operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Patterns {
-    exact: BTreeSet<TopicName>,
+    exact: BTreeSet<Arc<str>>,
     prefixes: BTreeSet<Arc<str>>,
 }
 
 impl Patterns {
     fn insert(&mut self, pattern: Pattern) -> bool {
         match pattern {
-            Pattern::Exact(topic) => self.exact.insert(topic),
+            Pattern::Exact(name) => self.exact.insert(name),
             Pattern::Prefix(prefix) => self.prefixes.insert(prefix),
         }
     }
 
     fn remove(&mut self, pattern: &Pattern) -> bool {
         match pattern {
-            Pattern::Exact(topic) => self.exact.remove(topic),
+            Pattern::Exact(name) => self.exact.remove(name),
             Pattern::Prefix(prefix) => self.prefixes.remove(prefix),
         }
     }
 
     fn contains(&self, pattern: &Pattern) -> bool {
         match pattern {
-            Pattern::Exact(topic) => self.exact.contains(topic),
+            Pattern::Exact(name) => self.exact.contains(name),
             Pattern::Prefix(prefix) => self.prefixes.contains(prefix),
         }
     }
@@ -112,8 +118,8 @@ impl Patterns {
         exact.chain(self.prefixes.iter().cloned().map(Pattern::Prefix))
     }
 
-    fn matches(&self, topic: &TopicName) -> bool {
-        self.exact.contains(topic) || self.has_prefix_of(topic.as_str())
+    fn matches(&self, name: &str) -> bool {
+        self.exact.contains(name) || self.has_prefix_of(name)
     }
 
     /// Whether any stored prefix matches `name`.
@@ -138,6 +144,7 @@ impl Patterns {
 struct UserGrants {
     produce: Patterns,
     consume: Patterns,
+    group: Patterns,
     count: usize,
 }
 
@@ -146,6 +153,7 @@ impl UserGrants {
         match operation {
             Operation::Produce => &self.produce,
             Operation::Consume => &self.consume,
+            Operation::Group => &self.group,
         }
     }
 
@@ -153,6 +161,33 @@ impl UserGrants {
         match operation {
             Operation::Produce => &mut self.produce,
             Operation::Consume => &mut self.consume,
+            Operation::Group => &mut self.group,
+        }
+    }
+}
+
+/// The group patterns of all users. Derived, so that a fetch need not search every user's grants.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct ReservedGroups {
+    patterns: Patterns,
+    holder_counts: BTreeMap<Pattern, usize>,
+}
+
+impl ReservedGroups {
+    fn insert(&mut self, pattern: &Pattern) {
+        // Granting `*` to one user must not stop every other application.
+        if !matches!(pattern, Pattern::Prefix(prefix) if prefix.is_empty()) {
+            *self.holder_counts.entry(pattern.clone()).or_default() += 1;
+            self.patterns.insert(pattern.clone());
+        }
+    }
+
+    fn remove(&mut self, pattern: &Pattern) {
+        let Some(count) = self.holder_counts.get_mut(pattern) else { return };
+        *count -= 1;
+        if *count == 0 {
+            self.holder_counts.remove(pattern);
+            self.patterns.remove(pattern);
         }
     }
 }
@@ -161,20 +196,25 @@ impl UserGrants {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
     by_user: BTreeMap<UserName, UserGrants>,
+    reserved: ReservedGroups,
     count: usize,
 }
 
 impl Grants {
-    pub(super) fn matches(&self, user: &str, operation: Operation, topic: &TopicName) -> bool {
-        self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(topic))
+    pub(super) fn matches(&self, user: &str, operation: Operation, name: &str) -> bool {
+        self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(name))
+    }
+
+    pub(super) fn reserves(&self, group: &str) -> bool {
+        self.reserved.patterns.matches(group)
     }
 
     /// A user's grants, sorted by operation (`produce` first) and then by pattern.
     pub(super) fn for_user(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
         self.by_user.get(user).into_iter().flat_map(|grants| {
-            [Operation::Produce, Operation::Consume].into_iter().flat_map(move |operation| {
-                grants.patterns(operation).iter().map(move |pattern| (operation, pattern))
-            })
+            [Operation::Produce, Operation::Consume, Operation::Group].into_iter().flat_map(
+                move |operation| grants.patterns(operation).iter().map(move |pattern| (operation, pattern)),
+            )
         })
     }
 
@@ -197,6 +237,9 @@ impl Grants {
         if count >= limits::GRANTS_PER_USER_MAX || self.count >= limits::GRANTS_MAX {
             return false;
         }
+        if operation == Operation::Group {
+            self.reserved.insert(&pattern);
+        }
         let grants = self.by_user.entry(user).or_default();
         grants.patterns_mut(operation).insert(pattern);
         grants.count += 1;
@@ -209,6 +252,9 @@ impl Grants {
         if grants.patterns_mut(operation).remove(pattern) {
             grants.count -= 1;
             self.count -= 1;
+            if operation == Operation::Group {
+                self.reserved.remove(pattern);
+            }
         }
         if grants.count == 0 {
             self.by_user.remove(user);
@@ -218,6 +264,7 @@ impl Grants {
     pub(super) fn remove_user(&mut self, user: &str) {
         if let Some(grants) = self.by_user.remove(user) {
             self.count -= grants.count;
+            grants.group.iter().for_each(|pattern| self.reserved.remove(&pattern));
         }
     }
 }
@@ -225,14 +272,14 @@ impl Grants {
 impl Cluster {
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
         let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
-        let pattern = Pattern::new(&grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
+        let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
         let inserted = self.grants.insert(user, grant.operation, pattern);
         if inserted { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }
     }
 
     pub(super) fn revoke(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
         let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
-        let pattern = Pattern::new(&grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
+        let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
         self.grants.remove(&user, grant.operation, &pattern);
         Ok(Reply::Revoked)
     }

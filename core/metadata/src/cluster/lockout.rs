@@ -64,7 +64,8 @@ pub struct LockoutRules {
 
 impl LockoutRules {
     /// The lock duration after the `count`-th failure, or `None` below the limit.
-    fn lock_ms(&self, count: u32) -> Option<u64> {
+    #[must_use]
+    pub fn lock_ms(&self, count: u32) -> Option<u64> {
         let times = count / self.attempts_max;
         let step = usize::try_from(times).unwrap_or(usize::MAX).checked_sub(1)?;
         let multiplier = if self.progressive { MULTIPLIERS[step.min(MULTIPLIERS.len() - 1)] } else { 1 };

@@ -1,6 +1,8 @@
 //! Queries on the cluster state. Reads never go through the Raft log.
 
-use types::{NodeId, RaftIndex, TopicName, WallTime};
+use std::ops::Bound;
+
+use types::{NodeId, RaftIndex, WallTime};
 
 use super::{
     Address, Cluster, FlagName, Lease, Lockout, Node, NodesRevision, Operation, Pattern, Policy, PolicyName,
@@ -40,7 +42,12 @@ impl Cluster {
 
     /// The users that sort after `name`, which need not exist.
     pub fn users_after(&self, name: &str) -> impl Iterator<Item = (&UserName, &User)> {
-        self.users.iter_after(name)
+        self.users.iter_from(Bound::Excluded(name))
+    }
+
+    /// The user `name`, if there is one, and those that sort after it.
+    pub fn users_from(&self, name: &str) -> impl Iterator<Item = (&UserName, &User)> {
+        self.users.iter_from(Bound::Included(name))
     }
 
     /// Number of users; at most [`types::limits::USERS_MAX`].
@@ -55,10 +62,16 @@ impl Cluster {
         self.users.next_revision
     }
 
-    /// Whether an ACL grant allows the operation on the topic. Ignores the user's global permissions.
+    /// Whether an ACL grant allows the operation on the topic or group. Ignores global permissions.
     #[must_use]
-    pub fn is_granted(&self, user: &str, operation: Operation, topic: &TopicName) -> bool {
-        self.grants.matches(user, operation, topic)
+    pub fn is_granted(&self, user: &str, operation: Operation, name: &str) -> bool {
+        self.grants.matches(user, operation, name)
+    }
+
+    /// Whether any user has a grant, other than `*`, that matches the consumer group.
+    #[must_use]
+    pub fn is_group_reserved(&self, group: &str) -> bool {
+        self.grants.reserves(group)
     }
 
     /// A user's grants, sorted by operation (`produce` first) and then by pattern.

@@ -215,9 +215,9 @@ fn put_grants(out: &mut BytesMut, grants: &acl::Grants) {
             out.put_blob(user.as_str().as_bytes());
             out.put_u8(operation.to_byte());
             match pattern {
-                Pattern::Exact(topic) => {
+                Pattern::Exact(name) => {
                     out.put_u8(1);
-                    out.put_blob(topic.as_str().as_bytes());
+                    out.put_blob(name.as_bytes());
                 }
                 Pattern::Prefix(prefix) => {
                     out.put_u8(2);
@@ -234,7 +234,7 @@ fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
     for _ in 0..row_count(reader, GRANT_BYTES_MIN, limits::GRANTS_MAX)? {
         let user = user_name(reader)?;
         let operation = command::operation(reader)?;
-        let pattern = pattern(reader)?;
+        let pattern = pattern(reader, operation)?;
         order.check((user.clone(), operation, pattern.clone()))?;
         if !table.insert(user, operation, pattern) {
             return Err(Error::Inconsistent("too many grants for one user"));
@@ -243,7 +243,7 @@ fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
     Ok(table)
 }
 
-fn pattern(reader: &mut Reader) -> Result<Pattern, Error> {
+fn pattern(reader: &mut Reader, operation: acl::Operation) -> Result<Pattern, Error> {
     let exact = match reader.u8()? {
         1 => true,
         2 => false,
@@ -251,7 +251,7 @@ fn pattern(reader: &mut Reader) -> Result<Pattern, Error> {
     };
     let name = reader.blob()?;
     let text = if exact { name } else { [&name[..], b"*"].concat().into() };
-    let pattern = Pattern::new(&text).map_err(|_| Error::Inconsistent("invalid pattern"))?;
+    let pattern = Pattern::new(operation, &text).map_err(|_| Error::Inconsistent("invalid pattern"))?;
     if matches!(pattern, Pattern::Exact(_)) == exact {
         Ok(pattern)
     } else {

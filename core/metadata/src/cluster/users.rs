@@ -29,9 +29,8 @@ pub struct InvalidUserName;
 impl UserName {
     /// Validates an untrusted name.
     pub fn new(name: &[u8]) -> Result<Self, InvalidUserName> {
-        let allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._@:/+-".contains(b);
         let well_formed = !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX;
-        if !well_formed || !name.iter().all(allowed) {
+        if !well_formed || !name.iter().all(types::name::is_allowed_byte) {
             return Err(InvalidUserName);
         }
         let name = std::str::from_utf8(name).map_err(|_| InvalidUserName)?;
@@ -196,9 +195,9 @@ impl Users {
         self.by_name.iter()
     }
 
-    /// The users that sort after `name`.
-    pub(super) fn iter_after(&self, name: &str) -> impl Iterator<Item = (&UserName, &User)> {
-        self.by_name.range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
+    /// The users from `start` on, sorted bytewise by name.
+    pub(super) fn iter_from(&self, start: Bound<&str>) -> impl Iterator<Item = (&UserName, &User)> {
+        self.by_name.range::<str, _>((start, Bound::Unbounded))
     }
 
     pub(super) fn len(&self) -> usize {

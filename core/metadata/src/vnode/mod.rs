@@ -59,7 +59,7 @@ pub use cursor::SpanPosition;
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
-pub use position::{Commit, ExpireGroup};
+pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;

@@ -50,13 +50,43 @@ pub(super) struct GroupPositions {
     pub(super) committed_at: WallTime,
 }
 
+/// The size of a set of committed positions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PositionUsage {
+    pub groups: usize,
+    /// Span positions, summed over the groups.
+    pub positions: usize,
+}
+
+impl PositionUsage {
+    /// Estimated memory in bytes, assuming the longest group names.
+    #[must_use]
+    pub fn bytes(self) -> usize {
+        self.groups * (limits::GROUP_NAME_BYTES_MAX + 128) + self.positions * size_of::<SpanPosition>()
+    }
+
+    fn subtract(&mut self, group: &GroupPositions) {
+        self.groups -= 1;
+        self.positions -= group.positions.len();
+    }
+}
+
 /// The committed position table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
     by_topic: BTreeMap<TopicId, BTreeMap<GroupName, GroupPositions>>,
+    usage: PositionUsage,
 }
 
 impl Positions {
+    pub(super) fn usage(&self) -> PositionUsage {
+        self.usage
+    }
+
+    pub(super) fn group_count(&self, topic: TopicId) -> usize {
+        self.by_topic.get(&topic).map_or(0, BTreeMap::len)
+    }
+
     pub(super) fn get(&self, topic: TopicId, group: &GroupName) -> Option<&GroupPositions> {
         self.by_topic.get(&topic)?.get(group)
     }
@@ -89,22 +119,30 @@ impl Positions {
     }
 
     pub(super) fn set(&mut self, topic: TopicId, group: GroupName, committed: GroupPositions) {
-        self.by_topic.entry(topic).or_default().insert(group, committed);
+        self.usage.groups += 1;
+        self.usage.positions += committed.positions.len();
+        if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group, committed) {
+            self.usage.subtract(&replaced);
+        }
     }
 
     pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
-        if let Some(groups) = from.by_topic.get(&topic) {
-            self.by_topic.insert(topic, groups.clone());
+        for (group, committed) in from.by_topic.get(&topic).into_iter().flatten() {
+            self.set(topic, group.clone(), committed.clone());
         }
     }
 
     pub(super) fn remove_topic(&mut self, topic: TopicId) {
-        self.by_topic.remove(&topic);
+        for (_, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
+            self.usage.subtract(&removed);
+        }
     }
 
     fn remove(&mut self, topic: TopicId, group: &GroupName) {
         if let Some(groups) = self.by_topic.get_mut(&topic) {
-            groups.remove(group);
+            if let Some(removed) = groups.remove(group) {
+                self.usage.subtract(&removed);
+            }
             if groups.is_empty() {
                 self.by_topic.remove(&topic);
             }
@@ -135,7 +173,10 @@ impl Tables {
         let groups = self.positions.by_topic.get_mut(&topic);
         let group_count = groups.as_ref().map_or(0, |groups| groups.len());
         if let Some(existing) = groups.and_then(|groups| groups.get_mut(&group)) {
-            return merge_into(existing);
+            self.positions.usage.positions -= existing.positions.len();
+            let merged = merge_into(existing);
+            self.positions.usage.positions += existing.positions.len();
+            return merged;
         }
         if group_count >= limits::GROUPS_PER_TOPIC_MAX {
             return Err(Refusal::TooManyGroups);

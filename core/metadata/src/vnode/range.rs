@@ -89,6 +89,8 @@ pub(super) struct Ranges {
     leaves: BTreeMap<TopicId, BTreeMap<u64, RangeSeq>>,
     /// Each replaced range's children, sorted by span.
     children: BTreeMap<RangeId, Vec<RangeSeq>>,
+    /// The spans that splits and merges have produced.
+    spans: BTreeMap<TopicId, BTreeSet<KeySpan>>,
 }
 
 fn id_bounds(topic: TopicId) -> std::ops::RangeInclusive<RangeId> {
@@ -113,7 +115,16 @@ impl Ranges {
         for seq in &range.parents {
             self.children.entry(RangeId { topic: id.topic, seq: *seq }).or_default().push(id.seq);
         }
+        if !range.parents.is_empty() {
+            self.spans.entry(id.topic).or_default().insert(range.span);
+        }
         self.by_id.insert(id, range);
+    }
+
+    /// Whether some range of the topic has, or had, exactly this span.
+    pub(super) fn has_span(&self, topic: TopicId, span: KeySpan) -> bool {
+        self.spans.get(&topic).is_some_and(|spans| spans.contains(&span))
+            || self.get(RangeId { topic, seq: RangeSeq(0) }).is_some_and(|root| root.span == span)
     }
 
     /// Marks a leaf as replaced. The caller must add its children in the same command.
@@ -140,6 +151,7 @@ impl Ranges {
             self.children.remove(&id);
         }
         self.leaves.remove(&topic);
+        self.spans.remove(&topic);
     }
 
     /// Sorted by id.

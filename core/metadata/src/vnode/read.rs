@@ -60,6 +60,26 @@ impl Vnode {
         self.tables.ranges.get(id)
     }
 
+    /// Whether each position has the span of a current or former range. Brokers divide positions at range
+    /// boundaries only, so anything finer is forged.
+    #[must_use]
+    pub fn are_at_range_boundaries(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
+        positions.iter().all(|position| self.tables.ranges.has_span(topic, position.span))
+    }
+
+    /// The committed positions of all topics.
+    #[must_use]
+    pub fn position_usage(&self) -> super::PositionUsage {
+        self.tables.positions.usage()
+    }
+
+    /// What the topic's groups use once each has a position in every current range.
+    #[must_use]
+    pub fn expected_position_usage(&self, topic: TopicId) -> super::PositionUsage {
+        let groups = self.tables.positions.group_count(topic);
+        super::PositionUsage { groups, positions: groups * self.tables.ranges.leaf_count(topic) }
+    }
+
     /// All ranges of a topic, sorted by number. Empty for an unknown topic.
     pub fn ranges_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
         self.tables.ranges.of_topic(topic)

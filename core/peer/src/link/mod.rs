@@ -334,6 +334,12 @@ impl Link {
         self.inbox.release(permit);
     }
 
+    /// Sets the size of the send queue, within the default size and that of the largest message.
+    pub fn limit_queue(&mut self, bytes: usize) {
+        let bytes_min = limits::PEER_MESSAGE_BYTES_MAX + limits::PEER_CHUNK_BYTES;
+        self.outbox.bytes_max = Some(bytes.clamp(bytes_min, limits::PEER_QUEUE_BYTES_MAX));
+    }
+
     /// Bytes queued but not yet framed.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {

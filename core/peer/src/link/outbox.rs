@@ -52,6 +52,8 @@ impl Queue {
 pub(super) struct Outbox {
     queues: BTreeMap<StreamId, Queue>,
     bytes: usize,
+    /// Replaces [`limits::PEER_QUEUE_BYTES_MAX`].
+    pub(super) bytes_max: Option<usize>,
     /// Round-robin positions: the last control stream and the last other stream served.
     last_served: (Option<StreamId>, Option<StreamId>),
 }
@@ -69,7 +71,7 @@ impl Outbox {
     /// Queues a message on its stream. Returns `false` if the outbox is full.
     pub(super) fn push(&mut self, stream: StreamId, kind: u16, call: u32, bytes: Rope) -> bool {
         let size = bytes.remaining() + MESSAGE_OVERHEAD as usize;
-        if self.bytes + size > limits::PEER_QUEUE_BYTES_MAX {
+        if self.bytes + size > self.bytes_max.unwrap_or(limits::PEER_QUEUE_BYTES_MAX) {
             return false;
         }
         self.bytes += size;

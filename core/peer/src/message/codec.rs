@@ -8,6 +8,7 @@
 //! clock_probe      = sent_at:u64
 //! clock_sample     = probed_at:u64 wall_ms:u64 cluster_time_ms:opt<u64>
 //! heartbeat        = withdrawn:bool raft_log_failed:bool full:bool leaderless:bool fault:opt<blob>
+//! gossip           = packet:blob
 //! forward          = session:u64 user:blob revision:u64 body:blob
 //! observe          = vnode:u64 from:u64 snapshot_progress:opt<index:u64 received:u64> wait_ms:u32
 //! propose          = vnode:u64 fence:opt<u64> command:blob
@@ -97,6 +98,7 @@ impl Message {
             Self::ClockSample(sample) => sample.encode(out.fields()),
             Self::Heartbeat(heartbeat) => heartbeat.encode(out.fields()),
             Self::TraceParent(parent) => parent.encode(out),
+            Self::Gossip(packet) => out.fields().put_blob(packet),
         }
     }
 
@@ -167,6 +169,7 @@ impl Message {
             Kind::ClockSample => Self::ClockSample(ClockSample::read(reader)?),
             Kind::Heartbeat => Self::Heartbeat(Heartbeat::read(reader)?),
             Kind::TraceParent => Self::TraceParent(primary::TraceParent::read(reader)?),
+            Kind::Gossip => Self::Gossip(owned_blob(reader, limits::MEMBER_PACKET_BYTES_MAX)?),
         })
     }
 }

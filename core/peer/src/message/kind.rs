@@ -54,10 +54,11 @@ pub enum Kind {
     ClockSample,
     Heartbeat,
     TraceParent,
+    Gossip,
 }
 
 impl Kind {
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Raft,
         Self::RaftBulk,
         Self::Attributes,
@@ -87,6 +88,7 @@ impl Kind {
         Self::ClockSample,
         Self::Heartbeat,
         Self::TraceParent,
+        Self::Gossip,
     ];
 
     /// The number on the wire.
@@ -122,6 +124,7 @@ impl Kind {
             Self::ClockSample => ONE_WAY | 7,
             Self::Heartbeat => ONE_WAY | 12,
             Self::TraceParent => ONE_WAY | 16,
+            Self::Gossip => ONE_WAY | 17,
         }
     }
 
@@ -188,6 +191,7 @@ impl Message {
             Self::ClockSample(_) => Kind::ClockSample,
             Self::Heartbeat(_) => Kind::Heartbeat,
             Self::TraceParent(_) => Kind::TraceParent,
+            Self::Gossip(_) => Kind::Gossip,
         }
     }
 }

@@ -74,6 +74,8 @@ pub enum Message {
     ClockSample(ClockSample),
     Heartbeat(Heartbeat),
     TraceParent(primary::TraceParent),
+    /// A packet of the failure detector. Nodes with TLS send it here instead of over UDP.
+    Gossip(Bytes),
 }
 
 /// Shows that the sender's core runs, and reports its storage. Sent on connect, on change and every second.
@@ -278,7 +280,11 @@ impl Message {
                 }
                 _ => StreamId::for_key(Class::Control, 0),
             },
-            Self::Attributes(_) | Self::ClockProbe(_) | Self::ClockSample(_) | Self::Heartbeat(_) => {
+            Self::Attributes(_)
+            | Self::ClockProbe(_)
+            | Self::ClockSample(_)
+            | Self::Heartbeat(_)
+            | Self::Gossip(_) => {
                 StreamId::for_key(Class::Control, 0)
             }
             Self::RaftBulk(message) => StreamId::for_key(Class::Bulk, message.vnode.0),

@@ -41,11 +41,25 @@ impl Request {
             ApiKey::ChangePassword => {
                 Self::ChangePassword { username: r.opt_blob()?, new_password: r.opt_blob()? }
             }
+            ApiKey::ResumeSession => Self::ResumeSession { token: r.opt_blob()? },
             ApiKey::TokenAuth => Self::TokenAuth { jwt: r.opt_blob()? },
             ApiKey::GrantAcl => Self::GrantAcl(Acl::decode(r)?),
             ApiKey::RevokeAcl => Self::RevokeAcl(Acl::decode(r)?),
             ApiKey::ListAcls => Self::ListAcls { username: r.opt_blob()? },
             ApiKey::Hello => Self::Hello { client: r.opt_blob()?, features: r.u64()? },
+            ApiKey::SetPermissions => {
+                Self::SetPermissions { username: r.opt_blob()?, permissions: decode_strings(r)? }
+            }
+            ApiKey::ChangeOwnPassword => {
+                Self::ChangeOwnPassword { current_password: r.opt_blob()?, new_password: r.opt_blob()? }
+            }
+            ApiKey::ImportUser => Self::ImportUser {
+                username: r.opt_blob()?,
+                password_hash: r.opt_blob()?,
+                role: r.opt_blob()?,
+                permissions: decode_strings(r)?,
+            },
+            ApiKey::DescribeUsers => Self::DescribeUsers { from: r.opt_blob()?, max: r.u32()? },
             ApiKey::SetRole => Self::SetRole { username: r.opt_blob()?, role: r.opt_blob()? },
             ApiKey::DefinePolicy => Self::DefinePolicy { name: r.opt_blob()?, json: r.blob()? },
             ApiKey::DeletePolicy => Self::DeletePolicy { name: r.opt_blob()?, force: r.bool()? },
@@ -150,6 +164,7 @@ impl Request {
             }
             Self::ChangePassword { username, new_password } => put_strings(out, [username, new_password]),
             Self::ListUsers | Self::ListUsersV2 | Self::ListPolicies | Self::MtlsAuth => {}
+            Self::ResumeSession { token } => put_strings(out, [token]),
             Self::TokenAuth { jwt } => put_strings(out, [jwt]),
             Self::GrantAcl(Acl { username, operation, pattern })
             | Self::RevokeAcl(Acl { username, operation, pattern }) => {
@@ -159,6 +174,19 @@ impl Request {
             Self::Hello { client, features } => {
                 put_strings(out, [client]);
                 out.put_u64(*features);
+            }
+            Self::SetPermissions { username, permissions } => {
+                put_strings(out, [username]);
+                out.put_count(permissions.len());
+                put_strings(out, permissions);
+            }
+            Self::ChangeOwnPassword { current_password, new_password } => {
+                put_strings(out, [current_password, new_password])
+            }
+            Self::ImportUser { username, password_hash, role, permissions } => {
+                put_strings(out, [username, password_hash, role]);
+                out.put_count(permissions.len());
+                put_strings(out, permissions);
             }
             Self::SetRole { username, role } => put_strings(out, [username, role]),
             Self::DefinePolicy { name, json } => {
@@ -206,8 +234,8 @@ impl Request {
                 out.put_bool(*force);
             }
             Self::UnlockUser { username, address } => put_strings(out, [username, address]),
-            Self::ListUsersPage { after, max } => {
-                put_strings(out, [after]);
+            Self::ListUsersPage { after: start, max } | Self::DescribeUsers { from: start, max } => {
+                put_strings(out, [start]);
                 out.put_u32(*max);
             }
             Self::ClusterStatus { after, max } => {

@@ -97,6 +97,8 @@ pub enum Request {
     MtlsAuth,
     /// Authentication by token.
     TokenAuth { jwt: Str },
+    /// Authentication by the token that an earlier `auth` on the same broker returned.
+    ResumeSession { token: Str },
     /// Grants an ACL entry.
     GrantAcl(Acl),
     /// Revokes an ACL entry.
@@ -115,6 +117,19 @@ pub enum Request {
         username: Str,
         /// Null clears the role.
         role: Str,
+    },
+    /// Replaces a user's global permissions.
+    SetPermissions { username: Str, permissions: Vec<Str> },
+    /// Sets the password of the session's user, who proves the current one.
+    ChangeOwnPassword { current_password: Str, new_password: Str },
+    /// Creates a user from an Argon2 hash in PHC format.
+    ImportUser { username: Str, password_hash: Str, role: Str, permissions: Vec<Str> },
+    /// Lists one page of users with their creation and modification times.
+    DescribeUsers {
+        /// The first name, inclusive; null for the first page.
+        from: Str,
+        /// Page size; 0 selects the default.
+        max: u32,
     },
     /// Lists users with their roles.
     ListUsersV2,
@@ -344,11 +359,16 @@ impl Request {
             Self::ListUsers => ApiKey::ListUsers,
             Self::MtlsAuth => ApiKey::MtlsAuth,
             Self::TokenAuth { .. } => ApiKey::TokenAuth,
+            Self::ResumeSession { .. } => ApiKey::ResumeSession,
             Self::GrantAcl(_) => ApiKey::GrantAcl,
             Self::RevokeAcl(_) => ApiKey::RevokeAcl,
             Self::ListAcls { .. } => ApiKey::ListAcls,
             Self::Hello { .. } => ApiKey::Hello,
             Self::SetRole { .. } => ApiKey::SetRole,
+            Self::SetPermissions { .. } => ApiKey::SetPermissions,
+            Self::ChangeOwnPassword { .. } => ApiKey::ChangeOwnPassword,
+            Self::ImportUser { .. } => ApiKey::ImportUser,
+            Self::DescribeUsers { .. } => ApiKey::DescribeUsers,
             Self::ListUsersV2 => ApiKey::ListUsersV2,
             Self::DefinePolicy { .. } => ApiKey::DefinePolicy,
             Self::DeletePolicy { .. } => ApiKey::DeletePolicy,

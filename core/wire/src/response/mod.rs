@@ -12,6 +12,7 @@ mod cluster;
 mod groups;
 mod hello;
 mod inspect;
+mod login;
 mod page;
 mod placement;
 mod raft_status;
@@ -29,12 +30,13 @@ pub use cluster::{
 pub use groups::{GroupInfo, GroupLag, GroupNames, MemberInfo, RangeLag};
 pub use hello::Hello;
 pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
+pub use login::LoginRefusal;
 pub use page::Page;
 pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
 pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
 pub use routes::{Route, Routes};
 pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary};
-pub use users::{Grant, User, UserPage, UserV2};
+pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 
 use self::batches::Layout;
 use crate::frame::PREFIX_BYTES;
@@ -108,6 +110,8 @@ pub enum Payload {
     Unlocked(u32),
     /// One page of users, with their roles.
     UserPage(UserPage),
+    /// One page of users, with their roles and times.
+    UserDetails(UserDetailsPage),
     /// Storage policies, as JSON text.
     Policies(Bytes),
     /// The cluster's status and one page of nodes.
@@ -200,7 +204,7 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
     let r = &mut reader;
     let decoded = match api_key {
         ApiKey::Fetch | ApiKey::Subscribe => return Page::decode(payload).map(Payload::Page),
-        ApiKey::Auth | ApiKey::MtlsAuth | ApiKey::TokenAuth => {
+        ApiKey::Auth | ApiKey::MtlsAuth | ApiKey::TokenAuth | ApiKey::ResumeSession => {
             Payload::Token(r.opt_blob()?.ok_or(Error::Invalid("a null token"))?)
         }
         ApiKey::Produce | ApiKey::ProduceBatch | ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
@@ -227,6 +231,7 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::DescribeGroup => Payload::Group(GroupInfo::decode(r)?),
         ApiKey::GroupLag => Payload::GroupLag(GroupLag::decode(r)?),
         ApiKey::UnlockUser => Payload::Unlocked(r.u32()?),
+        ApiKey::DescribeUsers => Payload::UserDetails(UserDetailsPage::decode(r)?),
         ApiKey::ListUsersPage => Payload::UserPage(UserPage::decode(r)?),
         ApiKey::ClusterStatus => Payload::ClusterStatus(Box::new(ClusterStatus::decode(r)?)),
         ApiKey::ChangeNode => Payload::NodeChanged(NodeChanged::decode(r)?),
@@ -247,6 +252,9 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         | ApiKey::GrantAcl
         | ApiKey::RevokeAcl
         | ApiKey::SetRole
+        | ApiKey::SetPermissions
+        | ApiKey::ChangeOwnPassword
+        | ApiKey::ImportUser
         | ApiKey::DefinePolicy
         | ApiKey::DeletePolicy
         | ApiKey::BindTopicPolicy
@@ -287,6 +295,7 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
         Payload::Empty => {}
         Payload::Token(bytes) | Payload::Cursor(bytes) => fields.put_opt_blob(Some(bytes)),
         Payload::Stored(count) | Payload::Unlocked(count) => fields.put_u32(*count),
+        Payload::UserDetails(page) => page.encode(fields),
         Payload::UserPage(page) => page.encode(fields),
         Payload::Policies(json) => fields.put_blob(json),
         Payload::ClusterStatus(status) => status.encode(fields),

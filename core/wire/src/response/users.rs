@@ -1,6 +1,6 @@
 //! Responses that list users and ACL entries.
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use types::codec::{Error, Reader, Writer};
 
 use crate::Str;
@@ -49,12 +49,57 @@ impl UserPage {
     }
 }
 
+/// An entry of a `describe_users` response. Times are Unix milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserDetails {
+    pub user: UserV2,
+    pub created_at: u64,
+    /// The last change of password, permissions or role.
+    pub updated_at: u64,
+}
+
+/// A `describe_users` response.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UserDetailsPage {
+    /// Sorted bytewise by name.
+    pub users: Vec<UserDetails>,
+    /// The `from` of the next page; null on the last page.
+    pub next: Str,
+    /// Whether this broker ignores the global `produce` and `consume` permissions.
+    pub acl_strict: bool,
+}
+
+impl UserDetailsPage {
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
+        let mut users = Vec::new();
+        for _ in 0..reader.count(USER_V2_BYTES_MIN + 2 * 8)? {
+            let (username, role) = (reader.opt_blob()?, reader.opt_blob()?);
+            let user = UserV2 { username, role, permissions: decode_strings(reader)? };
+            users.push(UserDetails { user, created_at: reader.u64()?, updated_at: reader.u64()? });
+        }
+        Ok(Self { users, next: reader.opt_blob()?, acl_strict: reader.bool()? })
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_count(self.users.len());
+        for UserDetails { user, created_at, updated_at } in &self.users {
+            out.put_opt_blob(user.username.as_deref());
+            out.put_opt_blob(user.role.as_deref());
+            put_permissions(&user.permissions, out);
+            out.put_u64(*created_at);
+            out.put_u64(*updated_at);
+        }
+        out.put_opt_blob(self.next.as_deref());
+        out.put_bool(self.acl_strict);
+    }
+}
+
 /// An entry of a `list_acls` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// `produce` or `consume`.
+    /// `produce`, `consume` or `group`.
     pub operation: Str,
-    /// The topic pattern.
+    /// The pattern of topic or group names.
     pub pattern: Str,
 }
 

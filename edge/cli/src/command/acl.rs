@@ -1,7 +1,8 @@
-//! `malachi acl`: manages per-topic permissions.
+//! `malachi acl`: manages access to single topics and consumer groups.
 
 use std::process::ExitCode;
 
+use client::{Client, features};
 use views::access;
 
 use crate::connect::{self, ConnectArgs};
@@ -12,7 +13,7 @@ use crate::print;
 pub(crate) enum Command {
     /// List a user's ACL entries
     List(List),
-    /// Allow a user to produce to or consume from matching topics
+    /// Allow a user to produce to or consume from matching topics, or to use matching consumer groups
     Grant(AclEntry),
     /// Remove an ACL entry from a user
     Revoke(AclEntry),
@@ -37,9 +38,10 @@ pub(crate) struct AclEntry {
     /// User name (the user does not have to exist yet)
     #[arg(value_name = "USER")]
     name: String,
-    /// Operation: produce or consume
+    /// Operation: produce, consume or group. A group grant also allows reset and delete and, unless its
+    /// pattern is '*', closes the matching groups to users without one
     operation: String,
-    /// Topic name or prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
+    /// Topic or group name, or a prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
     pattern: String,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -76,13 +78,34 @@ async fn list(args: List) -> anyhow::Result<()> {
 async fn grant(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.grant_acl(&args.name, &args.operation, &args.pattern).await?;
+    warn_if_ineffective(&client, &args).await;
     let AclEntry { name, operation, pattern, .. } = &args;
+    if operation == "group" && pattern != "*" {
+        print::note(&"Note: the matching groups are now closed to users without a grant for them");
+    }
     Ok(print::line(&format_args!("granted {operation} on \"{pattern}\" to \"{name}\""))?)
 }
 
 async fn revoke(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.revoke_acl(&args.name, &args.operation, &args.pattern).await?;
+    warn_if_ineffective(&client, &args).await;
     let AclEntry { name, operation, pattern, .. } = &args;
+    if operation == "group" {
+        print::note(
+            &"Note: a group that no grant reserves is open to all consumers of its topic, unless the broker \
+              sets MALACHI_GROUP_ACL_STRICT",
+        );
+    }
     Ok(print::line(&format_args!("revoked {operation} on \"{pattern}\" from \"{name}\""))?)
+}
+
+/// The change is already made, so a failure of this lookup is ignored.
+async fn warn_if_ineffective(client: &Client, entry: &AclEntry) {
+    if client.server_info().is_some_and(|server| server.features & features::ACCESS_CONTROL != 0)
+        && let Ok(page) = client.describe_users(entry.name.as_bytes(), 1).await
+        && let Some(warning) = access::acl_warning(&page, &entry.name, &entry.operation)
+    {
+        print::note(&format_args!("warning: {warning} (see `malachi user --help`)"));
+    }
 }

@@ -82,7 +82,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = args.connect.open_with(&mut options).await?;
     let mut reader = Reader::new(&args, client, Interrupt::listen(), &options);
     let mut output = Output::new(format, io::stdout().lock());
-    let group = args.group.as_ref().map_or_else(String::new, |group| format!("  group={group}"));
+    let group =
+        args.group.as_ref().map_or_else(String::new, |group| format!("  group={}", print::printable(group)));
     let (address, topic) = (args.connect.address(), &args.topic);
     let heading = output.heading(&format_args!("consume  host={address}  topic={topic}{group}"));
     let result = match heading {

@@ -41,11 +41,21 @@ pub(crate) struct Source {
     #[arg(long, value_name = "DIR", env = "MALACHI_LOG_DATA_DIR", default_value = "data/log")]
     log_dir: PathBuf,
     /// The node's Raft directory, which may be corrupt or missing
-    #[arg(long, value_name = "DIR", env = "MALACHI_RA_DATA_DIR", default_value = "data/raft")]
+    #[arg(long, value_name = "DIR", env = raft_dir_variable(), default_value = "data/raft")]
     raft_dir: PathBuf,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
+}
+
+/// The variable behind `--raft-dir`, and its older name.
+const RAFT_DIR_VARIABLES: [&str; 2] = ["MALACHI_RAFT_DATA_DIR", "MALACHI_RA_DATA_DIR"];
+
+fn raft_dir_variable() -> &'static str {
+    RAFT_DIR_VARIABLES
+        .into_iter()
+        .find(|name| std::env::var_os(name).is_some())
+        .unwrap_or(RAFT_DIR_VARIABLES[0])
 }
 
 /// Arguments of `data export`.
@@ -75,6 +85,9 @@ pub(crate) struct Recover {
 }
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+    if matches!(RAFT_DIR_VARIABLES.map(std::env::var_os), [Some(new), Some(old)] if new != old) {
+        return Err(failure::usage(format!("{} differ; remove one", RAFT_DIR_VARIABLES.join(" and "))));
+    }
     let source = match command {
         Command::Inspect(source) | Command::Verify(source) | Command::Export(Export { source, .. }) => source,
         Command::Recover(args) => return recover(args).map(|()| ExitCode::SUCCESS),

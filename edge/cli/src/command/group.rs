@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use client::{Error, GroupLag, GroupReset, RangeLag, Reason, ResetTarget};
-use views::group::{Group, per_second};
+use views::group::{Group, id_of, name_of, per_second};
 
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
@@ -110,7 +110,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let names = client.groups(&args.topic).await?;
-    let names = names.iter().map(|name| print::lossy(name));
+    // An old name that cannot be printed or typed is listed by its id, which the other subcommands accept.
+    let is_printable = |name: &[u8]| types::name::escape(name).as_bytes() == name;
+    let names = names.iter().map(|name| if is_printable(name) { print::lossy(name) } else { id_of(name) });
     if args.json {
         return Ok(print::json(&names.collect::<Vec<_>>())?);
     }
@@ -121,8 +123,8 @@ async fn list(args: List) -> anyhow::Result<()> {
 
 async fn describe(args: Describe) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let group = client.describe_group(&args.topic, args.group.as_bytes()).await?;
-    let lag = match client.group_lag(&args.topic, args.group.as_bytes()).await {
+    let group = client.describe_group(&args.topic, &name_of(&args.group)).await?;
+    let lag = match client.group_lag(&args.topic, &name_of(&args.group)).await {
         // An older broker reports only the total lag.
         Err(Error::Refused(Reason::UnknownApiKey)) => {
             GroupLag { records: group.lag, exact: group.lag_exact, ..GroupLag::default() }
@@ -131,7 +133,7 @@ async fn describe(args: Describe) -> anyhow::Result<()> {
     };
     if args.json {
         let view =
-            Group::gather(&mut Remote(&client), &args.topic, args.group.as_bytes(), &group, &lag).await;
+            Group::gather(&mut Remote(&client), &args.topic, &name_of(&args.group), &group, &lag).await;
         return Ok(print::json(&view)?);
     }
     let bound = if lag.exact { "" } else { "at most " };
@@ -178,13 +180,14 @@ async fn reset(args: Reset) -> anyhow::Result<()> {
         Some(_) => None,
         None => Some(client.seek_time(&args.topic, at_ms).await?),
     };
-    let to = match (&cursor, &args.to_group) {
-        (_, Some(source)) => ResetTarget::Group(source.as_bytes()),
+    let source = args.to_group.as_deref().map(name_of);
+    let to = match (&cursor, &source) {
+        (_, Some(source)) => ResetTarget::Group(source),
         (Some(cursor), None) => ResetTarget::Cursor(cursor),
         (None, None) => anyhow::bail!(failure::usage("no reset target specified")),
     };
     let request = GroupReset { to, force: args.force, dry_run: args.dry_run };
-    let (lag_before, lag_after) = client.reset_group(&args.topic, args.group.as_bytes(), request).await?;
+    let (lag_before, lag_after) = client.reset_group(&args.topic, &name_of(&args.group), request).await?;
     if args.json {
         let Reset { topic, group, dry_run, .. } = args;
         return Ok(print::json(&views::group::GroupReset { topic, group, lag_before, lag_after, dry_run })?);
@@ -192,12 +195,17 @@ async fn reset(args: Reset) -> anyhow::Result<()> {
     let verb = if args.dry_run { "would reset" } else { "reset" };
     Ok(print::line(&format_args!(
         "{verb} group \"{}\" on topic \"{}\": lag {lag_before} before, {lag_after} after",
-        args.group, args.topic
+        print::printable(&args.group),
+        args.topic
     ))?)
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    client.delete_group(&args.topic, args.group.as_bytes(), args.force).await?;
-    Ok(print::line(&format_args!("deleted group \"{}\" on topic \"{}\"", args.group, args.topic))?)
+    client.delete_group(&args.topic, &name_of(&args.group), args.force).await?;
+    Ok(print::line(&format_args!(
+        "deleted group \"{}\" on topic \"{}\"",
+        print::printable(&args.group),
+        args.topic
+    ))?)
 }

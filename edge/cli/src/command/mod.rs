@@ -1,6 +1,7 @@
 //! Subcommand dispatch. Each subcommand has its own module.
 
 mod acl;
+mod cert;
 mod cluster;
 mod completions;
 #[cfg(feature = "server")]
@@ -120,6 +121,11 @@ pub(crate) enum Command {
     Flag(flag::Command),
     /// Benchmark a broker and verify that all acknowledged records were stored
     Loadtest(Box<loadtest::Args>),
+    /// Create a CA and TLS certificates for nodes and clients
+    ///
+    /// Works on local files and needs no broker. A node's certificate serves its peer, client and HTTP ports.
+    #[command(subcommand)]
+    Cert(cert::Command),
     /// Validate and show broker configuration
     #[cfg(feature = "server")]
     #[command(subcommand)]
@@ -162,6 +168,7 @@ impl Command {
             Self::Config(command) => finish(config::run(command)),
             #[cfg(feature = "server")]
             Self::Data(command) => finish(data::run(&command)),
+            Self::Cert(command) => finish(cert::run(command)),
             Self::Completions(args) => finish(completions::run(&args)),
         }
     }
@@ -172,6 +179,10 @@ fn client_command(command: impl Future<Output = anyhow::Result<ExitCode>>) -> Ex
 }
 
 fn run_with_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    #[cfg(feature = "server")]
+    for warning in ::server::config::misspelt_client_variables() {
+        crate::print::note(&format_args!("warning: {warning}"));
+    }
     let runtime = match threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         _ => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),

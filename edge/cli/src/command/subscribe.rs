@@ -81,8 +81,12 @@ async fn receive(
     output: &mut Output<impl Write>,
     mut interrupt: Interrupt,
 ) -> anyhow::Result<Outcome> {
-    let member = args.member.as_ref().map_or_else(String::new, |member| format!("  member={member}"));
+    let member = args
+        .member
+        .as_ref()
+        .map_or_else(String::new, |member| format!("  member={}", print::printable(member)));
     let (address, Args { topic, group, .. }) = (args.connect.address(), args);
+    let group = print::printable(group);
     output.heading(&format_args!("subscribe  host={address}  topic={topic}  group={group}{member}"))?;
     loop {
         let push = tokio::select! {

@@ -22,7 +22,7 @@ pub(crate) enum Command {
     /// Create a topic
     ///
     /// There is no partition count: a topic starts with one range, which splits automatically under load or
-    /// with `malachi range split`. The broker's MALACHI_LOG_REPLICATION_FACTOR sets the number of replicas.
+    /// with `malachi range split`. The broker's MALACHI_REPLICATION_FACTOR sets the number of replicas.
     /// Set retention with `malachi policy`.
     Create(Create),
     /// Make a topic permanently read-only

@@ -1,29 +1,38 @@
 //! `malachi user`: manages user accounts.
 
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use client::{UserV2, features};
+use anyhow::Context;
+use client::{Credentials, UserV2, features};
 use views::access::User;
+use views::user_transfer::{ExportedUser, ImportEntry, ImportReport};
 
 use crate::connect::{self, ConnectArgs};
-use crate::print;
+use crate::{failure, print};
 
 /// Subcommands of `user`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List users with their permissions and roles
     List(List),
-    /// Create a user
+    /// Create a user, who has no access until --perms or `acl grant` gives some
     Create(Create),
-    /// Change a user's password
+    /// Change a user's password. Anyone may change their own, by logging in with the current one
     Passwd(Passwd),
+    /// Replace a user's cluster-wide permissions
+    Perms(Perms),
     /// Delete a user with their ACL entries and sessions
     Delete(Delete),
     /// Set a user's role for the web console and HTTP API
     Role(Role),
     /// Unlock a user who is locked out after failed logins
     Unlock(Unlock),
+    /// Print all users as JSON, without password hashes
+    Export(Export),
+    /// Create users from password hashes, skipping existing names and malformed entries
+    Import(Import),
 }
 
 /// Arguments of `user list`.
@@ -41,10 +50,10 @@ pub(crate) struct List {
 pub(crate) struct Create {
     /// User name
     name: String,
-    /// Password (- to read it from standard input)
-    password: String,
-    /// Comma-separated cluster-wide permissions: admin, produce, consume
-    #[arg(long, value_delimiter = ',', default_value = "produce,consume")]
+    /// Password (- to read it from standard input; default: generate one and print it)
+    password: Option<String>,
+    /// Comma-separated cluster-wide permissions: admin, produce, consume (default: none)
+    #[arg(long, value_delimiter = ',')]
     perms: Vec<String>,
     /// Role for the web console and HTTP API: viewer, operator or admin
     #[arg(long)]
@@ -58,8 +67,38 @@ pub(crate) struct Create {
 pub(crate) struct Passwd {
     /// User name
     name: String,
-    /// New password (- to read it from standard input)
+    /// New password (- to read it from standard input, before the line of --password-stdin)
     password: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `user perms`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Perms {
+    /// User name
+    name: String,
+    /// Comma-separated permissions: admin, produce, consume (none leaves only the user's ACL entries)
+    permissions: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `user export`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Export {
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `user import`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Import {
+    /// JSON list of objects with username, password_hash (Argon2), permissions and role (- for standard input)
+    file: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -101,6 +140,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List(args) => list(args).await,
         Command::Create(args) => create(args).await,
         Command::Passwd(args) => passwd(args).await,
+        Command::Perms(args) => perms(args).await,
+        Command::Export(args) => export(args).await,
+        Command::Import(args) => import(args).await,
         Command::Delete(args) => delete(args).await,
         Command::Role(args) => role(args).await,
         Command::Unlock(args) => unlock(args).await,
@@ -143,13 +185,18 @@ async fn list(args: List) -> anyhow::Result<()> {
 }
 
 async fn create(args: Create) -> anyhow::Result<()> {
-    let password = connect::read_password(&args.password)?;
-    let permissions: Vec<&str> =
-        args.perms.iter().map(|item| item.trim()).filter(|p| !p.is_empty()).collect();
+    let password = match &args.password {
+        Some(argument) => connect::read_password(argument)?,
+        None => server::generate_password()?,
+    };
+    let permissions = parse_permissions(args.perms.iter().map(String::as_str));
     let client = args.connect.open(connect::ADMIN).await?;
     client.create_user(&args.name, &password, &permissions).await?;
     let name = &args.name;
     print::line(&format_args!("created user \"{name}\" [{}]", permissions.join(", ")))?;
+    if args.password.is_none() {
+        print::line(&format_args!("password: {password}"))?;
+    }
     if let Some(role) = &args.role {
         // This is a second request. If the cluster does not support roles yet, the user remains without one.
         client.set_role(name, Some(role)).await?;
@@ -160,15 +207,71 @@ async fn create(args: Create) -> anyhow::Result<()> {
 
 async fn passwd(args: Passwd) -> anyhow::Result<()> {
     let password = connect::read_password(&args.password)?;
-    let client = args.connect.open(connect::ADMIN).await?;
-    client.change_password(&args.name, &password).await?;
+    let mut options = args.connect.options(connect::ADMIN)?;
+    let client = args.connect.open_with(&mut options).await?;
+    let is_supported =
+        client.server_info().is_some_and(|server| server.features & features::ACCESS_CONTROL != 0);
+    match &options.credentials {
+        Credentials::Password { user, password: current } if is_supported && *user == args.name => {
+            client.change_own_password(current, &password).await?
+        }
+        _ => client.change_password(&args.name, &password).await?,
+    }
     Ok(print::line(&format_args!("changed password for \"{}\"", args.name))?)
+}
+
+async fn perms(args: Perms) -> anyhow::Result<()> {
+    let permissions = parse_permissions(args.permissions.split(','));
+    let client = args.connect.open(connect::ADMIN).await?;
+    client.set_permissions(&args.name, &permissions).await?;
+    Ok(print::line(&format_args!("set permissions of \"{}\" to [{}]", args.name, permissions.join(", ")))?)
+}
+
+/// The broker validates the names, and so refuses `none` in a longer list.
+fn parse_permissions<'a>(items: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let names: Vec<_> = items.map(str::trim).filter(|name| !name.is_empty()).collect();
+    if names == ["none"] { Vec::new() } else { names }
+}
+
+async fn export(args: Export) -> anyhow::Result<()> {
+    let users = args.connect.open(connect::ADMIN).await?.export_users().await?;
+    Ok(print::json(&users.into_iter().map(ExportedUser::from).collect::<Vec<_>>())?)
+}
+
+async fn import(args: Import) -> anyhow::Result<()> {
+    // With --password-stdin, the password precedes the list.
+    let mut options = args.connect.options(connect::ADMIN)?;
+    let text = if args.file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(&args.file)
+    };
+    let text = text.with_context(|| format!("cannot read {}", args.file.display()))?;
+    let entries: Vec<serde_json::Value> = serde_json::from_str(&text)
+        .map_err(|error| failure::usage(format!("expected a JSON list of users: {error}")))?;
+    let client = args.connect.open_with(&mut options).await?;
+    let mut report = ImportReport::default();
+    for entry in &entries {
+        let outcome = match ImportEntry::parse(entry) {
+            Ok((user, hash)) => match client.import_user(user, &hash).await {
+                Ok(()) => Ok(()),
+                Err(error) => Err(error.reason().ok_or(error)?),
+            },
+            Err(reason) => Err(reason),
+        };
+        report.record(outcome).map_err(client::Error::Refused)?;
+    }
+    if args.json {
+        return Ok(print::json(&report)?);
+    }
+    report.problems.iter().for_each(|problem| print::note(&format_args!("skipped {problem}")));
+    Ok(print::line(&format_args!("imported {}, skipped {}", report.imported, report.skipped))?)
 }
 
 async fn delete(args: Delete) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.delete_user(&args.name).await?;
-    Ok(print::line(&format_args!("deleted user \"{}\"", args.name))?)
+    Ok(print::line(&format_args!("deleted user {:?}", args.name))?)
 }
 
 async fn role(args: Role) -> anyhow::Result<()> {

@@ -47,6 +47,9 @@ codes! {
     /// The connection to the broker was lost.
     CONNECTION_LOST = "connection_lost" =>
         "Check the broker's log, then retry. If the broker requires TLS, use `--tls`.",
+    /// No credentials were given, and the broker does not report development mode.
+    CREDENTIALS_REQUIRED = "credentials_required" =>
+        "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--token-file`, or `--cert` without `--user`.",
     /// A stopped node's data directories are damaged.
     DATA_DAMAGED = "data_damaged" =>
         "Replace the node if its cluster still works. Otherwise see `malachi data recover --dry-run`.",

@@ -235,6 +235,7 @@ impl From<&Error> for Failure {
             Error::Network(_) | Error::Closed => detailed(Code::CONNECTION_LOST, error),
             Error::Tls(io) => detailed(Code::TLS_FAILED, io),
             Error::WrongCluster(mismatch) => detailed(Code::WRONG_CLUSTER, mismatch),
+            Error::CredentialsRequired => plain(Code::CREDENTIALS_REQUIRED),
             Error::TimedOut => plain(Code::REQUEST_TIMEOUT),
             Error::Protocol(detail) => detailed(Code::BAD_RESPONSE, detail),
             Error::InvalidUsage(detail) => Self::new(Code::INVALID_USAGE, detail),

@@ -1,5 +1,6 @@
 //! Rate-limited retry messages.
 
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::Error;
@@ -25,6 +26,12 @@ impl RetryLog {
     pub(crate) fn hook() -> impl FnMut(&Error) + Send + 'static {
         let mut log = Self::default();
         move |error| log.record(error)
+    }
+
+    /// Records the retry of a login, on any connection of this process.
+    pub(crate) fn record_login(error: &Error) {
+        static LOG: LazyLock<Mutex<RetryLog>> = LazyLock::new(Mutex::default);
+        LOG.lock().unwrap_or_else(PoisonError::into_inner).record(error);
     }
 
     /// Counts a retry after `error`, and prints it if a message is due.

@@ -111,13 +111,10 @@ fn roles_are_shown_by_brokers_that_have_them() {
     let fake = FakeBroker::start().features(wire::features::ROLES);
     let args = ["user", "create", "alice", "-", "--role", "viewer"];
     let created = run(&fake, &args, Some(b"s3cret-pass-12\n"));
-    assert_eq!(
-        text(&created.stdout),
-        "created user \"alice\" [produce, consume]\nset role of \"alice\" to viewer\n"
-    );
-    assert_eq!(run_ok(&fake, &["user", "list"]), "alice\t[produce, consume]\trole=viewer\n");
+    assert_eq!(text(&created.stdout), "created user \"alice\" []\nset role of \"alice\" to viewer\n");
+    assert_eq!(run_ok(&fake, &["user", "list"]), "alice\t[]\trole=viewer\n");
     assert_eq!(run_ok(&fake, &["user", "role", "alice", "none"]), "set role of \"alice\" to none\n");
-    assert_eq!(run_ok(&fake, &["user", "list"]), "alice\t[produce, consume]\n");
+    assert_eq!(run_ok(&fake, &["user", "list"]), "alice\t[]\n");
 }
 
 #[test]
@@ -137,7 +134,7 @@ fn acls_are_granted_listed_in_order_and_revoked() {
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((json.as_array().unwrap().len(), &json[0]["resource"]), (2, &"orders".into()));
     let error = run_err(&fake, &["acl", "grant", "bob", "read", "orders"]);
-    assert!(error.contains("invalid operation (allowed: produce, consume)"), "{error}");
+    assert!(error.contains("invalid operation (allowed: produce, consume, group)"), "{error}");
     assert_eq!(run_ok(&fake, &["acl", "list", "nobody"]), "");
 }
 

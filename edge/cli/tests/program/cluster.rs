@@ -88,7 +88,7 @@ fn single_node_cluster_reports_its_status() {
 
     let add = run_ok(&fixture, &["cluster", "add"]);
     let peers = status["nodes"][0]["peer"].as_str().unwrap();
-    assert!(add.contains(&format!("MALACHI_LOG_NODES={peers}\n")), "{add}");
+    assert!(add.contains(&format!("MALACHI_SEED_NODES={peers}\n")), "{add}");
     assert!(add.contains("single-node cluster"), "{add}");
 }
 

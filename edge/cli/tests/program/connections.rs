@@ -248,7 +248,7 @@ fn http_connections_are_limited_per_address() {
 fn receive_budget_applies_backpressure_to_large_frames() {
     let fixture = Fixture::new()
         .with("MALACHI_MAX_FRAME_SIZE", "1048576")
-        .with("MALACHI_RECEIVE_MAX_BYTES", "2200000")
+        .with("MALACHI_RECEIVE_MAX_BYTES", "4400000")
         .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false");
     let _broker = fixture.start();
     let mut raw = RawClient::logged_in(&fixture, "admin");

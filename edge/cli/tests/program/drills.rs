@@ -22,3 +22,8 @@ fn nothing_acknowledged_is_lost_under_storage_faults() {
 fn nothing_acknowledged_is_lost_under_power_cuts_and_disk_failures() {
     disks::run(DrillConfig::from_env());
 }
+
+#[test]
+fn a_well_behaved_client_is_served_under_overload() {
+    crate::drill::overload::run();
+}

@@ -58,6 +58,7 @@ mod restart;
 #[cfg(feature = "server")]
 mod routes;
 mod scattered_damage;
+mod security;
 mod shell;
 #[cfg(feature = "server")]
 mod stderr;

@@ -12,7 +12,7 @@ use wire::{ApiKey, Payload, Response};
 fn invalid_configuration_reports_every_problem() {
     let fixture = Fixture::new();
     let file = fixture.dir.path().join("settings.toml");
-    crate::process::write(&file, "tcp_prot = 4040\nsegment_max_bytes = \"64MB\"\n");
+    crate::process::write(&file, "tcp_prot = 4040\nsegment_max_bytes = \"64XB\"\n");
     let fixture = fixture.with("MALACHI_CONFIG_FILE", file.to_str().unwrap());
     let output = fixture.command(&["server"]).output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
@@ -20,7 +20,7 @@ fn invalid_configuration_reports_every_problem() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
     assert!(lines[0].contains("tcp_prot is not a setting; did you mean tcp_port?"), "{text}");
-    assert!(lines[1].starts_with("MALACHI_SEGMENT_MAX_BYTES: \"64MB\" from "), "{text}");
+    assert!(lines[1].starts_with("MALACHI_SEGMENT_MAX_BYTES: \"64XB\" from "), "{text}");
     assert!(!fixture.log_dir().exists(), "nothing was touched");
 
     let checked = fixture.command(&["config", "check"]).output().unwrap();

@@ -118,6 +118,7 @@ fn hostname_mismatch_is_rejected_and_logged_on_both_sides() {
     // The node is dialled by IP address, but its certificate has only a host name.
     let a = authority.certify(Node::new("a"), "elsewhere.test");
     let mut first = a.start();
+    first.allow_log("does not cover 127.0.0.1");
     first.allow_log("peer connection refused");
     let b = authority.certify(Node::new("b").with_seeds(&a.seed_entry()), "127.0.0.1");
     let second = b.spawn();
@@ -236,6 +237,7 @@ fn unresolvable_peer_address_is_logged_once_with_a_hint() {
     a.fixture = a.fixture.with("MALACHI_PEER_ADDRESS", "no-such-host.invalid:4043");
     let mut first = a.start();
     first.allow_log("advertised peer address does not resolve");
+    first.allow_log("development mode listens on");
     wait_for("the warning to be logged", || {
         first.output().contains("advertised peer address does not resolve")
     });

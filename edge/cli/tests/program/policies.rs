@@ -30,29 +30,29 @@ fn a_policy_is_defined_bound_shown_and_removed() {
          retention.read_max_age_ms\toff\tdefault\nretention.unread_max_age_ms\toff\tdefault\n\
          spread_by\toff\tdefault\n"
     );
-    let define = ["policy", "define", "read once", "--read-max-age-ms", "0"];
+    let define = ["policy", "define", "read-once", "--read-max-age-ms", "0"];
     assert_eq!(run_err(&define), "Error: invalid_policy", "unread records need an age limit");
     let bounded = [&define[..], &["--unread-max-age-ms", "86400000", "--max-bytes", "off"]].concat();
-    assert_eq!(run_ok(&bounded), "Policy \"read once\" defined\n");
+    assert_eq!(run_ok(&bounded), "Policy \"read-once\" defined\n");
     assert_eq!(
         run_ok(&["policy", "list"]),
-        "read once\tretention.max_bytes=off retention.read_max_age_ms=0 retention.unread_max_age_ms=86400000\n"
+        "read-once\tretention.max_bytes=off retention.read_max_age_ms=0 retention.unread_max_age_ms=86400000\n"
     );
     assert_eq!(run_err(&["policy", "bind", "orders", "readonce"]), "Error: no_such_policy");
-    assert_eq!(run_err(&["policy", "bind", "order", "read once"]), "Error: no_such_topic");
-    let bound = run_ok(&["policy", "bind", "orders", "read once"]);
-    assert_eq!(bound, "Topic \"orders\" bound to policy \"read once\"\n");
+    assert_eq!(run_err(&["policy", "bind", "order", "read-once"]), "Error: no_such_topic");
+    let bound = run_ok(&["policy", "bind", "orders", "read-once"]);
+    assert_eq!(bound, "Topic \"orders\" bound to policy \"read-once\"\n");
     let settings = run_ok(&["policy", "get", "orders"]);
     assert!(
         settings.contains("max_age_ms\t1000\tdefault\n") && settings.contains("max_bytes\toff\tpolicy"),
         "{settings}"
     );
-    assert_eq!(run_err(&["policy", "delete", "read once"]), "Error: policy_in_use");
-    assert_eq!(run_ok(&["policy", "delete", "read once", "--force"]), "Policy \"read once\" deleted\n");
-    assert_eq!(run_err(&["policy", "delete", "read once"]), "Error: no_such_policy");
+    assert_eq!(run_err(&["policy", "delete", "read-once"]), "Error: policy_in_use");
+    assert_eq!(run_ok(&["policy", "delete", "read-once", "--force"]), "Policy \"read-once\" deleted\n");
+    assert_eq!(run_err(&["policy", "delete", "read-once"]), "Error: no_such_policy");
     let settings = run_ok(&["policy", "get", "orders", "--json"]);
     let settings: serde_json::Value = serde_json::from_str(&settings).unwrap();
-    assert_eq!((&settings["policy"], &settings["defined"]), (&"read once".into(), &false.into()));
+    assert_eq!((&settings["policy"], &settings["defined"]), (&"read-once".into(), &false.into()));
     assert_eq!(
         settings["settings"]["retention.max_age_ms"]["value"],
         serde_json::Value::Null,

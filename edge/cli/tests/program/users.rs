@@ -244,7 +244,7 @@ fn audit_log_records_changes_and_actors() {
         "user_created|admin|127.0.0.1|success||eve|permissions=produce",
         "acl_granted|admin|127.0.0.1|success||eve|operation=consume pattern=orders.*",
         "user_created|producer|127.0.0.1|failure|permission_denied|mallory|permissions=admin",
-        "auth_failure|app|127.0.0.1|failure|invalid_credentials|app|",
+        "auth_failure|app|127.0.0.1|failure|invalid_password||",
     ];
     crate::process::wait_for("the audit log", || {
         let entries = read_audit_log();

@@ -272,7 +272,7 @@ pub(crate) fn is_stream_api(api_key: ApiKey) -> bool {
     matches!(api_key, ApiKey::Subscribe | ApiKey::StreamAck | ApiKey::OpenStream)
 }
 
-fn protocol_error(error: &dyn std::fmt::Display) -> Error {
+pub(crate) fn protocol_error(error: &dyn std::fmt::Display) -> Error {
     Error::Protocol(error.to_string())
 }
 

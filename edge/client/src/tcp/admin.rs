@@ -6,7 +6,7 @@ use bytes::Bytes;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, RangeInfo, TopicInfo, TopicSummaries, TopicSummary, User,
-    UserPage, UserV2,
+    UserDetails, UserDetailsPage, UserPage, UserV2,
 };
 use wire::{Payload, Request, Str};
 
@@ -235,6 +235,58 @@ impl Client {
         self.call_empty(Request::ChangePassword { username, new_password }).await
     }
 
+    /// Changes the password of the logged-in user, who needs no permission for it. A wrong `current` fails with
+    /// `invalid_credentials` and counts toward the lockout.
+    ///
+    /// This client keeps its old credentials and cannot reconnect with them, so connect again afterwards.
+    pub async fn change_own_password(&self, current: &str, new: &str) -> Result<(), Error> {
+        self.call_empty(Request::ChangeOwnPassword {
+            current_password: text(current),
+            new_password: text(new),
+        })
+        .await
+    }
+
+    /// Replaces a user's permissions on all topics. Open streams and long polls that lose access fail.
+    pub async fn set_permissions(&self, username: &str, permissions: &[&str]) -> Result<(), Error> {
+        let permissions = permissions.iter().map(|permission| text(permission)).collect();
+        self.call_empty(Request::SetPermissions { username: text(username), permissions }).await
+    }
+
+    /// Creates a user from an Argon2 hash in PHC format. Fails with `user_exists`, or with `invalid_password` if
+    /// the hash is malformed or too costly to verify.
+    pub async fn import_user(&self, user: UserV2, password_hash: &str) -> Result<(), Error> {
+        let UserV2 { username, role, permissions } = user;
+        self.call_empty(Request::ImportUser {
+            username,
+            password_hash: text(password_hash),
+            role,
+            permissions,
+        })
+        .await
+    }
+
+    /// Returns one page of users with their times, sorted by name. `from` is inclusive; a `max` of 0 uses the
+    /// broker's default.
+    pub async fn describe_users(&self, from: &[u8], max: u32) -> Result<UserDetailsPage, Error> {
+        let payload = self.call(Request::DescribeUsers { from: string(from), max }).await?;
+        let Payload::UserDetails(page) = payload else { return Err(unexpected_payload()) };
+        Ok(page)
+    }
+
+    /// Returns all users with their times, sorted by name, following pagination. Hashes are never included.
+    pub async fn export_users(&self) -> Result<Vec<UserDetails>, Error> {
+        let (mut all, mut from) = (Vec::new(), None::<Bytes>);
+        loop {
+            let page = self.describe_users(from.as_deref().unwrap_or_default(), PAGE_SIZE).await?;
+            all.extend(page.users);
+            if !has_next_page(page.next.is_some(), from, page.next.clone())? {
+                return Ok(all);
+            }
+            from = page.next;
+        }
+    }
+
     /// Returns all users and their permissions in one unsorted response.
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
         let Payload::Users(users) = self.call(Request::ListUsers).await? else {
@@ -287,7 +339,8 @@ impl Client {
         self.call_empty(Request::SetRole { username: text(username), role: role.and_then(text) }).await
     }
 
-    /// Allows a user to perform `operation` (`produce` or `consume`) on the topics that match `pattern`.
+    /// Allows a user to perform `operation` on the names that match `pattern`: `produce` or `consume` on
+    /// topics, or `group` on consumer groups.
     pub async fn grant_acl(&self, username: &str, operation: &str, pattern: &str) -> Result<(), Error> {
         self.call_empty(Request::GrantAcl(acl(username, operation, pattern))).await
     }

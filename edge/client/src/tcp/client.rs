@@ -89,8 +89,10 @@ impl Client {
     /// Appends a batch in one request, without retries. Returns the number of records stored durably.
     pub async fn produce_batch(&self, topic: &str, batch: Batch) -> Result<u32, Error> {
         let produce = batch.into_produce(string(topic.as_bytes()));
-        let pending = self.submit_produce(produce, self.session()).await?;
-        self.await_produce(pending).await
+        across_expiry(|| async {
+            self.await_produce(self.submit_produce(produce.clone(), self.session()).await?).await
+        })
+        .await
     }
 
     /// Creates a producer that keeps up to `in_flight_max` batches in flight (at least 1).
@@ -217,6 +219,10 @@ impl Client {
         if link::is_stream_api(request.api_key()) {
             return Err(Error::InvalidUsage("stream requests require a Subscription"));
         }
+        across_expiry(|| self.call_once(request.clone(), limit)).await
+    }
+
+    async fn call_once(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
         let session = self.session();
         let exchange = async { await_payload(self.submit(request, session).await?).await };
         timeout(limit, exchange).await.unwrap_or_else(|_| {
@@ -330,6 +336,20 @@ pub(super) const SEQUENCE_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8;
 
 fn produce_bytes(produce: &Produce) -> usize {
     PRODUCE_OVERHEAD_BYTES + produce.topic.as_ref().map_or(0, Bytes::len) + produce.records.len()
+}
+
+/// Repeats a request that the expiry of the connection's token cut off, which had no effect. The next token
+/// may be about to expire too, so one repetition is not enough.
+async fn across_expiry<T, F: Future<Output = Result<T, Error>>>(send: impl Fn() -> F) -> Result<T, Error> {
+    let mut repetitions_left = 3;
+    loop {
+        match send().await {
+            Err(Error::Refused(wire::Reason::SessionExpired)) if repetitions_left > 0 => {
+                repetitions_left -= 1
+            }
+            result => return result,
+        }
+    }
 }
 
 pub(super) async fn await_payload(pending: PendingResponse) -> Result<Payload, Error> {

@@ -353,7 +353,9 @@ impl Task {
             return;
         }
         self.fail_session(error.clone());
-        self.brokers.advance();
+        if error.reason() != Some(wire::Reason::SessionExpired) {
+            self.brokers.advance();
+        }
         let streams = std::mem::take(&mut self.streams).into_values().map(Ticket::Stream);
         for ticket in socket.link.abandon().into_iter().chain(streams) {
             ticket.complete(Err(error.clone()));

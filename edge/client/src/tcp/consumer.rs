@@ -264,7 +264,9 @@ impl RetryState {
             self.failing_since = None;
             return Some(delay);
         }
-        if !error.is_connection_lost() && !error.reason().is_some_and(super::failover::is_outage) {
+        let is_temporary =
+            |reason| super::failover::is_outage(reason) || super::login::is_connection_limit(reason);
+        if !error.is_connection_lost() && !error.reason().is_some_and(is_temporary) {
             return None;
         }
         let now = Instant::now();

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use wire::{Payload, Reason, Response};
 
 use super::Options;
+use super::login::SessionToken;
 use super::socket::Socket;
 use crate::Error;
 
@@ -28,16 +29,19 @@ pub(super) struct Brokers {
     initial_fallbacks: usize,
     /// The address to try first: 0 for the bootstrap address, then the fallback addresses.
     index: usize,
+    /// The session of the previous connection.
+    session: Option<SessionToken>,
 }
 
 impl Brokers {
     pub(super) fn new(options: Options) -> Self {
-        Self { initial_fallbacks: options.fallback_addresses.len(), options, index: 0 }
+        Self { initial_fallbacks: options.fallback_addresses.len(), options, index: 0, session: None }
     }
 
     /// Connects to the first broker that responds, and replaces the discovered addresses with its list.
     pub(super) async fn connect(&mut self) -> Result<Socket, Error> {
-        let (index, socket) = Socket::open_any(&self.options, self.index).await?;
+        let (index, socket) = Socket::open_any(&self.options, self.index, self.session.as_ref()).await?;
+        self.session.clone_from(&socket.session);
         let discovered = self.options.fallback_addresses.split_off(self.initial_fallbacks);
         // A broker does not list itself.
         let current = index.checked_sub(self.initial_fallbacks + 1).map(|index| discovered[index].clone());

@@ -6,8 +6,11 @@ mod client;
 mod cluster;
 mod connection;
 mod consumer;
+mod credentials;
 mod failover;
+mod identify;
 mod inspect;
+mod login;
 mod multiplexed;
 mod policies;
 mod producer;
@@ -24,6 +27,7 @@ pub use admin::{GroupReset, ResetTarget};
 pub use buffered_producer::{BufferOptions, BufferedProducer, Receipt};
 pub use client::Client;
 pub use consumer::{Consumer, ConsumerBuilder, RetryState};
+pub use credentials::{Credentials, TokenSource};
 pub use producer::Producer;
 pub use progress::Progress;
 pub use subscription::{Push, Subscription, SubscriptionBuilder};
@@ -53,10 +57,8 @@ pub struct Options {
     /// The cluster that every broker must belong to; see [`Error::WrongCluster`]. The default, `None`,
     /// adopts the id that the first broker reports.
     pub cluster_id: Option<ClusterId>,
-    /// The user name to authenticate as.
-    pub user: String,
-    /// The user's password. It is sent in plaintext unless TLS is enabled.
-    pub password: String,
+    /// How every connection logs in.
+    pub credentials: Credentials,
     /// TLS configuration. The default, `None`, connects in plaintext.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
@@ -67,8 +69,11 @@ pub struct Options {
     /// Timeout for a response, in addition to a fetch's long-poll wait. Default: 30 s.
     pub request_timeout: Duration,
     /// How long a consumer or subscription keeps reconnecting before it returns an error. Zero disables
-    /// reconnecting. Direct [`Client`] calls always return the error. Default: 30 s.
+    /// reconnecting. Direct [`Client`] calls always return the error. It also bounds how long any login is
+    /// retried after `rate_limit_exceeded` or `overloaded`. Default: 30 s.
     pub reconnect_timeout: Duration,
+    /// Called with the refusal before the client waits to retry a login. Default: does nothing.
+    pub on_login_retry: fn(&Error),
     /// Seed for the retry jitter. Default: random.
     pub seed: u64,
     /// Whether to checksum produced and fetched records, if the broker supports it. Costs one pass over the
@@ -96,18 +101,27 @@ impl Options {
     /// Creates options with default settings for the broker at `address` (`host:port`).
     #[must_use]
     pub fn new(address: impl Into<String>, user: impl Into<String>, password: impl Into<String>) -> Self {
+        Self::with_credentials(
+            address,
+            Credentials::Password { user: user.into(), password: password.into() },
+        )
+    }
+
+    /// Like [`new`](Self::new), for any kind of credentials.
+    #[must_use]
+    pub fn with_credentials(address: impl Into<String>, credentials: Credentials) -> Self {
         Self {
             address: address.into(),
             fallback_addresses: Vec::new(),
             cluster_id: None,
-            user: user.into(),
-            password: password.into(),
+            credentials,
             #[cfg(feature = "tls")]
             tls: None,
             client_name: concat!("malachi-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             reconnect_timeout: Duration::from_secs(30),
+            on_login_retry: |_| {},
             // The standard library seeds `RandomState` from the operating system.
             seed: RandomState::new().build_hasher().finish(),
             checksums: true,
@@ -146,7 +160,7 @@ impl std::fmt::Debug for Options {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Options")
             .field("address", &self.address)
-            .field("user", &self.user)
+            .field("credentials", &self.credentials)
             .finish_non_exhaustive()
     }
 }

@@ -487,6 +487,8 @@ impl FailedBatch {
     fn record_failure(&mut self, error: Error) {
         // A failed direct connection sent nothing, so the batch can go through the bootstrap broker.
         self.delivery.unsent |= self.delivery.broker_index > 0 && matches!(error, Error::ConnectFailed(_));
+        // The broker answers every request that it has started before it ends an expired session.
+        self.delivery.unsent |= error.reason() == Some(Reason::SessionExpired);
         self.delivery.maybe_stored |= error.effect() == Effect::Unknown && !self.delivery.unsent;
         self.error = error;
     }
@@ -512,7 +514,7 @@ impl FailedBatch {
         }
         let retriable = match reason {
             Some(Reason::ProducerForgotten) => !self.delivery.maybe_stored,
-            Some(reason) => reason.is_retriable(),
+            Some(reason) => reason.is_retriable() || super::login::is_connection_limit(reason),
             None => self.error.is_connection_lost(),
         };
         retriable.then(|| backoff.next_delay())

@@ -108,6 +108,8 @@ impl RouteCache {
             // This connection is to one broker, and must not move to another.
             direct_routing: false,
             connect_timeout: options.connect_timeout.min(CONNECT_TIMEOUT),
+            // Forwarding is better than waiting for a login.
+            reconnect_timeout: Duration::ZERO,
             ..Options::clone(options)
         };
         let connection = Connection::open_direct(options).await;

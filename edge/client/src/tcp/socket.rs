@@ -10,13 +10,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
-use wire::response::Hello;
+use wire::response::{Hello, LoginRefusal, Reply};
 use wire::{Payload, Request, Response, features, frame};
 
 use super::Options;
 use super::connection::Ticket;
+use super::login::{self, LoginFailure, SessionToken};
 use super::transport::Transport;
-use crate::link::{Link, Received};
+use crate::link::{Link, Received, protocol_error};
 use crate::{ClusterId, Error};
 
 /// Buffer capacity reserved for one read.
@@ -39,6 +40,8 @@ pub(super) struct Socket {
     pub(super) link: Link<Ticket>,
     /// The broker's `hello` response, or `None` if it predates that request.
     pub(super) hello: Option<Hello>,
+    /// Present if the next connection to this broker can resume the session.
+    pub(super) session: Option<SessionToken>,
     /// Present if the broker sends keepalive frames and the client knows another broker.
     watchdog: Option<Watchdog>,
 }
@@ -46,7 +49,11 @@ pub(super) struct Socket {
 impl Socket {
     /// Connects to the first broker of the cluster that responds, starting at address index `from` and
     /// wrapping around. Index 0 is the bootstrap address, and the fallback addresses follow.
-    pub(super) async fn open_any(options: &Options, from: usize) -> Result<(usize, Self), Error> {
+    pub(super) async fn open_any(
+        options: &Options,
+        from: usize,
+        session: Option<&SessionToken>,
+    ) -> Result<(usize, Self), Error> {
         let addresses: Vec<_> =
             std::iter::once(&options.address).chain(&options.fallback_addresses).collect();
         let mut untried = from..from + addresses.len();
@@ -56,7 +63,8 @@ impl Socket {
             if let Some(step) = untried.next() {
                 let index = step % addresses.len();
                 let options = Options { address: addresses[index].clone(), ..options.clone() };
-                attempts.spawn(async move { (index, Self::open(&options).await) });
+                let session = session.cloned();
+                attempts.spawn(async move { (index, login::connect(&options, session).await) });
             }
             let finished = tokio::select! {
                 finished = attempts.join_next() => finished,
@@ -66,6 +74,8 @@ impl Socket {
             match finished.map_err(|_| Error::Closed)? {
                 (index, Ok(socket)) => return Ok((index, socket)),
                 (0, Err(error @ Error::WrongCluster(_))) => foreign_bootstrap = Some(error),
+                // A broker that started while the token provider was down has no keys, but the others may.
+                (_, Err(error @ Error::Refused(wire::Reason::OidcMisconfigured))) => last_error = error,
                 // A fallback that is foreign, or that rejects the login before it can be identified, must not
                 // turn an outage of the right brokers into a permanent error.
                 (1.., Err(error)) if options.cluster_id.is_some() && !error.is_connection_lost() => {}
@@ -76,22 +86,37 @@ impl Socket {
         }
     }
 
-    /// Connects, authenticates and checks the cluster id within `connect_timeout`.
-    async fn open(options: &Options) -> Result<Self, Error> {
-        match timeout(options.connect_timeout, Self::handshake(options)).await {
+    /// Connects, authenticates and checks the cluster id within `connect_timeout`. A session `token` takes
+    /// the place of the credentials.
+    pub(super) async fn open(options: &Options, token: Option<Bytes>) -> Result<Self, LoginFailure> {
+        match timeout(options.connect_timeout, Self::handshake(options, token)).await {
             Ok(result) => result,
-            Err(_) => Err(Error::ConnectFailed(Arc::new(io::ErrorKind::TimedOut.into()))),
+            Err(_) => Err(Error::ConnectFailed(Arc::new(io::ErrorKind::TimedOut.into())).into()),
         }
     }
 
-    async fn handshake(options: &Options) -> Result<Self, Error> {
+    async fn handshake(options: &Options, token: Option<Bytes>) -> Result<Self, LoginFailure> {
+        let login = match token {
+            Some(_) => Request::ResumeSession { token },
+            None => options.credentials.login_request().await?,
+        };
         let transport = Transport::open(options).await?;
-        let mut socket =
-            Self { transport, link: Link::new(options.frame_bytes_max), hello: None, watchdog: None };
-        socket.authenticate(options).await?;
-        socket.hello = socket.exchange_hello(options).await?;
+        let mut socket = Self {
+            transport,
+            link: Link::new(options.frame_bytes_max),
+            hello: None,
+            session: None,
+            watchdog: None,
+        };
+        let token = socket.authenticate(&login, options).await?;
+        socket.hello = socket.read_hello().await?;
         options.check_cluster_id(socket.cluster_id())?;
         let supported = socket.hello.as_ref().map_or(0, |hello| hello.features);
+        if supported & features::LOGIN_RETRY != 0
+            && matches!(login, Request::Auth { .. } | Request::ResumeSession { .. })
+        {
+            socket.session = Some(SessionToken { address: options.address.clone(), token });
+        }
         if supported & features::KEEPALIVE != 0 {
             socket.link.accept_keepalives();
             // Without another broker to move to, giving up early would only fail requests that may succeed.
@@ -106,34 +131,48 @@ impl Socket {
         self.hello.as_ref()?.cluster_id
     }
 
-    async fn authenticate(&mut self, options: &Options) -> Result<(), Error> {
-        let (username, password) = (string(&options.user), string(&options.password));
-        let response = self.round_trip(&Request::Auth { username, password }).await?;
-        super::client::into_payload(response).map(|_| ())
+    /// Returns the session token. `hello` goes in the same write, which asks for the delay in a refusal.
+    async fn authenticate(&mut self, login: &Request, options: &Options) -> Result<Bytes, LoginFailure> {
+        // The link does not track the login, because it cannot decode that delay.
+        login.encode(u32::MAX, self.link.outgoing());
+        let hello =
+            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
+        self.link.send(&hello, Ticket::None);
+        let take = |link: &mut Link<Ticket>| {
+            frame::take(link.incoming(), options.frame_bytes_max).map_err(|error| protocol_error(&error))
+        };
+        let reply = Reply::split(self.read(take).await?).map_err(|error| protocol_error(&error))?;
+        if let Some(LoginRefusal { reason, retry_after }) = LoginRefusal::decode(&reply) {
+            return Err(LoginFailure { error: Error::Refused(reason), retry_after });
+        }
+        let response = reply.decode(login.api_key()).map_err(|error| protocol_error(&error))?;
+        let Payload::Token(token) = super::client::into_payload(response)? else {
+            unreachable!("a successful login decodes to a token")
+        };
+        // A slice would keep the receive buffer alive.
+        Ok(Bytes::copy_from_slice(&token))
     }
 
     /// An older broker rejects `hello` but keeps the connection open.
-    async fn exchange_hello(&mut self, options: &Options) -> Result<Option<Hello>, Error> {
-        let hello =
-            Request::Hello { client: string(&options.client_name), features: requested_features(options) };
-        match self.round_trip(&hello).await? {
-            Response::Ok(Payload::Hello(hello)) => Ok(Some(hello)),
-            Response::Ok(_) | Response::Error(_) | Response::UnknownError(_) => Ok(None),
+    async fn read_hello(&mut self) -> Result<Option<Hello>, Error> {
+        match self.read(Link::receive).await? {
+            Received::Response(_, Response::Ok(Payload::Hello(hello))) => Ok(Some(hello)),
+            _ => Ok(None),
         }
     }
 
-    /// Sends one request and waits for its response. Nothing else may be in flight.
-    async fn round_trip(&mut self, request: &Request) -> Result<Response, Error> {
-        self.link.send(request, Ticket::None);
+    /// Transfers bytes until `decode` finds a message. One that arrived before an I/O error is still returned.
+    async fn read<T>(
+        &mut self,
+        decode: impl Fn(&mut Link<Ticket>) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        let mut transferred = Ok(());
         loop {
-            let transferred = self.transfer().await;
-            match self.link.receive()? {
-                None => transferred?,
-                Some(Received::Response(_, response)) => return Ok(response),
-                _ => {
-                    unreachable!("no stream is open during the handshake")
-                }
+            if let Some(message) = decode(&mut self.link)? {
+                return Ok(message);
             }
+            transferred?;
+            transferred = self.transfer().await;
         }
     }
 
@@ -232,6 +271,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::CLUSTER_ID
         | features::KEEPALIVE
         | features::STORAGE_FULL
+        | features::LOGIN_RETRY
         | discovery
 }
 

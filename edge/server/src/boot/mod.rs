@@ -14,6 +14,7 @@ mod adoption;
 mod atomic_file;
 pub(crate) mod clock_steps;
 pub(crate) mod cluster_id_file;
+pub(crate) mod cluster_name;
 pub(crate) mod incarnation;
 pub(crate) mod joining;
 pub(crate) mod restart_on_free_space;
@@ -80,6 +81,7 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
         crate::offline::check_finished(raft_dir).map_err(|error| FatalError::UnsafeData(error.to_string()))
     };
     check_recovery()?;
+    cluster_name::check(config)?;
     // Check first: opening creates missing directories, and a refused startup must not.
     let should_adopt =
         || Ok::<_, FatalError>(storage.adopt_orphaned_log_dir && adoption::is_needed(log_dir, raft_dir)?);
@@ -89,7 +91,7 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     } else if config.cluster.peering_enabled && config.cluster.seeds.is_empty() {
         return Err(FatalError::UnsafeData(
             "adopting this log directory would bootstrap a second cluster; list another node of the \
-             existing cluster in MALACHI_LOG_NODES"
+             existing cluster in MALACHI_SEED_NODES"
                 .to_owned(),
         ));
     }
@@ -111,6 +113,7 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
     let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
+    cluster_name::record(config)?;
     let incarnations = incarnation::reserve(log_dir)?;
     let cluster_identity = match known {
         // The data predates the cluster id file, so it belongs to a single-node cluster.

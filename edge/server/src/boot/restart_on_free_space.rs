@@ -25,6 +25,7 @@ pub(crate) fn spawn_watcher(raft_dir: PathBuf) {
             std::thread::sleep(POLL_INTERVAL);
         }
         tracing::info!("raft volume has free space again; restarting");
+        crate::audit::flush();
         crate::stderr::flush();
         let error = match std::env::current_exe() {
             Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),

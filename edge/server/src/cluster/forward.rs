@@ -1,11 +1,12 @@
 //! Forwards peer connection events to the core, with backpressure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 use types::{ControlPlaneId, NodeId};
 
-use super::{FatalSender, discovery};
+use super::{FatalSender, GossipRoutes, discovery};
 use crate::driver::PeerInput;
 use crate::peer::{PeerEvent, is_foreign_cluster};
 
@@ -16,6 +17,7 @@ const BATCH_MAX: usize = 64;
 /// which at least one peer has been connected.
 pub(super) async fn run(
     mut events: mpsc::Receiver<PeerEvent>,
+    gossip: Arc<GossipRoutes>,
     control_plane: ControlPlaneId,
     core: mpsc::Sender<PeerInput>,
     connected_since: watch::Sender<Option<tokio::time::Instant>>,
@@ -30,7 +32,7 @@ pub(super) async fn run(
                 fatal_tx.send(error);
                 continue;
             }
-            accepted.extend(admitted.filter(event));
+            accepted.extend(admitted.filter(event).and_then(|event| gossip.intercept(event)));
             let has_peers = !admitted.nodes.is_empty();
             connected_since.send_if_modified(|since| {
                 let now = has_peers.then(|| since.unwrap_or_else(tokio::time::Instant::now));

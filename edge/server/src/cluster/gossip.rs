@@ -1,4 +1,4 @@
-//! Drives the membership (failure detection) state machine over the peer port's UDP socket.
+//! Drives the membership (failure detection) state machine over UDP or, with TLS, the peer connections.
 //!
 //! The task owns the socket, the timer and the incarnation file. It starts only after a peer has stayed
 //! connected for `START_DELAY`, so a process that the cluster is about to reject never announces itself.
@@ -16,15 +16,18 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use types::{Incarnation, NodeId, limits};
 
+use super::gossip_routes::{GossipRoutes, Route};
 use super::{FatalSender, Identity};
 use crate::boot::{FatalError, incarnation};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::driver::PeerInput;
-use crate::peer::Peers;
+use crate::peer::{Command, Peers};
 
 /// How long a peer must stay connected before gossip starts.
 const START_DELAY: Duration = Duration::from_secs(1);
+/// Time for the connections to send the departure. Otherwise, probes detect it a little later.
+const LEAVE_DELAY: Duration = Duration::from_millis(50);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent DNS lookups. A packet that needs another is dropped, which the protocol tolerates.
 const DNS_LOOKUPS_MAX: usize = 64;
@@ -66,6 +69,9 @@ pub(super) fn settings(config: &Config, identity: &Identity) -> membership::Conf
 /// The inputs of the gossip task.
 pub(super) struct Gossip {
     pub(super) socket: UdpSocket,
+    pub(super) routes: Arc<GossipRoutes>,
+    /// Packets that arrived on peer connections.
+    pub(super) packets: mpsc::Receiver<Bytes>,
     pub(super) peers: Peers,
     pub(super) config: membership::Config,
     pub(super) log_dir: PathBuf,
@@ -94,6 +100,8 @@ impl Gossip {
         let socket = Arc::new(self.socket);
         let gossip_loop = GossipLoop {
             machine,
+            routes: self.routes,
+            packets: self.packets,
             sender: Sender {
                 socket: Arc::clone(&socket),
                 dns_permits: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
@@ -145,6 +153,8 @@ async fn wait_for_stable_peer(connected_since: &mut watch::Receiver<Option<Insta
 
 struct GossipLoop {
     machine: Membership,
+    routes: Arc<GossipRoutes>,
+    packets: mpsc::Receiver<Bytes>,
     sender: Sender,
     log_dir: PathBuf,
     clock: Clock,
@@ -176,26 +186,33 @@ impl GossipLoop {
             let wake = self.wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(60));
             tokio::select! {
                 received = socket.recv_from(&mut buffer) => match received {
+                    Ok(_) if !self.routes.accepts_udp() => {}
                     Ok((count, _)) => self.step(Event::Packet(Bytes::copy_from_slice(&buffer[..count]))).await,
                     // Typically ICMP port unreachable. Probe timeouts detect the dead peer.
                     Err(error) => tracing::debug!(%error, "failed to receive membership packet"),
                 },
+                Some(packet) = self.packets.recv() => self.step(Event::Packet(packet)).await,
                 () = sleep_until(wake) => {
                     self.wake_at = None;
                     self.step(Event::Timer).await;
                 }
                 changed = registered_nodes.changed() => {
                     if changed.is_err() {
-                        return;
+                        // During a shutdown, the core may exit before `stop` is set.
+                        return self.leave().await;
                     }
                     let nodes = registered_nodes.borrow_and_update().clone();
                     self.on_nodes_changed(nodes).await;
                 }
-                () = stopped(&mut stop) => {
-                    self.step(Event::Leave).await;
-                    return;
-                }
+                () = stopped(&mut stop) => return self.leave().await,
             }
+        }
+    }
+
+    async fn leave(&mut self) {
+        self.step(Event::Leave).await;
+        if !self.routes.accepts_udp() {
+            tokio::time::sleep(LEAVE_DELAY).await;
         }
     }
 
@@ -229,7 +246,14 @@ impl GossipLoop {
     /// Performs an action and returns its completion event, if it has one.
     async fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
-            Action::Send { to, bytes } => self.sender.send(&to, bytes).await,
+            Action::Send { to, bytes } => match self.routes.route(to.as_str()) {
+                Some(Route::Udp) => self.sender.send(&to, bytes).await,
+                // The protocol tolerates lost packets.
+                Some(Route::Connection(node)) => {
+                    drop(self.peers.send(node, vec![Command::Send(peer::Message::Gossip(bytes))]))
+                }
+                None => {}
+            },
             Action::WakeAt(at) => self.wake_at = Some(self.clock.to_tokio(at)),
             Action::Changed(view) => {
                 let (node, incarnation, status) = (view.node, view.incarnation, view.status);

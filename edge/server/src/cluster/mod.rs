@@ -17,6 +17,7 @@
 mod discovery;
 mod forward;
 mod gossip;
+mod gossip_routes;
 mod router;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use crate::driver::PeerInput;
 use crate::peer::{PeerEvent, PeerTasks, Peers, Settings, Target};
 use crate::tcp;
 use gossip::Gossip;
+use gossip_routes::GossipRoutes;
 pub(crate) use router::PeerRouter;
 
 /// Capacity of the event queue between the connections and the forwarding task.
@@ -113,21 +115,28 @@ impl Cluster {
                 config.peer.port
             ))
         })?;
-        let trust = match (&config.peer.secret, &config.peer.tls) {
+        let trust = match (&config.peer.secret, &config.peer_tls) {
             (Some(secret), _) => Trust::Secret(secret.clone()),
             (None, Some(_)) => Trust::Certificate,
             (None, None) => Trust::Insecure,
         };
+        let gossip = if config.peer_tls.is_some() { PeerIdentity::CARRIES_GOSSIP } else { 0 };
         let claim = PeerIdentity {
             control_plane: known.map(|known| known.control_plane),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
-            features: peer::message::Heartbeat::FEATURE | PeerIdentity::RELAYS,
+            features: peer::message::Heartbeat::FEATURE | PeerIdentity::RELAYS | gossip,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),
         };
-        let settings = Settings { claim, trust, tls: config.peer.tls.clone(), queue_max: COMMANDS_MAX };
+        let settings = Settings {
+            claim,
+            trust,
+            tls: config.peer_tls.clone(),
+            queue_max: COMMANDS_MAX,
+            queue_bytes_max: config.memory.peer_queue_bytes(),
+        };
         tokio::spawn(check_advertised_address(config.cluster.peer.to_string()));
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (peers, peer_tasks) = Peers::start(settings, listener, sender);
@@ -184,7 +193,11 @@ impl Cluster {
     ) -> ClusterTasks {
         let Self { peers, peer_tasks, events, gossip, fatal_tx, stop, seeds, registered_nodes } = self;
         let (connected_tx, connected_since) = watch::channel(None);
+        let (routes, packets) = GossipRoutes::new(config.peer_tls.is_some());
+        let routes = Arc::new(routes);
         let gossip = Gossip {
+            routes: routes.clone(),
+            packets,
             socket: gossip,
             peers: peers.clone(),
             config: gossip::settings(config, &identity),
@@ -199,7 +212,7 @@ impl Cluster {
         };
         let gossip = tokio::spawn(gossip.run());
         let forwarder =
-            tokio::spawn(forward::run(events, identity.control_plane, core, connected_tx, fatal_tx));
+            tokio::spawn(forward::run(events, routes, identity.control_plane, core, connected_tx, fatal_tx));
         ClusterTasks { peers, peer_tasks, forwarder, gossip, stop }
     }
 }
@@ -227,9 +240,10 @@ impl ClusterTasks {
     pub(crate) async fn leave(self) {
         let Self { peers, peer_tasks, forwarder, gossip, stop } = self;
         stop.send_replace(true);
-        peers.stop();
         let join_all = async {
-            drop(gossip.await);
+            // Gossip announces the departure, for which it may need the connections.
+            drop(tokio::time::timeout(Duration::from_secs(1), gossip).await);
+            peers.stop();
             peer_tasks.join().await;
         };
         if tokio::time::timeout(Duration::from_secs(5), join_all).await.is_err() {
@@ -289,7 +303,7 @@ pub(crate) fn local_identity(
 fn peering_disabled_error(reason: &str) -> FatalError {
     FatalError::UnsafeData(format!(
         "this data belongs to a cluster that {reason}, but peer networking is not configured; restore \
-         MALACHI_PEER_ADDRESS and either MALACHI_CLUSTER_SECRET or MALACHI_DIST_TLS"
+         MALACHI_PEER_ADDRESS and either MALACHI_CLUSTER_SECRET or MALACHI_PEER_TLS"
     ))
 }
 

@@ -9,54 +9,50 @@ use std::time::Duration;
 
 use broker::OrphanPolicy;
 use storage::store::Interval;
-use types::limits;
 
 use super::{
     BindAddresses, Config, Connections, Environment, Identity, Lockout, LogFormat, Ports, Storage, Values,
 };
-use super::{cluster, http, maintenance, monitoring, peer, tls};
+use super::{audit, cluster, http, maintenance, monitoring, peer, peer_tls, tls};
 use crate::identity::{self, Rate};
-
-/// Cap on the segment age, so that deadlines cannot overflow the clock.
-const SEGMENT_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Default logins per address and window in development.
 const DEV_LOGIN_RATE_LIMIT: u32 = 1000;
 
 /// Builds the configuration. The result must be discarded if `values.problems` is not empty afterwards.
 pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
-    refuse_unsupported(values);
     refuse_contradictions(values);
     let (ports, peer) = (ports(values), peer::peer(values, environment));
     let tls = tls::tls(values, environment);
+    let identity = identity(values, environment);
+    let bind = bind_addresses(values, environment);
+    let cluster = cluster::cluster(values, &peer, ports.tcp, bind.peer);
+    let log_format =
+        if values.text("LOG_FORMAT") == Some("json") { LogFormat::Json } else { LogFormat::Text };
+    let memory = super::budget::memory(values);
     Config {
-        settings: values.resolved.iter().map(super::report::view).collect(),
-        log_format: if values.text("LOG_FORMAT") == Some("json") { LogFormat::Json } else { LogFormat::Text },
-        cluster: cluster::cluster(values, &peer, ports.tcp),
+        settings: values.visible().map(super::report::view).collect(),
+        repeated_log_lines: values.number("REPEATED_LOG_LINES"),
+        log_format,
+        audit: audit::audit(values, environment, log_format, &cluster.name),
+        peer_tls: peer_tls::load(values, environment, &cluster.peer),
+        cluster,
         ports,
         metrics: monitoring::metrics(values),
         traces: monitoring::traces(values),
-        bind: bind_addresses(values),
-        connections: connections(values),
+        bind,
+        connections: connections(values, memory),
+        memory,
+        produce_rates: super::budget::byte_rates(values, "PRODUCE_BYTE_RATE", "PRODUCE_BYTE_RATE_BY_USER"),
+        consume_rates: super::budget::byte_rates(values, "CONSUME_BYTE_RATE", "CONSUME_BYTE_RATE_BY_USER"),
         connection_threads: connection_threads(values),
         http: http::http(values, environment, tls.is_some()),
         tls,
         peer,
         storage: storage(values, environment),
-        identity: identity(values, environment),
+        initial_state: super::drift::InitialState::new(values, &identity.defaults),
+        identity,
         shutdown_grace: values.millis("SHUTDOWN_GRACE_MS"),
-    }
-}
-
-/// Rejects unimplemented settings that would silently weaken security or durability.
-fn refuse_unsupported(values: &mut Values) {
-    for (name, problem) in [
-        ("MTLS_AUTH", "is not supported: this build has no certificate authentication"),
-        ("OIDC_AUTH", "is not supported: this build has no token authentication"),
-    ] {
-        if values.flag(name) {
-            values.refuse(name, problem);
-        }
     }
 }
 
@@ -78,8 +74,8 @@ fn refuse_contradictions(values: &mut Values) {
                 }
             }
         }
-        Some("epmd") if values.list("LOG_NODES").is_empty() => {
-            values.refuse("LOG_NODES", "is required by MALACHI_CLUSTER_STRATEGY=epmd");
+        Some("epmd") if values.list("SEED_NODES").is_empty() => {
+            values.refuse("SEED_NODES", "is required by MALACHI_CLUSTER_STRATEGY=epmd");
         }
         Some(_) | None => {}
     }
@@ -95,7 +91,7 @@ fn ports(values: &mut Values) -> Ports {
     ports
 }
 
-fn bind_addresses(values: &mut Values) -> BindAddresses {
+fn bind_addresses(values: &mut Values, environment: Environment) -> BindAddresses {
     let mut parse = |name: &str| {
         let text = values.text(name).map(str::trim).filter(|text| !text.is_empty())?;
         let ip = text.trim_matches(['[', ']']).parse::<std::net::IpAddr>().ok();
@@ -104,7 +100,9 @@ fn bind_addresses(values: &mut Values) -> BindAddresses {
         }
         ip
     };
-    let client = parse("BIND_ADDRESS");
+    // The development passwords are public, so other hosts get no access unless the operator asks for it.
+    let default = (environment != Environment::Production).then_some(std::net::Ipv4Addr::LOCALHOST.into());
+    let client = parse("BIND_ADDRESS").or(default);
     BindAddresses {
         client,
         dashboard: parse("DASHBOARD_BIND_ADDRESS").or(client),
@@ -119,17 +117,17 @@ fn connection_threads(values: &Values) -> usize {
     std::thread::available_parallelism().map_or(0, |count| if count.get() > 2 { count.get() } else { 0 })
 }
 
-fn connections(values: &Values) -> Connections {
+fn connections(values: &Values, memory: crate::budget::MemoryLimit) -> Connections {
     let limited = values.flag("CONNECTION_LIMIT_ENABLED");
     let count = |name| limited.then(|| values.count(name));
     Connections {
         auth_timeout: values.millis("AUTH_TIMEOUT_MS"),
-        recv_timeout: values.millis("TCP_RECV_TIMEOUT"),
-        send_timeout: values.millis("TCP_SEND_TIMEOUT"),
+        recv_timeout: values.millis("IDLE_TIMEOUT_MS"),
+        send_timeout: values.millis("SEND_TIMEOUT_MS"),
         frame_bytes_max: values.count("MAX_FRAME_SIZE"),
         receive_bytes_max: values.count("RECEIVE_MAX_BYTES"),
         per_address_max: count("MAX_CONN_PER_IP"),
-        total_max: count("MAX_TOTAL_CONN"),
+        total_max: count("MAX_TOTAL_CONN").map(|max| max.min(memory.connections())),
         publish: rate(values, "PUBLISH"),
     }
 }
@@ -154,10 +152,15 @@ fn identity(values: &mut Values, environment: Environment) -> Identity {
             progressive: values.flag("PROGRESSIVE_LOCKOUT"),
         },
         sessions: identity::session_policy(values),
+        is_development: environment != Environment::Production,
+        external: identity::ExternalLogin::configure(values, environment),
         login_rate: login_rate(values, environment),
         http_login_rate: rate(values, "DASHBOARD_AUTH"),
+        balancers: values.networks("PROXY_PROTOCOL_RANGES"),
+        http_balancers: values.networks("HTTP_PROXY_PROTOCOL_RANGES"),
         sweep_interval: values.millis("RATE_LIMIT_CLEANUP_INTERVAL"),
         acl_strict: values.flag("ACL_STRICT"),
+        group_acl_strict: values.flag("GROUP_ACL_STRICT"),
     }
 }
 
@@ -176,9 +179,9 @@ pub(super) fn login_rate(values: &Values, environment: Environment) -> Option<Ra
 
 fn storage(values: &mut Values, environment: Environment) -> Storage {
     let log_dir = directory(values, environment, "LOG_DATA_DIR");
-    let raft_dir = directory(values, environment, "RA_DATA_DIR");
+    let raft_dir = directory(values, environment, "RAFT_DATA_DIR");
     if log_dir.starts_with(&raft_dir) || raft_dir.starts_with(&log_dir) {
-        let name = if values.is_set("RA_DATA_DIR") { "RA_DATA_DIR" } else { "LOG_DATA_DIR" };
+        let name = if values.is_set("RAFT_DATA_DIR") { "RAFT_DATA_DIR" } else { "LOG_DATA_DIR" };
         values.refuse(name, "is invalid: the two data directories must not contain one another");
     }
     Storage {
@@ -188,10 +191,10 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
         prepares_segments: values.flag("SEGMENT_PREPARE"),
         adopt_orphaned_log_dir: values.flag("ADOPT_ORPHANED_LOG_DIR"),
         balance_replicas: values.flag("SEGMENT_BALANCE"),
-        direct_io: values.flag("LOG_DIRECT_IO"),
+        direct_io: values.flag("DIRECT_IO"),
         flush_interval: interval(values),
         in_flight_records_max: values.optional_number("GROUP_COMMIT_MAX_INFLIGHT"),
-        segment_age: values.millis("SEGMENT_MAX_AGE_MS").min(SEGMENT_AGE_MAX),
+        segment_age: values.millis("SEGMENT_MAX_AGE_MS"),
         orphans: match values.text("RETENTION_ORPHAN_SWEEP") {
             Some("report") => OrphanPolicy::Report,
             Some("off") => OrphanPolicy::Off,
@@ -202,24 +205,41 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
     }
 }
 
+/// Picks the first group commit interval that is set and not switched off, and warns about the other.
 fn interval(values: &mut Values) -> Option<Interval> {
-    const REPLICATED: &str = "REPLICATION_GROUP_COMMIT_INTERVAL_MS";
-    let is_replicated =
-        values.number("LOG_REPLICATION_FACTOR") > 1 && values.optional_number(REPLICATED).is_some();
-    let name = if is_replicated { REPLICATED } else { "GROUP_COMMIT_INTERVAL_MS" };
-    let (millis, max) = (values.optional_number(name)?, limits::FLUSH_INTERVAL_MS_MAX);
-    if millis > max {
-        values.warnings.push(format!(
-            "MALACHI_{name}: {millis} is capped at {max}; a longer interval would trigger slow-disk \
-                 detection"
-        ));
+    let is_replicated = values.number("REPLICATION_FACTOR") > 1;
+    let is_off_for_replicas =
+        is_replicated && cluster::peering_enabled(values) && !values.flag("REPLICATION_GROUP_COMMIT");
+    let mut period = None;
+    for (switch, is_overruled, cause) in [
+        ("REPLICATION_GROUP_COMMIT", !is_replicated, "MALACHI_REPLICATION_FACTOR is 1"),
+        ("GROUP_COMMIT", is_off_for_replicas, "MALACHI_REPLICATION_GROUP_COMMIT is false"),
+    ] {
+        let name = format!("{switch}_INTERVAL_MS");
+        let Some(millis) = values.optional_number(&name) else { continue };
+        if !values.flag(switch) {
+            values.warn(&name, &format!("has no effect, because MALACHI_{switch} is false"));
+        } else if is_overruled {
+            values.warn(&name, &format!("has no effect, because {cause}"));
+        } else if period.is_some() {
+            values.warn(
+                &name,
+                "has no effect, because MALACHI_REPLICATION_GROUP_COMMIT_INTERVAL_MS overrides it",
+            );
+        } else {
+            period = Some(Duration::from_millis(millis));
+        }
     }
-    let records_max = values.number("GROUP_COMMIT_FLUSH_MAX_RECORDS");
-    Some(Interval { period: Duration::from_millis(millis.min(max)), records_max })
+    Some(Interval { period: period?, records_max: values.number("GROUP_COMMIT_FLUSH_MAX_RECORDS") })
 }
 
 fn directory(values: &mut Values, environment: Environment, name: &str) -> PathBuf {
     let dir = PathBuf::from(values.text(name).expect("directories have defaults"));
+    if dir.starts_with("~") {
+        values.refuse(name, "starts with ~, which only a shell expands");
+    } else if let Some(file) = dir.ancestors().find(|path| path.exists() && !path.is_dir()) {
+        values.refuse(name, &format!("cannot be a data directory: {} is not a directory", file.display()));
+    }
     if environment == Environment::Production {
         if !values.is_set(name) {
             let warning = format!("MALACHI_{name} is not set; using {}", dir.display());
@@ -276,7 +296,7 @@ mod tests {
         assert_eq!(config.connections.auth_timeout, Duration::from_secs(10));
         assert_eq!(
             (config.connections.per_address_max, config.connections.total_max),
-            (Some(100), Some(10_000))
+            (Some(1000), Some(10_000))
         );
         assert_eq!(
             (config.connections.frame_bytes_max, config.connections.publish),
@@ -296,21 +316,25 @@ mod tests {
             (config.storage.flush_interval.map(|interval| interval.period.as_millis()), warnings.len())
         };
         let (plain, replicated) = ("GROUP_COMMIT_INTERVAL_MS", "REPLICATION_GROUP_COMMIT_INTERVAL_MS");
-        assert_eq!(period(&[("GROUP_COMMIT_FLUSH_MAX_RECORDS", "10")]), (None, 0));
+        assert_eq!(period(&[("GROUP_COMMIT_FLUSH_MAX_RECORDS", "10")]), (None, 1));
         assert_eq!(period(&[(plain, "50")]), (Some(50), 0));
-        assert_eq!(period(&[(plain, "51")]), (Some(50), 1));
-        assert_eq!(period(&[(plain, "2"), (replicated, "7")]), (Some(7), 0));
-        assert_eq!(period(&[(plain, "2"), (replicated, "7"), ("LOG_REPLICATION_FACTOR", "1")]), (Some(2), 0));
+        let off = ("REPLICATION_GROUP_COMMIT", "false");
+        assert_eq!(period(&[(plain, "2"), ("GROUP_COMMIT", "no")]), (None, 1));
+        assert_eq!(period(&[(replicated, "7"), off]), (None, 1));
+        assert_eq!(period(&[(plain, "2"), off]), (Some(2), 0), "a standalone node does not replicate");
+        assert_eq!(period(&[(plain, "2"), off, ("CLUSTER_NAME", "c")]).0, None);
+        assert_eq!(period(&[(plain, "2"), (replicated, "7")]), (Some(7), 1));
+        assert_eq!(period(&[(plain, "2"), (replicated, "7"), ("REPLICATION_FACTOR", "1")]), (Some(2), 1));
     }
 
     #[test]
     fn invalid_value_error_names_setting_value_and_accepted_range() {
         for (name, text, accepted) in [
             ("TCP_PORT", "99999", "a port from 1 to 65535"),
-            ("AUTH_TIMEOUT_MS", "10s", "an integer from 1"),
-            ("MAX_FRAME_SIZE", "1023", "from 1024 to 2147483647"),
-            ("CONNECTION_LIMIT_ENABLED", "yes", "true or false"),
-            ("SEGMENT_MAX_BYTES", "0", "an integer from 1"),
+            ("AUTH_TIMEOUT_MS", "10x", "a duration from 1ms to 365d"),
+            ("MAX_FRAME_SIZE", "1023", "from 1KiB to 2147483647B"),
+            ("CONNECTION_LIMIT_ENABLED", "maybe", "true or false"),
+            ("SEGMENT_MAX_BYTES", "0", "a size from 1B"),
             ("RA_MACHINE_VERSION", "x", "an integer from 0"),
             ("RETENTION_ORPHAN_SWEEP", "remove", "one of delete, known, report, off"),
             ("CLUSTER_STRATEGY", "dns", "one of gossip, kubernetes, epmd, empty"),
@@ -325,7 +349,7 @@ mod tests {
     #[test]
     fn all_problems_are_reported_with_secrets_masked() {
         let problems =
-            load(&[("TCP_PORT", "x"), ("LOG_NODES", "a@h,a@h"), ("DEFAULT_USERS", "alice:s3cret")]);
+            load(&[("TCP_PORT", "x"), ("SEED_NODES", "a@h,a@h"), ("DEFAULT_USERS", "alice:s3cret")]);
         let lines: Vec<String> = problems.unwrap_err().iter().map(ToString::to_string).collect();
         assert_eq!(lines.len(), 3, "{lines:?}");
         assert!(lines.iter().all(|line| !line.contains("s3cret")), "{lines:?}");
@@ -337,9 +361,9 @@ mod tests {
         let warnings = load(&[("LOCALE", "pt_BR"), ("GROUP_COMMIT", "true"), ("USER", "me")]);
         let warnings = warnings.unwrap().warnings;
         assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(warnings[0].contains("MALACHI_LOCALE, MALACHI_GROUP_COMMIT"), "{warnings:?}");
-        assert!(load_error(&[("OIDC_AUTH", "true")]).contains("token"));
-        assert!(load_error(&[("MTLS_AUTH", "true")]).contains("certificate"));
+        assert!(warnings[0].contains("MALACHI_LOCALE"), "{warnings:?}");
+        assert!(load_error(&[("OIDC_ALGORITHM", "HS256")]).contains("RS256"));
+        assert!(load_error(&[("MTLS_POLICY", "san:ip")]).contains("san:uri"));
     }
 
     #[test]
@@ -351,7 +375,7 @@ mod tests {
         assert!(load_error(&[("HTTP_TLS_KEYFILE", "key.pem")]).contains("needs MALACHI_HTTP_TLS_CERTFILE"));
         assert!(load_error(&[("LEASE_RENEW_DEADLINE_MS", "15000")]).contains("LEASE_DURATION_MS"));
         assert!(load_error(&[("LEASE_RETRY_PERIOD_MS", "12000")]).contains("LEASE_RENEW_DEADLINE_MS"));
-        assert!(load_error(&[("CLUSTER_STRATEGY", "epmd")]).contains("LOG_NODES"));
+        assert!(load_error(&[("CLUSTER_STRATEGY", "epmd")]).contains("SEED_NODES"));
         let both = load(&[("CLUSTER_STRATEGY", "kubernetes")]).unwrap_err();
         assert_eq!(both.len(), 2, "{both:?}");
     }
@@ -361,10 +385,10 @@ mod tests {
         for (log, raft) in
             [("/d/log", "/d/log"), ("/d", "/d/raft"), ("/d/log/x/..", "/d/log/raft"), ("/a/./b", "/a")]
         {
-            let line = load_error(&[("LOG_DATA_DIR", log), ("RA_DATA_DIR", raft)]);
+            let line = load_error(&[("LOG_DATA_DIR", log), ("RAFT_DATA_DIR", raft)]);
             assert!(line.contains("contain one another"), "{line}");
         }
-        assert!(load(&[("LOG_DATA_DIR", "/d/log"), ("RA_DATA_DIR", "/d/log2")]).is_ok());
+        assert!(load(&[("LOG_DATA_DIR", "/d/log"), ("RAFT_DATA_DIR", "/d/log2")]).is_ok());
     }
 
     #[test]
@@ -380,7 +404,7 @@ mod tests {
         let plain = ("REQUIRE_TLS", "false");
         let problems = production(&[plain, ("LOG_DATA_DIR", "data")]).unwrap_err();
         assert!(problems[0].to_string().contains("relative"), "{problems:?}");
-        let loaded = production(&[plain, ("RA_DATA_DIR", "/d/r")]).unwrap();
+        let loaded = production(&[plain, ("RAFT_DATA_DIR", "/d/r")]).unwrap();
         assert!(loaded.warnings.iter().any(|line| line.contains("MALACHI_LOG_DATA_DIR is not set")));
         assert!(loaded.config.identity.defaults.generate_admin);
     }

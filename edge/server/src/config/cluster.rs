@@ -17,6 +17,8 @@ use super::peer::Peer;
 pub(crate) struct Cluster {
     /// This node's name, unique in the cluster.
     pub(crate) name: Arc<str>,
+    /// The name of the whole cluster, if set.
+    pub(crate) cluster_name: Option<String>,
     /// The address advertised to other nodes, as `host:port`.
     pub(crate) peer: Arc<str>,
     /// The address advertised to clients, as `host:port`.
@@ -25,7 +27,7 @@ pub(crate) struct Cluster {
     pub(crate) role: Role,
     /// How many seeds must answer before this node creates a cluster.
     pub(crate) bootstrap_quorum: Quorum,
-    /// The entries of `MALACHI_LOG_NODES`, excluding this node.
+    /// The entries of `MALACHI_SEED_NODES`, excluding this node.
     pub(crate) seeds: Vec<Seed>,
     /// Whether to open the peer port.
     pub(crate) peering_enabled: bool,
@@ -87,10 +89,18 @@ impl Seed {
     }
 }
 
-pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Cluster {
+pub(super) fn cluster(
+    values: &mut Values,
+    peer: &Peer,
+    client_port: u16,
+    peer_bind: Option<std::net::IpAddr>,
+) -> Cluster {
     let entries = parse_seeds(values, peer.port);
-    let configured = text(values, "NODE_NAME");
-    let node_name = configured.clone().unwrap_or_else(host_name);
+    let cluster_name = text(values, "CLUSTER_NAME");
+    if cluster_name.as_ref().is_some_and(|name| name.len() > 255 || name.contains(char::is_control)) {
+        values.refuse("CLUSTER_NAME", "is longer than 255 bytes or contains control characters");
+    }
+    let node_name = text(values, "NODE_NAME").unwrap_or_else(host_name);
     if !is_name(&node_name) {
         values.refuse(
             "NODE_NAME",
@@ -102,7 +112,7 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
         let problem = format!(
             "has several nodes that match {node_name}; set MALACHI_NODE_NAME to this node's full entry"
         );
-        values.refuse("LOG_NODES", &problem);
+        values.refuse("SEED_NODES", &problem);
     }
     let own = own.first().map(|index| entries[*index].clone());
     let seeds: Vec<Seed> = entries.iter().filter(|seed| Some(*seed) != own.as_ref()).cloned().collect();
@@ -112,11 +122,15 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
         Some(_) | None => Role::Joiner,
     };
     let seed_address = own.as_ref().map(|own| own.address.clone());
-    let address =
-        peer.address.clone().or(seed_address).unwrap_or_else(|| format!("{}:{}", host_name(), peer.port));
+    let address = peer.address.clone().or(seed_address).unwrap_or_else(|| match peer_bind {
+        // The host name would not lead to this listener.
+        Some(ip) if ip.is_loopback() => std::net::SocketAddr::new(ip, peer.port).to_string(),
+        _ => format!("{}:{}", host_name(), peer.port),
+    });
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
     Cluster {
         name: own.map_or(node_name, |own| own.name).into(),
+        cluster_name,
         client: advertised_address(values, client_port)
             .unwrap_or_else(|| format!("{host}:{client_port}"))
             .into(),
@@ -125,14 +139,14 @@ pub(super) fn cluster(values: &mut Values, peer: &Peer, client_port: u16) -> Clu
         bootstrap_quorum: if values.flag("BOOTSTRAP_WITH_MAJORITY") { Quorum::Majority } else { Quorum::All },
         peering_enabled: peering_enabled(values) || !seeds.is_empty(),
         seeds,
-        vnodes: vnodes(values),
-        segment_replicas: values.count("LOG_REPLICATION_FACTOR").min(limits::SEGMENT_REPLICAS_MAX),
-        replicate_timeout: values.millis("LOG_REPLICATE_TIMEOUT_MS"),
-        follower_lag_max: values.millis("LOG_FOLLOWER_LAG_MS"),
-        follower_lag_bytes_max: values.number("LOG_FOLLOWER_LAG_BYTES"),
+        vnodes: u32::try_from(values.number("INITIAL_VNODES")).expect("the setting's range fits"),
+        segment_replicas: values.count("REPLICATION_FACTOR"),
+        replicate_timeout: values.millis("REPLICATE_TIMEOUT_MS"),
+        follower_lag_max: values.millis("FOLLOWER_LAG_MS"),
+        follower_lag_bytes_max: values.number("FOLLOWER_LAG_BYTES"),
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
-        vnode_replicas: values.count("LOG_VNODE_REPLICATION_FACTOR").min(limits::RAFT_MEMBERS_MAX),
-        replace_after: values.millis("LOG_REPLACE_AFTER_MS"),
+        vnode_replicas: values.count("VNODE_REPLICATION_FACTOR"),
+        replace_after: values.millis("REPLACE_AFTER_MS"),
         attributes: attributes(values),
         placement: placement(values),
         lease: lease(values),
@@ -152,18 +166,20 @@ fn advertised_address(values: &mut Values, port: u16) -> Option<String> {
 
 /// Whether any setting indicates a multi-node cluster.
 pub(super) fn peering_enabled(values: &Values) -> bool {
-    let names = ["LOG_CLUSTER", "CLUSTER_SECRET", "CLUSTER_STRATEGY", "PEER_ADDRESS"];
+    let names = ["CLUSTER_NAME", "CLUSTER_SECRET", "PEER_ADDRESS"];
     let is_set = |name: &str| values.is_set(name) && text(values, name).is_some();
-    names.into_iter().any(is_set) || values.flag("DIST_TLS") || values.list("LOG_NODES").len() > 1
+    names.into_iter().any(is_set)
+        || super::peer_tls::is_requested(values)
+        || values.list("SEED_NODES").len() > 1
 }
 
 fn text(values: &Values, name: &str) -> Option<String> {
-    values.text(name).map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned)
+    values.text(name).map(str::to_owned)
 }
 
 fn parse_seeds(values: &mut Values, port: u16) -> Vec<Seed> {
     let mut entries: Vec<Seed> = Vec::new();
-    for item in values.list("LOG_NODES").to_vec() {
+    for item in values.list("SEED_NODES").to_vec() {
         let problem = match Seed::parse(&item, port) {
             None => format!("contains {item:?}, which is not name@host or name@host:port"),
             Some(seed) if entries.iter().any(|other| other.name == seed.name) => {
@@ -174,35 +190,25 @@ fn parse_seeds(values: &mut Values, port: u16) -> Vec<Seed> {
                 continue;
             }
         };
-        values.refuse("LOG_NODES", &problem);
+        values.refuse("SEED_NODES", &problem);
     }
     entries
 }
 
-fn vnodes(values: &mut Values) -> u32 {
-    let vnodes = values.number("LOG_VNODES");
-    if vnodes > limits::VNODES_MAX as u64 {
-        values.refuse("LOG_VNODES", &format!("is above {}", limits::VNODES_MAX));
-    }
-    u32::try_from(vnodes).unwrap_or(1)
-}
-
-/// Builds the placement constraints. Any policy other than `hard` is `soft`.
 fn placement(values: &Values) -> Placement {
-    let boxed = |text: &str| Box::<str>::from(text.trim());
-    let pairs = values.list("LOG_TOPOLOGY").iter().filter_map(|item| item.split_once('='));
-    let topology = pairs.map(|(node, value)| (boxed(node), boxed(value))).collect();
+    let topology =
+        values.pairs("NODE_DOMAINS").into_iter().map(|(node, value)| (node.into(), value.into())).collect();
     let count =
         |name: &str| values.optional_number(name).map(|count| usize::try_from(count).unwrap_or(usize::MAX));
-    let policy = match values.text("LOG_PLACEMENT_POLICY") {
+    let policy = match values.text("PLACEMENT_POLICY") {
         Some("hard") => Policy::Hard,
         Some(_) | None => Policy::Soft,
     };
     Placement {
-        spread_by: text(values, "LOG_SPREAD_BY").map(Box::from),
-        min_domains: count("LOG_MIN_DOMAINS").map(|count| MinDomains { count, policy }),
+        spread_by: text(values, "SPREAD_BY").map(Box::from),
+        min_domains: count("MIN_DOMAINS").map(|count| MinDomains { count, policy }),
         topology,
-        max_skew: count("LOG_MAX_SKEW"),
+        max_skew: count("VNODE_MAX_SKEW"),
     }
 }
 
@@ -220,17 +226,15 @@ fn rebalance(values: &Values) -> Option<Rebalance> {
     values.flag("AUTO_REBALANCE").then_some(Rebalance { interval, stabilization })
 }
 
-/// Parses `key=value` items. Items without `=` are ignored, for compatibility.
 fn attributes(values: &mut Values) -> BTreeMap<Arc<str>, Arc<str>> {
-    let pairs = values.list("LOG_ATTRIBUTES").iter().filter_map(|item| item.split_once('='));
-    let pairs = pairs.map(|(key, value)| (Arc::from(key.trim()), Arc::from(value.trim())));
+    let pairs = values.pairs("NODE_ATTRIBUTES").into_iter().map(|(key, value)| (key.into(), value.into()));
     let attributes: BTreeMap<Arc<str>, Arc<str>> = pairs.collect();
     let has_valid_length = |text: &str| (1..=limits::NODE_ATTRIBUTE_BYTES_MAX).contains(&text.len());
     let all_valid = attributes.iter().all(|(key, value)| has_valid_length(key) && has_valid_length(value));
     if !all_valid || attributes.len() > limits::NODE_ATTRIBUTES_MAX {
         let max = limits::NODE_ATTRIBUTES_MAX;
-        let problem = format!("has more than {max} attributes, or one that is empty or too long");
-        values.refuse("LOG_ATTRIBUTES", &problem);
+        let problem = format!("has more than {max} attributes, or one that is too long");
+        values.refuse("NODE_ATTRIBUTES", &problem);
     }
     attributes
 }
@@ -250,7 +254,7 @@ fn is_address(address: &str) -> bool {
 }
 
 /// The host name, or `localhost` if it is not a valid node name.
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let uname = rustix::system::uname();
     let name = uname.nodename().to_str().unwrap_or_default();
     if is_name(name) && !name.contains([':', '@']) { name.to_owned() } else { "localhost".to_owned() }
@@ -279,16 +283,17 @@ mod tests {
         assert_eq!((cluster.role, cluster.peering_enabled, cluster.vnodes), (Role::Standalone, false, 1));
         assert!(cluster.seeds.is_empty() && cluster.peer.ends_with(":4043"));
         assert!(cluster.client.ends_with(":4040") && cluster.attributes.is_empty());
-        for setting in [("LOG_CLUSTER", "c"), ("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")] {
+        for setting in [("CLUSTER_NAME", "c"), ("CLUSTER_SECRET", "0123456789abcdef"), ("PEER_ADDRESS", "h")]
+        {
             let cluster = load(&[setting]).unwrap();
             assert_eq!((cluster.role, cluster.peering_enabled), (Role::Standalone, true), "{setting:?}");
         }
-        assert!(!load(&[("LOG_CLUSTER", " ")]).unwrap().peering_enabled);
+        assert!(!load(&[("CLUSTER_NAME", " ")]).unwrap().peering_enabled);
     }
 
     #[test]
     fn lowest_name_bootstraps_and_the_others_join() {
-        let nodes = ("LOG_NODES", "b@h2,a@h1:5000,c@h3");
+        let nodes = ("SEED_NODES", "b@h2,a@h1:5000,c@h3");
         let role = |name| load(&[nodes, ("NODE_NAME", name)]).map(|cluster| (cluster.name, cluster.role));
         for (name, full_name, expected_role) in [
             ("a@h1", "a@h1", Role::Founder),
@@ -302,10 +307,10 @@ mod tests {
         let cluster = load(&[nodes, ("NODE_NAME", "a")]).unwrap();
         let addresses: Vec<&str> = cluster.seeds.iter().map(|seed| seed.address.as_str()).collect();
         assert_eq!((addresses, &*cluster.peer), (vec!["h2:4043", "h3:4043"], "h1:5000"));
-        let standalone = load(&[("LOG_NODES", "a@h1"), ("NODE_NAME", "a@h1")]).unwrap();
+        let standalone = load(&[("SEED_NODES", "a@h1"), ("NODE_NAME", "a@h1")]).unwrap();
         assert_eq!((standalone.role, standalone.peering_enabled), (Role::Standalone, false));
         // A single entry that names another node is a seed.
-        let joins = load(&[("LOG_NODES", "a@h1"), ("NODE_NAME", "b@h2")]).unwrap();
+        let joins = load(&[("SEED_NODES", "a@h1"), ("NODE_NAME", "b@h2")]).unwrap();
         assert_eq!((joins.role, joins.peering_enabled), (Role::Joiner, true));
     }
 
@@ -331,11 +336,11 @@ mod tests {
         let placement = |pairs: &[(&str, &str)]| load(pairs).unwrap().placement;
         assert_eq!(placement(&[]), Placement::default());
         let all = placement(&[
-            ("LOG_SPREAD_BY", " rack "),
-            ("LOG_MIN_DOMAINS", "2"),
-            ("LOG_PLACEMENT_POLICY", "hard"),
-            ("LOG_TOPOLOGY", "a@h1 = r1, odd, b@h2=r=2"),
-            ("LOG_MAX_SKEW", "3"),
+            ("SPREAD_BY", " rack "),
+            ("MIN_DOMAINS", "2"),
+            ("PLACEMENT_POLICY", "hard"),
+            ("NODE_DOMAINS", "a@h1 = r1, b@h2=r=2"),
+            ("VNODE_MAX_SKEW", "3"),
         ]);
         let topology = [("a@h1", "r1"), ("b@h2", "r=2")].map(|(node, value)| (node.into(), value.into()));
         assert_eq!(
@@ -347,7 +352,7 @@ mod tests {
                 max_skew: Some(3),
             }
         );
-        let soft = placement(&[("LOG_MIN_DOMAINS", "2"), ("LOG_PLACEMENT_POLICY", "harder")]);
+        let soft = placement(&[("MIN_DOMAINS", "2")]);
         assert_eq!(soft.min_domains, Some(MinDomains { count: 2, policy: Policy::Soft }));
     }
 
@@ -369,12 +374,12 @@ mod tests {
     #[test]
     fn ambiguous_or_malformed_settings_are_refused() {
         for (pairs, part) in [
-            (&[("LOG_NODES", "a@h,a@h:9")][..], "twice"),
-            (&[("LOG_NODES", "m@h1,m@h2"), ("NODE_NAME", "m")], "several nodes"),
-            (&[("LOG_NODES", "::1,a@h")], "not name@host"),
+            (&[("SEED_NODES", "a@h,a@h:9")][..], "twice"),
+            (&[("SEED_NODES", "m@h1,m@h2"), ("NODE_NAME", "m")], "several nodes"),
+            (&[("SEED_NODES", "::1,a@h")], "not name@host"),
             (&[("NODE_NAME", "a b")], "not a valid node name"),
-            (&[("LOG_VNODES", "5000")], "above 4096"),
-            (&[("LOG_ATTRIBUTES", "zone=")], "empty"),
+            (&[("INITIAL_VNODES", "5000")], "to 4096"),
+            (&[("NODE_ATTRIBUTES", "zone=")], "key=value"),
         ] {
             let lines = load(pairs).unwrap_err();
             assert!(lines.len() == 1 && lines[0].contains(part), "{lines:?}");
@@ -382,8 +387,8 @@ mod tests {
     }
 
     #[test]
-    fn attributes_without_a_value_are_ignored() {
-        let attributes = load(&[("LOG_ATTRIBUTES", "zone=a, rack = r=1 ,odd")]).unwrap().attributes;
+    fn attributes_are_trimmed_and_sorted() {
+        let attributes = load(&[("NODE_ATTRIBUTES", "zone=a, rack = r=1 ,")]).unwrap().attributes;
         let pairs: Vec<(&str, &str)> = attributes.iter().map(|(key, value)| (&**key, &**value)).collect();
         assert_eq!(pairs, [("rack", "r=1"), ("zone", "a")]);
     }

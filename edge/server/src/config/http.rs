@@ -62,6 +62,9 @@ pub(super) fn http(values: &mut Values, environment: Environment, has_client_tls
                        /stream, /topic and /rate_limits";
         values.warnings.push(warning.to_owned());
     }
+    if tls::path(values, "CONSOLE_DIR").is_some_and(|dir| !dir.join("index.html").is_file()) {
+        values.warn("CONSOLE_DIR", "has no index.html");
+    }
     let tls = tls::http_tls(values, environment);
     // With TLS on the client port only, a proxy is assumed to terminate TLS for HTTP.
     let is_https = has_client_tls || tls.is_some();
@@ -86,10 +89,21 @@ pub(super) fn http(values: &mut Values, environment: Environment, has_client_tls
         secure_cookie: is_https,
         hsts: (is_https && values.flag("HSTS_ENABLED")).then(|| hsts(values)),
         dashboard_csp: dashboard_csp(values),
-        cors_origins: values
-            .flag("DASHBOARD_CORS_ENABLED")
-            .then(|| values.list("DASHBOARD_CORS_ORIGINS").to_vec()),
+        cors_origins: Some(cors_origins(values)).filter(|_| values.flag("DASHBOARD_CORS_ENABLED")),
     }
+}
+
+/// Returns the origins as browsers send them: in lower case and without a trailing slash.
+fn cors_origins(values: &mut Values) -> Vec<String> {
+    let items = values.list("DASHBOARD_CORS_ORIGINS").iter();
+    let origins: Vec<String> = items.map(|item| item.trim_end_matches('/').to_ascii_lowercase()).collect();
+    let is_origin =
+        |text: &str| text.split_once("://").is_some_and(|(_, host)| !host.contains(['/', '*', ' ', ';']));
+    if !origins.iter().all(|origin| origin == "*" || is_origin(origin)) {
+        values
+            .refuse("DASHBOARD_CORS_ORIGINS", "is not * or a list of origins, each as scheme://host[:port]");
+    }
+    origins
 }
 
 fn console_port(values: &mut Values) -> Option<u16> {

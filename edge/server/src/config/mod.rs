@@ -4,23 +4,32 @@
 //! `assemble` builds the final struct. No other module reads the environment, and nothing is opened or bound
 //! until the whole configuration is valid.
 //!
-//! A setting that is recognized but not implemented produces a warning, or an error if ignoring it would
-//! weaken security or durability.
+//! A value that is not understood is an error. A valid one that cannot take effect is a warning: see
+//! `ineffective` and `drift`.
 
 mod assemble;
-pub(crate) mod cluster;
+pub(crate) mod audit;
+mod budget;
+mod cluster;
 #[cfg(test)]
 mod docs;
+pub(crate) mod drift;
 pub(crate) mod http;
+mod ineffective;
 mod list;
 mod maintenance;
 mod monitoring;
 pub(crate) mod peer;
+mod peer_tls;
+pub(crate) mod quantity;
 mod report;
 mod setting;
 mod sources;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod values;
+mod variables;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -33,8 +42,10 @@ use crate::identity::{DefaultUsers, PasswordPolicy, Rate, SessionPolicy};
 
 use maintenance::Maintenance;
 pub use report::{check, show};
+use setting::Value;
 use sources::Sources;
 pub(crate) use values::Values;
+pub use variables::misspelt_client_variables;
 
 /// A configuration problem, displayed as one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,12 +78,17 @@ pub(crate) enum Environment {
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
+    /// The limit on repeated log lines; see `log_limit`.
+    pub(crate) repeated_log_lines: u64,
     pub(crate) metrics: crate::metrics::Settings,
     /// `None` while tracing is off.
     pub(crate) traces: Option<crate::traces::Settings>,
     pub(crate) ports: Ports,
     pub(crate) bind: BindAddresses,
     pub(crate) connections: Connections,
+    pub(crate) memory: crate::budget::MemoryLimit,
+    pub(crate) produce_rates: broker::budget::ByteRates,
+    pub(crate) consume_rates: broker::budget::ByteRates,
     /// Worker threads for connections. With 0, connections run on the core thread.
     pub(crate) connection_threads: usize,
     /// `None` serves clients in plaintext.
@@ -80,10 +96,14 @@ pub(crate) struct Config {
     pub(crate) http: http::Http,
     /// Peer port and peer authentication.
     pub(crate) peer: peer::Peer,
+    /// `None` connects to other nodes in plaintext.
+    pub(crate) peer_tls: Option<crate::peer::Tls>,
+    pub(crate) audit: crate::audit::Settings,
     /// Node identity, seed nodes and replication.
     pub(crate) cluster: cluster::Cluster,
     pub(crate) storage: Storage,
     pub(crate) identity: Identity,
+    pub(crate) initial_state: drift::InitialState,
     /// Time allowed for in-flight requests after the listener closes.
     pub(crate) shutdown_grace: Duration,
     /// Every setting as it was read at startup, with secrets masked.
@@ -126,7 +146,7 @@ pub(crate) struct Connections {
     pub(crate) send_timeout: Duration,
     /// Maximum request body size. Responses respect it too.
     pub(crate) frame_bytes_max: usize,
-    /// Memory budget for large request bodies being received, across all connections.
+    /// Upper bound of the request pool.
     pub(crate) receive_bytes_max: usize,
     /// Maximum connections per client address; `None` is unlimited.
     pub(crate) per_address_max: Option<usize>,
@@ -173,14 +193,23 @@ pub(crate) struct Identity {
     pub(crate) passwords: PasswordPolicy,
     pub(crate) lockout: Lockout,
     pub(crate) sessions: SessionPolicy,
+    /// Whether the node runs outside production, where it may have the default users.
+    pub(crate) is_development: bool,
+    pub(crate) external: crate::identity::ExternalLogin,
     /// Per-address rate limit on logins; `None` is unlimited.
     pub(crate) login_rate: Option<Rate>,
     /// Per-address rate limit on failed HTTP logins; `None` is unlimited.
     pub(crate) http_login_rate: Option<Rate>,
+    /// Load balancers that send the PROXY protocol to the client port.
+    pub(crate) balancers: Vec<ipnet::IpNet>,
+    /// Load balancers that send the PROXY protocol to the HTTP ports.
+    pub(crate) http_balancers: Vec<ipnet::IpNet>,
     /// Interval between evictions of idle rate-limit buckets.
     pub(crate) sweep_interval: Duration,
     /// Whether topic access requires an ACL grant, ignoring global permissions.
     pub(crate) acl_strict: bool,
+    /// Whether every consumer group needs an ACL grant.
+    pub(crate) group_acl_strict: bool,
 }
 
 /// Account lockout after failed logins.
@@ -207,30 +236,36 @@ pub(crate) fn load(file: Option<&Path>) -> Result<LoadedConfig, Vec<ConfigError>
     load_from(Sources::read(environment_variables(), file))
 }
 
+/// The audit settings of a configuration that [`load`] refused, so that the refusal can be audited.
+pub(crate) fn audit_settings(file: Option<&Path>) -> crate::audit::Settings {
+    evaluate(&Sources::read(environment_variables(), file)).0.audit
+}
+
 fn load_from(sources: Sources) -> Result<LoadedConfig, Vec<ConfigError>> {
-    let (mut values, environment) = resolve(sources);
-    let config = assemble::config(&mut values, environment);
+    let (config, mut values) = evaluate(&sources);
     if values.problems.is_empty() {
-        Ok(LoadedConfig { config, warnings: values.warnings })
-    } else {
-        Err(values.problems)
+        ineffective::report(&mut values, &config);
+        return Ok(LoadedConfig { config, warnings: values.warnings });
     }
+    // A misspelt variable is often the cause of a problem.
+    values.problems.splice(0..0, sources.warnings.into_iter().map(|line| ConfigError::new("warning", line)));
+    Err(values.problems)
 }
 
-fn resolve(sources: Sources) -> (Values, Environment) {
-    let environment = environment(&sources);
-    (Values::resolve(sources, environment == Environment::Production), environment)
-}
-
-fn environment(sources: &Sources) -> Environment {
-    let build_default =
-        if cfg!(debug_assertions) { Environment::Development } else { Environment::Production };
-    match sources.get("CONFIG_ENV") {
-        Some(("prod", _)) => Environment::Production,
-        Some(("dev", _)) => Environment::Development,
-        Some(("test", _)) => Environment::Test,
-        Some(_) | None => build_default,
-    }
+/// The configuration is only a placeholder if the values have problems.
+fn evaluate(sources: &Sources) -> (Config, Values) {
+    let mut values = Values::resolve(sources);
+    values.default_to(
+        "CONFIG_ENV",
+        Value::Text(if cfg!(debug_assertions) { "dev" } else { "prod" }.to_owned()),
+    );
+    let environment = match values.text("CONFIG_ENV") {
+        Some("dev" | "development") => Environment::Development,
+        Some("test") => Environment::Test,
+        _ => Environment::Production,
+    };
+    values.default_to("REQUIRE_TLS", Value::Flag(environment == Environment::Production));
+    (assemble::config(&mut values, environment), values)
 }
 
 fn environment_variables() -> impl Iterator<Item = (String, String)> {
@@ -238,21 +273,4 @@ fn environment_variables() -> impl Iterator<Item = (String, String)> {
         // Convert lossily: a value that is not UTF-8 is rejected later, by the setting's own validation.
         Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn garbage_in_any_setting_never_panics() {
-        for setting in list::SECTIONS.iter().flat_map(|section| section.settings) {
-            for text in ["", "x", "-1", "0", " 2", "99999999999999999999999"] {
-                let pairs = [("MALACHI_CONFIG_ENV".to_owned(), "dev"), (setting.variable(), text)];
-                let pairs = pairs.into_iter().map(|(name, text)| (name, text.to_owned()));
-                let problems = load_from(Sources::read(pairs, None)).err();
-                assert!(problems.is_none_or(|problems| !problems.is_empty()), "{}", setting.variable());
-            }
-        }
-    }
 }

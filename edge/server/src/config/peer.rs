@@ -1,14 +1,11 @@
 //! Peer settings: the port, the advertised address and peer authentication.
 //!
-//! Nodes authenticate with a shared secret, mutual TLS, or both. A production cluster requires at least one.
-
-use std::path::PathBuf;
+//! Nodes authenticate with a shared secret, mutual TLS, or both. `peer_tls` has the TLS settings.
 
 use peer::Secret;
 use types::limits;
 
-use super::{Environment, Values, cluster};
-use crate::peer::{Tls, TlsFiles};
+use super::{Environment, Values, cluster, peer_tls};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
@@ -17,12 +14,7 @@ pub(crate) struct Peer {
     pub(crate) address: Option<String>,
     /// The shared cluster secret.
     pub(crate) secret: Option<Secret>,
-    /// Mutual TLS, if enabled.
-    pub(crate) tls: Option<Tls>,
 }
-
-/// The settings that mutual TLS requires: certificate, key and CA bundle.
-const FILES: [&str; 3] = ["PEER_TLS_CERTFILE", "PEER_TLS_KEYFILE", "PEER_TLS_CACERTFILE"];
 
 pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
     let port = u16::try_from(values.number("PEER_PORT")).expect("a port has 16 bits");
@@ -33,19 +25,15 @@ pub(super) fn peer(values: &mut Values, environment: Environment) -> Peer {
             values.refuse(culprit, &format!("conflicts with MALACHI_{other}"));
         }
     }
-    let peer = Peer {
-        port,
-        address: address(values, "PEER_ADDRESS", port),
-        secret: secret(values),
-        tls: tls(values),
-    };
-    if cluster::peering_enabled(values) && peer.secret.is_none() && peer.tls.is_none() {
-        let problem = "is not set and mutual TLS (MALACHI_DIST_TLS) is off, so the peer port would accept \
+    let peer = Peer { port, address: address(values, "PEER_ADDRESS", port), secret: secret(values) };
+    if cluster::peering_enabled(values) && peer.secret.is_none() && !peer_tls::is_requested(values) {
+        let problem = "is not set and mutual TLS (MALACHI_PEER_TLS) is off, so the peer port would accept \
              unauthenticated connections";
-        if environment == Environment::Production {
-            values.refuse("CLUSTER_SECRET", problem);
-        } else {
+        if environment != Environment::Production {
             values.warnings.push(format!("MALACHI_CLUSTER_SECRET {problem}"));
+        } else if values.is_set("PEER_TLS") {
+            // Without that opt-out, the missing certificate is the error.
+            values.refuse("CLUSTER_SECRET", problem);
         }
     }
     peer
@@ -86,30 +74,6 @@ fn secret(values: &mut Values) -> Option<Secret> {
     }
 }
 
-fn tls(values: &mut Values) -> Option<Tls> {
-    let files = FILES.map(|name| values.text(name).filter(|path| !path.is_empty()).map(PathBuf::from));
-    if !values.flag("DIST_TLS") {
-        // Fail rather than let the operator believe that peer traffic is encrypted.
-        if let Some((name, _)) = FILES.iter().zip(&files).find(|(_, file)| file.is_some()) {
-            values.refuse(name, "is set, but MALACHI_DIST_TLS is not `true`");
-        }
-        return None;
-    }
-    for (name, file) in FILES.iter().zip(&files) {
-        if file.is_none() {
-            values.refuse(name, "is required by MALACHI_DIST_TLS=true");
-        }
-    }
-    let [Some(certificate), Some(key), Some(ca)] = files else { return None };
-    match Tls::open(&TlsFiles { certificate, key, ca }) {
-        Ok(tls) => Some(tls),
-        Err(error) => {
-            values.refuse("PEER_TLS_CERTFILE", &format!("cannot be used: {error}"));
-            None
-        }
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -133,18 +97,21 @@ mod tests {
     fn default_has_no_peer_authentication() {
         let peer = load("prod", &[]).unwrap().config.peer;
         assert_eq!((peer.port, peer.address, peer.secret), (4043, None, None));
-        assert!(peer.tls.is_none());
     }
 
     #[test]
     fn production_cluster_requires_peer_authentication() {
-        let cluster = ("CLUSTER_STRATEGY", "gossip");
-        let lines = load("prod", &[cluster]).unwrap_err();
+        let cluster = ("CLUSTER_NAME", "c");
+        let opt_out = ("PEER_TLS", "false");
+        let lines = load("prod", &[cluster, opt_out]).unwrap_err();
         assert!(lines.len() == 1 && lines[0].contains("MALACHI_CLUSTER_SECRET"), "{lines:?}");
         let warnings = load("dev", &[cluster]).unwrap().warnings;
         assert!(warnings.iter().any(|line| line.contains("MALACHI_CLUSTER_SECRET")), "{warnings:?}");
         let secret = ("CLUSTER_SECRET", "0123456789abcdef");
-        let loaded = load("prod", &[cluster, secret]).unwrap();
+        let lines = load("prod", &[cluster, secret]).unwrap_err();
+        assert!(lines.len() == 1 && lines[0].contains("malachi cert init"), "{lines:?}");
+        let loaded = load("prod", &[cluster, secret, opt_out]).unwrap();
+        assert!(loaded.warnings.iter().any(|line| line.contains("clear text")), "{:?}", loaded.warnings);
         assert_eq!(loaded.config.peer.secret, Some(Secret::new(b"0123456789abcdef").unwrap()));
         let line = load_error(&[("CLUSTER_SECRET", "short")]);
         assert!(line.contains("at least 16 bytes") && !line.contains("short\""), "{line}");
@@ -173,10 +140,10 @@ mod tests {
     fn port_conflicts_and_incomplete_tls_are_refused() {
         assert!(load_error(&[("PEER_PORT", "4040")]).contains("MALACHI_PEER_PORT"));
         assert!(load_error(&[("TCP_PORT", "4043")]).contains("MALACHI_TCP_PORT"));
-        assert!(load_error(&[("PEER_TLS_KEYFILE", "k.pem")]).contains("MALACHI_DIST_TLS"));
-        assert_eq!(load("dev", &[("DIST_TLS", "true")]).unwrap_err().len(), 3);
+        assert!(load_error(&[("PEER_TLS_KEYFILE", "k.pem"), ("PEER_TLS", "false")]).contains("is false"));
+        assert_eq!(load("dev", &[("PEER_TLS", "true")]).unwrap_err().len(), 3);
         let files = [
-            ("DIST_TLS", "true"),
+            ("PEER_TLS", "true"),
             ("PEER_TLS_CERTFILE", "none.pem"),
             ("PEER_TLS_KEYFILE", "none.pem"),
             ("PEER_TLS_CACERTFILE", "none.pem"),

@@ -1,6 +1,6 @@
 //! Implements `malachi config check` and `malachi config show`.
 //!
-//! Neither command opens the data directories or a port. Secrets are masked.
+//! Neither command locks or changes the data directories, or opens a port. Secrets are masked.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::list::{SECTIONS, Section};
 use super::setting::Effect;
 use super::sources::{Origin, Sources};
 use super::values::Resolved;
-use super::{environment_variables, load_from, resolve};
+use super::{environment_variables, evaluate, load_from};
 
 /// Validates the configuration as startup would and prints one line per problem or warning. Returns status 0
 /// if it is valid and 1 otherwise.
@@ -22,8 +22,12 @@ use super::{environment_variables, load_from, resolve};
 pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCode> {
     match load_from(Sources::read(environment_variables(), file)) {
         Ok(loaded) => {
-            for warning in loaded.warnings {
+            for warning in &loaded.warnings {
                 writeln!(out, "warning: {warning}")?;
+            }
+            if let Err(error) = crate::boot::cluster_name::check(&loaded.config) {
+                writeln!(out, "{error}")?;
+                return Ok(ExitCode::FAILURE);
             }
             writeln!(out, "the configuration is valid")?;
             Ok(ExitCode::SUCCESS)
@@ -39,21 +43,24 @@ pub fn check(file: Option<&Path>, out: &mut dyn Write) -> std::io::Result<ExitCo
 
 /// Prints the name, value and source of every setting, as tab-separated lines or as a JSON array.
 ///
-/// An unset value is empty (`null` in JSON). An invalid value is shown as its default and makes the status 1.
+/// An unset or invalid value is empty (`null` in JSON). Problems go to standard error and make the status 1.
 ///
 /// # Errors
 /// Fails if writing to `out` fails.
 pub fn show(file: Option<&Path>, as_json: bool, out: &mut dyn Write) -> std::io::Result<ExitCode> {
-    let (values, _) = resolve(Sources::read(environment_variables(), file));
+    let (_, values) = evaluate(&Sources::read(environment_variables(), file));
     if as_json {
-        let settings: Vec<_> = values.resolved.iter().map(view).collect();
+        let settings: Vec<_> = values.visible().map(view).collect();
         serde_json::to_writer_pretty(&mut *out, &settings)?;
         writeln!(out)?;
     } else {
-        for resolved in &values.resolved {
+        for resolved in values.visible() {
             let value = resolved.display_value().unwrap_or_default();
-            writeln!(out, "{}\t{value}\t{}", resolved.setting.variable(), resolved.origin.as_str())?;
+            writeln!(out, "{}\t{value}\t{}", resolved.setting.variable(), resolved.origin().as_str())?;
         }
+    }
+    for problem in &values.problems {
+        writeln!(std::io::stderr(), "{problem}")?;
     }
     Ok(if values.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -65,12 +72,12 @@ pub(super) fn view(resolved: &Resolved) -> Setting {
     Setting {
         name: setting.variable(),
         value: resolved.display_value(),
-        origin: match resolved.origin {
+        origin: match resolved.origin() {
             Origin::Default => SettingOrigin::Default,
             Origin::File => SettingOrigin::File,
             Origin::Environment => SettingOrigin::Environment,
         },
-        default: setting.default.map(str::to_owned),
+        default: setting.default_value().to_text(),
         accepts: setting.value_type.accepts(),
         secret: setting.secret,
         section: section.title.to_owned(),

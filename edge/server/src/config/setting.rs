@@ -1,12 +1,23 @@
 //! Setting definitions and value parsing.
 //!
-//! A [`ValueType`] parses one value in isolation. Checks across settings are in `assemble`.
+//! A [`ValueType`] parses one value in isolation, and never clamps it or falls back to a default. Checks
+//! across settings are in `assemble`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use super::quantity;
 
 /// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting {
     /// The name without the `MALACHI_` prefix. The file key is its lower-case form.
     pub(crate) name: &'static str,
+    /// An older name that is still accepted.
+    pub(crate) alias: Option<&'static str>,
     pub(crate) value_type: ValueType,
     pub(crate) default: Option<&'static str>,
     /// The description in the configuration reference.
@@ -14,6 +25,41 @@ pub(crate) struct Setting {
     /// Whether the value is masked in all output.
     pub(crate) secret: bool,
     pub(crate) effect: Effect,
+    /// Another setting. This one has no effect while that one is false or unset.
+    pub(crate) needs: Option<&'static str>,
+}
+
+impl Setting {
+    /// The primary name, then the alias.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.name).chain(self.alias)
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.name == name || self.alias == Some(name)
+    }
+
+    pub(super) fn default_value(&self) -> Value {
+        self.default.map_or(Value::Unset, |text| self.parse(text).expect("defaults are valid"))
+    }
+
+    /// Parses `text`. The error is phrased to follow the value, and does not contain it.
+    pub(super) fn parse(&self, text: &str) -> Result<Value, String> {
+        if text.contains(char::REPLACEMENT_CHARACTER) {
+            return Err("is not valid UTF-8".to_owned());
+        }
+        let needs_value = self.effect == Effect::Active && (self.secret || self.default.is_some());
+        match self.value_type.parse(text.trim()) {
+            // Usually a template whose variable was undefined.
+            Some(Value::Unset) if needs_value => {
+                Err("is empty; give a value or remove the setting".to_owned())
+            }
+            // Spaces may be part of a password.
+            Some(Value::Text(_)) if self.secret => Ok(Value::Text(text.to_owned())),
+            Some(value) => Ok(value),
+            None => Err(format!("is not {}", self.value_type.accepts())),
+        }
+    }
 }
 
 /// Whether a setting has an effect in this build.
@@ -26,36 +72,27 @@ pub(crate) enum Effect {
     Ignored,
 }
 
-/// The syntax of a value, and how invalid input is handled.
+/// The syntax of a value. Numeric types carry an inclusive range, in the unit that a bare number has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueType {
-    /// 1 to 65535; the empty string is not "unset".
+    /// 1 to 65535.
     Port,
-    /// An integer in an inclusive range. Anything else is an error.
-    Strict(u64, u64),
-    /// An integer in an inclusive range. Trailing text is dropped, and text without leading digits yields the
-    /// default, both with a warning.
-    Lenient(u64, u64),
-    /// `true` or `false`.
+    Integer(u64, u64),
+    Millis(u64, u64),
+    Seconds(u64, u64),
+    Bytes(u64, u64),
+    Mebibytes(u64, u64),
     Bool,
-    /// Off unless the value is `true`.
-    OptIn,
-    /// On unless the value is `false`.
-    OptOut,
-    /// [`OptOut`](Self::OptOut) in production, [`OptIn`](Self::OptIn) elsewhere.
-    OptOutInProduction,
-    /// One of the listed values. Anything else is an error.
+    /// One of the listed values, ignoring ASCII case.
     Choice(&'static [&'static str]),
-    /// One of the listed values, ignoring ASCII case. Anything else is an error.
-    ChoiceAnyCase(&'static [&'static str]),
-    /// One of the listed values. Anything else yields the default, with a warning.
-    ChoiceOrDefault(&'static [&'static str]),
-    /// Any text.
+    /// Any text. Blank text is [`Value::Unset`].
     Text,
     /// Comma-separated items, trimmed, with empty items dropped.
     List,
-    /// A path, trimmed; blank counts as unset.
-    Dir,
+    /// A list of CIDR ranges or single addresses.
+    Networks,
+    /// A list of `key=value` items with distinct keys.
+    Pairs,
 }
 
 /// A parsed value.
@@ -68,213 +105,113 @@ pub(crate) enum Value {
     List(Vec<String>),
 }
 
-/// The result of parsing a value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parsed {
-    pub(crate) value: Value,
-    /// The value actually used, if it differs from the input. Triggers a warning.
-    pub(crate) coerced_to: Option<String>,
+impl Value {
+    /// The canonical spelling, or `None` if unset. Numbers are in the setting's own unit.
+    pub(super) fn to_text(&self) -> Option<String> {
+        match self {
+            Self::Unset => None,
+            Self::Number(number) => Some(number.to_string()),
+            Self::Flag(flag) => Some(flag.to_string()),
+            Self::Text(text) => Some(text.clone()),
+            Self::List(items) => Some(items.join(",")),
+        }
+    }
 }
 
 impl ValueType {
-    /// Parses `text`. The error describes the accepted values.
-    pub(crate) fn parse(self, text: &str, default: Option<&str>, production: bool) -> Result<Parsed, String> {
+    fn parse(self, text: &str) -> Option<Value> {
+        let within = |number: Option<u64>, min: u64, max: u64| {
+            number.filter(|number| (min..=max).contains(number)).map(Value::Number)
+        };
+        let items = || text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        let list = || Value::List(items().map(str::to_owned).collect());
         match self {
-            Self::Port => match parse_integer(text) {
-                Some(port @ 1..=65535) => exact(Value::Number(port)),
-                Some(_) | None => Err(self.accepts()),
+            Self::Port => within(quantity::integer(text), 1, 65_535),
+            Self::Integer(min, max) => within(quantity::integer(text), min, max),
+            Self::Millis(min, max) => within(quantity::duration(text, Duration::from_millis(1)), min, max),
+            Self::Seconds(min, max) => within(quantity::duration(text, Duration::from_secs(1)), min, max),
+            Self::Bytes(min, max) => within(quantity::bytes(text), min, max),
+            Self::Mebibytes(min, max) => within(quantity::mebibytes(text), min, max),
+            Self::Bool => match text.to_ascii_lowercase().as_str() {
+                "true" | "yes" | "on" | "1" => Some(Value::Flag(true)),
+                "false" | "no" | "off" | "0" => Some(Value::Flag(false)),
+                _ => None,
             },
-            Self::Strict(min, max) => match parse_integer(text) {
-                Some(n) if (min..=max).contains(&n) => exact(Value::Number(n)),
-                Some(_) | None => Err(self.accepts()),
-            },
-            Self::Lenient(min, max) => self.parse_lenient(text, default, (min, max)),
-            Self::Bool => match text {
-                "true" => exact(Value::Flag(true)),
-                "false" => exact(Value::Flag(false)),
-                _ => Err(self.accepts()),
-            },
-            Self::OptIn => Ok(parse_flag(text, false)),
-            Self::OptOut => Ok(parse_flag(text, true)),
-            Self::OptOutInProduction => Ok(parse_flag(text, production)),
             Self::Choice(choices) => {
-                let choice = choices.iter().find(|choice| **choice == text);
-                choice.map_or_else(|| Err(self.accepts()), |choice| exact(Value::Text((*choice).to_owned())))
+                let choice = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text))?;
+                Self::Text.parse(choice)
             }
-            Self::ChoiceAnyCase(choices) => {
-                let choice = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text));
-                choice.map_or_else(|| Err(self.accepts()), |choice| exact(Value::Text((*choice).to_owned())))
+            Self::Text if text.is_empty() => Some(Value::Unset),
+            Self::Text => Some(Value::Text(text.to_owned())),
+            Self::List => Some(list()),
+            Self::Networks => items().all(|item| network(item).is_some()).then(list),
+            Self::Pairs => {
+                let mut keys = BTreeSet::new();
+                items().all(|item| pair(item).is_some_and(|(key, _)| keys.insert(key))).then(list)
             }
-            Self::ChoiceOrDefault(choices) if choices.contains(&text) => exact(Value::Text(text.to_owned())),
-            Self::ChoiceOrDefault(_) => Ok(fallback(default)),
-            Self::Text => exact(Value::Text(text.to_owned())),
-            Self::List => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                exact(Value::List(items.map(str::to_owned).collect()))
-            }
-            Self::Dir if text.trim().is_empty() => exact(default_value(self, default, production)),
-            Self::Dir => exact(Value::Text(text.trim().to_owned())),
-        }
-    }
-
-    fn parse_lenient(
-        self,
-        text: &str,
-        default: Option<&str>,
-        (min, max): (u64, u64),
-    ) -> Result<Parsed, String> {
-        let digits: String = text.chars().take_while(char::is_ascii_digit).collect();
-        if digits.is_empty() {
-            return Ok(Parsed { value: default_value(self, default, false), ..fallback(default) });
-        }
-        match digits.parse::<u64>() {
-            Ok(n) if (min..=max).contains(&n) => {
-                let coerced_to = (digits != text).then(|| n.to_string());
-                Ok(Parsed { value: Value::Number(n), coerced_to })
-            }
-            Ok(_) | Err(_) => Err(self.accepts()),
         }
     }
 
     /// Describes the accepted values, phrased to follow "is not".
     pub(crate) fn accepts(self) -> String {
+        const TIME: &[(u64, &str)] =
+            &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
+        const SIZE: &[(u64, &str)] =
+            &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "B")];
+        let range = |min: u64, max: u64, scale: u64, units: &[(u64, &str)]| {
+            let [low, high] = [min, max].map(|bound| in_largest_unit(bound.saturating_mul(scale), units));
+            if max == u64::MAX { format!("from {low}") } else { format!("from {low} to {high}") }
+        };
         match self {
             Self::Port => "a port from 1 to 65535".to_owned(),
-            Self::Strict(min, max) | Self::Lenient(min, max) => format!("an integer {}", range(min, max)),
-            Self::Bool | Self::OptIn | Self::OptOut | Self::OptOutInProduction => "true or false".to_owned(),
-            Self::Choice(choices) | Self::ChoiceAnyCase(choices) | Self::ChoiceOrDefault(choices) => {
+            Self::Integer(min, max) => format!("an integer {}", range(min, max, 1, &[])),
+            Self::Millis(min, max) => {
+                format!("a duration {} (whole ms, or a unit: s, m, h, d)", range(min, max, 1, TIME))
+            }
+            Self::Seconds(min, max) => {
+                format!("a duration {} (whole seconds, or a unit: m, h, d)", range(min, max, 1000, TIME))
+            }
+            Self::Bytes(min, max) => {
+                format!("a size {} (bytes, or a unit such as MB or MiB)", range(min, max, 1, SIZE))
+            }
+            Self::Mebibytes(min, max) => format!("a size {} (whole MiB)", range(min, max, 1 << 20, SIZE)),
+            Self::Bool => "true or false".to_owned(),
+            Self::Choice(choices) => {
                 let choices: Vec<&str> =
                     choices.iter().map(|choice| if choice.is_empty() { "empty" } else { choice }).collect();
                 format!("one of {}", choices.join(", "))
             }
             Self::Text => "a string".to_owned(),
             Self::List => "a comma-separated list".to_owned(),
-            Self::Dir => "a directory".to_owned(),
+            Self::Networks => {
+                "a comma-separated list of IP addresses or CIDR ranges without host bits".to_owned()
+            }
+            Self::Pairs => "a comma-separated list of key=value pairs with distinct keys".to_owned(),
         }
     }
 }
 
-fn range(min: u64, max: u64) -> String {
-    if max == u64::MAX { format!("from {min}") } else { format!("from {min} to {max}") }
+fn in_largest_unit(number: u64, units: &[(u64, &str)]) -> String {
+    let unit = units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size));
+    unit.map_or_else(|| number.to_string(), |(size, name)| format!("{}{name}", number / size))
 }
 
-/// Parses a setting's default.
-pub(crate) fn default_value(value_type: ValueType, default: Option<&str>, production: bool) -> Value {
-    let Some(text) = default else {
-        return if value_type == ValueType::OptOutInProduction {
-            Value::Flag(production)
-        } else {
-            Value::Unset
-        };
+/// Parses one item of [`ValueType::Networks`].
+pub(super) fn network(item: &str) -> Option<IpNet> {
+    let Some((address, _)) = item.split_once('/') else {
+        return Some(item.parse::<IpAddr>().ok()?.to_canonical().into());
     };
-    match value_type {
-        ValueType::Port | ValueType::Strict(..) | ValueType::Lenient(..) => {
-            Value::Number(text.parse().expect("numeric settings have numeric defaults"))
-        }
-        ValueType::Bool | ValueType::OptIn | ValueType::OptOut | ValueType::OptOutInProduction => {
-            Value::Flag(text == "true")
-        }
-        ValueType::Choice(_)
-        | ValueType::ChoiceAnyCase(_)
-        | ValueType::ChoiceOrDefault(_)
-        | ValueType::Text
-        | ValueType::Dir => Value::Text(text.to_owned()),
-        ValueType::List => {
-            Value::List(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
-        }
-    }
+    // Host bits suggest a typo: `10.0.0.1/3` for `/32` would trust an eighth of all addresses. This also
+    // refuses IPv4-mapped ranges, which no client's canonical address would match.
+    let address = address.parse::<IpAddr>().ok()?.to_canonical();
+    item.parse::<IpNet>().ok().filter(|network| network.network() == address)
 }
 
-fn exact(value: Value) -> Result<Parsed, String> {
-    Ok(Parsed { value, coerced_to: None })
-}
-
-fn fallback(default: Option<&str>) -> Parsed {
-    let value = default.map_or(Value::Unset, |text| Value::Text(text.to_owned()));
-    let coerced_to = default.map_or_else(|| "not set".to_owned(), str::to_owned);
-    Parsed { value, coerced_to: Some(coerced_to) }
-}
-
-fn parse_flag(text: &str, default: bool) -> Parsed {
-    let value = match text {
-        "true" => true,
-        "false" => false,
-        _ => default,
-    };
-    let is_recognized = text.is_empty() || text == "true" || text == "false";
-    Parsed { value: Value::Flag(value), coerced_to: (!is_recognized).then(|| value.to_string()) }
-}
-
-fn parse_integer(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if digits { text.parse().ok() } else { None }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    fn value(value_type: ValueType, text: &str) -> Option<Value> {
-        value_type.parse(text, Some("7"), true).ok().map(|parsed| parsed.value)
-    }
-
-    #[test]
-    fn strict_types_reject_malformed_input() {
-        for text in ["", "0", "65536", "40 40", "+1", "0x10", " 80", "１"] {
-            assert_eq!(value(ValueType::Port, text), None, "{text:?}");
-        }
-        assert_eq!(value(ValueType::Port, "65535"), Some(Value::Number(65535)));
-        for text in ["", "4", "21", "10s", "-5", "18446744073709551616"] {
-            assert_eq!(value(ValueType::Strict(5, 20), text), None, "{text:?}");
-        }
-        assert_eq!(value(ValueType::Strict(5, 20), "020"), Some(Value::Number(20)));
-        for text in ["", "yes", "True", "1"] {
-            assert_eq!(value(ValueType::Bool, text), None, "{text:?}");
-        }
-        assert_eq!(value(ValueType::Choice(&["a", ""]), ""), Some(Value::Text(String::new())));
-        assert_eq!(value(ValueType::Choice(&["a"]), "A"), None);
-        assert_eq!(value(ValueType::ChoiceAnyCase(&["cn"]), "CN"), Some(Value::Text("cn".to_owned())));
-    }
-
-    #[test]
-    fn lenient_integer_is_coerced_with_a_warning() {
-        let parse = |text| ValueType::Lenient(5, 20).parse(text, Some("7"), false);
-        let number = |n, coerced: Option<&str>| {
-            Ok(Parsed { value: Value::Number(n), coerced_to: coerced.map(str::to_owned) })
-        };
-        assert_eq!(parse("10"), number(10, None));
-        assert_eq!(parse("10s"), number(10, Some("10")));
-        assert_eq!(parse("x"), number(7, Some("7")));
-        assert_eq!(parse(""), number(7, Some("7")));
-        assert!(parse("21").unwrap_err().contains("from 5 to 20"));
-        assert!(parse("99999999999999999999s").is_err());
-        let none = ValueType::Lenient(0, u64::MAX).parse("x", None, false).unwrap();
-        assert_eq!(none.value, Value::Unset);
-    }
-
-    #[test]
-    fn flag_falls_back_to_its_default_with_a_warning() {
-        let flag = |value_type: ValueType, text, production| {
-            let parsed = value_type.parse(text, None, production).unwrap();
-            (parsed.value == Value::Flag(true), parsed.coerced_to.is_some())
-        };
-        assert_eq!(flag(ValueType::OptIn, "true", false), (true, false));
-        assert_eq!(flag(ValueType::OptIn, "yes", false), (false, true));
-        assert_eq!(flag(ValueType::OptIn, "", false), (false, false));
-        assert_eq!(flag(ValueType::OptOut, "false", false), (false, false));
-        assert_eq!(flag(ValueType::OptOut, "no", false), (true, true));
-        assert_eq!(flag(ValueType::OptOutInProduction, "", true), (true, false));
-        assert_eq!(flag(ValueType::OptOutInProduction, "no", true), (true, true));
-        assert_eq!(flag(ValueType::OptOutInProduction, "no", false), (false, true));
-    }
-
-    #[test]
-    fn text_list_and_directory_values_parse() {
-        assert_eq!(value(ValueType::Text, " a "), Some(Value::Text(" a ".to_owned())));
-        let items = Value::List(vec!["a".to_owned(), "b c".to_owned()]);
-        assert_eq!(value(ValueType::List, " a,, b c ,"), Some(items));
-        assert_eq!(value(ValueType::Dir, " /x "), Some(Value::Text("/x".to_owned())));
-        assert_eq!(value(ValueType::Dir, "  "), Some(Value::Text("7".to_owned())), "blank is unset");
-    }
+/// Parses one item of [`ValueType::Pairs`].
+pub(super) fn pair(item: &str) -> Option<(&str, &str)> {
+    let (key, value) = item.split_once('=').map(|(key, value)| (key.trim(), value.trim()))?;
+    // `zone=a rack=b` and `zone=a;rack=b` are two pairs with the wrong separator.
+    let is_joined = value.contains('=') && value.contains([' ', ';']);
+    let is_garbled = item.contains(|c: char| c.is_control() || c == '"' || c == '\'');
+    (!key.is_empty() && !value.is_empty() && !is_joined && !is_garbled).then_some((key, value))
 }

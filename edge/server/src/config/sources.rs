@@ -6,18 +6,17 @@
 //! ```toml
 //! # malachi.toml: lower-case names without the prefix
 //! tcp_port = 4040
-//! log_data_dir = "/var/lib/malachi/log"
-//! require_strong_passwords = true
+//! segment_max_bytes = "64MiB"
 //! tls_versions = ["tlsv1.3"]
+//! node_attributes = { rack = "r1" }
 //! ```
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use super::ConfigError;
-use super::list::{self, CLIENT_VARIABLES, PREFIX};
-use super::setting::Setting;
+use super::list::{self, CLIENT_VARIABLES, PREFIX, RELEASE_VARIABLES};
+use super::setting::{Effect, Setting, ValueType};
+use super::{ConfigError, variables};
 
 /// The file read by default, if it exists.
 const FILE_DEFAULT: &str = "malachi.toml";
@@ -44,14 +43,24 @@ impl Origin {
     }
 }
 
-/// Unparsed values by setting name.
+/// One unparsed value.
+#[derive(Clone, Debug)]
+pub(super) struct Input {
+    /// The name or alias that the operator used, in upper case and without the prefix.
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) origin: Origin,
+}
+
+/// Everything that the operator has set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
-    environment: BTreeMap<&'static str, String>,
-    file: BTreeMap<&'static str, String>,
+    /// The environment's values, then the file's.
+    inputs: Vec<Input>,
     /// The file that was read.
     pub(crate) path: Option<PathBuf>,
     pub(crate) problems: Vec<ConfigError>,
+    /// One line for each variable that is not read.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -60,31 +69,38 @@ impl Sources {
     /// the working directory.
     pub(crate) fn read(variables: impl Iterator<Item = (String, String)>, file: Option<&Path>) -> Self {
         let mut sources = Self::default();
-        sources.load_variables(variables);
-        let env_path =
-            sources.environment.get(FILE_SETTING).filter(|path| !path.is_empty()).map(PathBuf::from);
-        match file.map(Path::to_owned).or(env_path) {
+        sources.load_variables(variables.collect());
+        let named = sources.inputs.iter().find(|input| input.name == FILE_SETTING);
+        let named = named.map(|input| input.text.trim()).filter(|path| !path.is_empty()).map(PathBuf::from);
+        match file.map(Path::to_owned).or(named) {
             Some(path) => sources.load_file(path),
-            None if Path::new(FILE_DEFAULT).exists() => sources.load_file(PathBuf::from(FILE_DEFAULT)),
+            // A broken link is an error, not an absent file.
+            None if Path::new(FILE_DEFAULT).symlink_metadata().is_ok() => {
+                sources.load_file(FILE_DEFAULT.into())
+            }
             None => {}
         }
         sources
     }
 
-    /// Returns a setting's raw value and origin. The environment overrides the file.
-    pub(crate) fn get(&self, name: &str) -> Option<(&str, Origin)> {
-        let from_environment = self.environment.get(name).map(|text| (text.as_str(), Origin::Environment));
-        from_environment.or_else(|| self.file.get(name).map(|text| (text.as_str(), Origin::File)))
+    /// The values given for `setting` under any of its names, highest precedence first.
+    pub(super) fn inputs(&self, setting: &Setting) -> impl Iterator<Item = &Input> {
+        self.inputs.iter().filter(|input| setting.is_named(&input.name))
     }
 
-    fn load_variables(&mut self, variables: impl Iterator<Item = (String, String)>) {
-        for (variable, text) in variables {
-            let Some(name) = variable.strip_prefix(PREFIX) else { continue };
-            if let Some(setting) = list::all().find(|setting| setting.name == name) {
-                self.environment.insert(setting.name, text);
-            } else if !CLIENT_VARIABLES.contains(&name) {
-                let warning = format!("{variable} is not a setting; did you mean {PREFIX}{}?", nearest(name));
-                self.warnings.push(warning);
+    fn load_variables(&mut self, all: Vec<(String, String)>) {
+        for (legacy, name) in RELEASE_VARIABLES {
+            if all.iter().any(|(variable, _)| variable == legacy) {
+                self.warnings
+                    .push(format!("{legacy} from the environment has no effect; use {PREFIX}{name}"));
+            }
+        }
+        for (name, text) in variables::prefixed(all.into_iter()) {
+            if list::find(&name).is_some() {
+                self.inputs.push(Input { name, text, origin: Origin::Environment });
+            } else if !CLIENT_VARIABLES.contains(&name.as_str()) {
+                let (meant, name) = (variables::suggestion(&name, CLIENT_VARIABLES), name.escape_debug());
+                self.warnings.push(format!("{PREFIX}{name} is not a setting; did you mean {PREFIX}{meant}?"));
             }
         }
     }
@@ -92,29 +108,19 @@ impl Sources {
     fn load_file(&mut self, path: PathBuf) {
         let invalid = |problem: String| ConfigError::new(&path.display().to_string(), problem);
         match read_text(&path).and_then(|text| parse(&text)) {
-            Ok(entries) => {
-                for (key, text) in entries {
-                    match self.file_entry(&key, text) {
-                        Ok(()) => {}
-                        Err(problem) => self.problems.push(invalid(problem)),
+            Ok(table) => {
+                for (key, value) in table {
+                    match file_input(&key, value) {
+                        Ok(input) => self.inputs.push(input),
+                        Err(problem) => {
+                            self.problems.push(invalid(format!("{} {problem}", key.escape_debug())))
+                        }
                     }
                 }
             }
             Err(problem) => self.problems.push(invalid(problem)),
         }
         self.path = Some(path);
-    }
-
-    fn file_entry(&mut self, key: &str, text: Result<String, String>) -> Result<(), String> {
-        let matches_key = |setting: &&Setting| setting.name.eq_ignore_ascii_case(key);
-        let is_lowercase = !key.bytes().any(|b| b.is_ascii_uppercase());
-        let setting = list::all().filter(|setting| setting.name != FILE_SETTING).find(matches_key);
-        let Some(setting) = setting.filter(|_| is_lowercase) else {
-            let nearest = nearest(&key.to_ascii_uppercase()).to_ascii_lowercase();
-            return Err(format!("{key} is not a setting; did you mean {nearest}?"));
-        };
-        self.file.insert(setting.name, text.map_err(|problem| format!("{key} {problem}"))?);
-        Ok(())
     }
 }
 
@@ -129,30 +135,63 @@ fn read_text(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-/// File keys with their values in environment-variable syntax, or an error for an unsupported TOML type.
-type Entries = Vec<(String, Result<String, String>)>;
-
-fn parse(text: &str) -> Result<Entries, String> {
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+/// The error does not quote the line, which may hold a secret.
+fn parse(text: &str) -> Result<toml::Table, String> {
+    text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = 1 + before.bytes().filter(|b| *b == b'\n').count();
-        format!("line {line}: {}", error.message().lines().next().unwrap_or("not TOML"))
-    })?;
-    Ok(table.into_iter().map(|(key, value)| (key, to_text(value))).collect())
+        let key = before.rsplit('\n').next().and_then(|line| line.split_once('=')).map(|(key, _)| key.trim());
+        let message = error.message().lines().next().unwrap_or("not TOML");
+        match key.zip(key.and_then(|key| list::find(&key.to_ascii_uppercase()))) {
+            Some((key, setting)) if setting.secret => {
+                format!("line {line}: {key} is not a valid TOML string")
+            }
+            Some((key, _)) => format!("line {line}: {key}: {message}"),
+            None => format!("line {line}: {message}"),
+        }
+    })
 }
 
-fn to_text(value: toml::Value) -> Result<String, String> {
-    match value {
-        toml::Value::String(text) => Ok(text),
-        toml::Value::Integer(number) => Ok(number.to_string()),
-        toml::Value::Boolean(flag) => Ok(flag.to_string()),
-        toml::Value::Float(number) => Ok(number.to_string()),
-        toml::Value::Array(items) => {
-            let items: Result<Vec<String>, String> = items.into_iter().map(item).collect();
-            items.map(|items| items.join(","))
+fn file_input(key: &str, value: toml::Value) -> Result<Input, String> {
+    let name = key.to_ascii_uppercase();
+    if name == FILE_SETTING {
+        return Err("cannot be set in the file itself".to_owned());
+    }
+    let Some(setting) = list::find(&name).filter(|_| key == key.to_ascii_lowercase()) else {
+        let meant = variables::suggestion(name.trim_start_matches(PREFIX), &[]).to_ascii_lowercase();
+        return Err(format!("is not a setting; did you mean {meant}?"));
+    };
+    Ok(Input { name, text: to_text(setting, value)?, origin: Origin::File })
+}
+
+/// Converts a value to the syntax of an environment variable.
+fn to_text(setting: &Setting, value: toml::Value) -> Result<String, String> {
+    let join = |items: Result<Vec<String>, String>| Ok(items?.join(","));
+    match (value, setting.value_type) {
+        (toml::Value::String(text), _) => Ok(text),
+        // TOML would turn the password `1_000` into `1000`.
+        (_, ValueType::Text) if setting.effect != Effect::Ignored => {
+            Err("must be a string in quotes".to_owned())
         }
-        toml::Value::Datetime(_) => Err("is a date, which no setting accepts".to_owned()),
-        toml::Value::Table(_) => Err("is a table; settings must be top-level keys".to_owned()),
+        (toml::Value::Integer(number), _) => Ok(number.to_string()),
+        (toml::Value::Boolean(flag), _) => Ok(flag.to_string()),
+        // Keeps the decimal point, so that `10.000` does not pass for 10.
+        (toml::Value::Float(number), _) => Ok(format!("{number:?}")),
+        (toml::Value::Array(items), ValueType::List | ValueType::Networks | ValueType::Pairs) => {
+            join(items.into_iter().map(item).collect())
+        }
+        (toml::Value::Table(table), ValueType::Pairs)
+            if !table.keys().any(|key| key.contains([',', '='])) =>
+        {
+            // In TOML, every key below a `[table]` header belongs to that table.
+            if let Some(key) =
+                table.keys().find(|key| key.contains('_') && list::find(&key.to_ascii_uppercase()).is_some())
+            {
+                return Err(format!("contains the setting {key}; move it above the table"));
+            }
+            join(table.into_iter().map(|(key, value)| Ok(format!("{key}={}", item(value)?))).collect())
+        }
+        (other, expected) => Err(format!("is a TOML {}, not {}", other.type_str(), expected.accepts())),
     }
 }
 
@@ -161,84 +200,5 @@ fn item(value: toml::Value) -> Result<String, String> {
         toml::Value::String(text) if !text.contains(',') => Ok(text),
         toml::Value::Integer(number) => Ok(number.to_string()),
         _ => Err("must contain only integers or strings without commas".to_owned()),
-    }
-}
-
-/// The setting name with the smallest edit distance to `name`.
-fn nearest(name: &str) -> &'static str {
-    let distance = |setting: &&Setting| strsim::damerau_levenshtein(name, setting.name);
-    list::all().min_by_key(distance).expect("the list is not empty").name
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    fn from_file(text: &str) -> Sources {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("settings.toml");
-        std::fs::write(&path, text).unwrap();
-        Sources::read(std::iter::empty(), Some(&path))
-    }
-
-    #[test]
-    fn environment_overrides_the_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("settings.toml");
-        std::fs::write(&path, "tcp_port = 5000\ndashboard_port = 5001\n").unwrap();
-        let variables = [
-            ("MALACHI_TCP_PORT", "6000"),
-            ("MALACHI_CONFIG_FILE", path.to_str().unwrap()),
-            ("OTHER_TCP_PORT", "1"),
-        ];
-        let variables = variables.map(|(name, text)| (name.to_owned(), text.to_owned()));
-        let sources = Sources::read(variables.into_iter(), None);
-        assert_eq!(sources.get("TCP_PORT"), Some(("6000", Origin::Environment)));
-        assert_eq!(sources.get("DASHBOARD_PORT"), Some(("5001", Origin::File)));
-        assert_eq!(sources.get("APP_PASS"), None);
-        assert!(sources.problems.is_empty() && sources.warnings.is_empty());
-    }
-
-    #[test]
-    fn toml_values_convert_to_environment_syntax() {
-        let sources = from_file(
-            "tcp_port = 5000\nacl_strict = true\nadmin_pass = \"a b\"\ntls_versions = [\"tlsv1.3\", \"x\"]\n",
-        );
-        assert!(sources.problems.is_empty(), "{:?}", sources.problems);
-        assert_eq!(sources.get("ACL_STRICT"), Some(("true", Origin::File)));
-        assert_eq!(sources.get("ADMIN_PASS"), Some(("a b", Origin::File)));
-        assert_eq!(sources.get("TLS_VERSIONS"), Some(("tlsv1.3,x", Origin::File)));
-    }
-
-    #[test]
-    fn unknown_names_get_a_suggestion() {
-        for (text, parts) in [
-            ("tcp_prot = 1", ["tcp_prot is not a setting", "tcp_port"]),
-            ("TCP_PORT = 1", ["TCP_PORT is not a setting", "tcp_port"]),
-            ("config_file = \"x\"", ["config_file is not a setting", "did you mean"]),
-            ("host = \"x\"", ["host is not a setting", "did you mean"]),
-            ("[tcp]\nport = 1", ["tcp is not a setting", "did you mean"]),
-            ("tcp_port = { a = 1 }", ["tcp_port is a table", "top"]),
-            ("tcp_port = 1\ntcp_port = 2", ["line 2", "duplicate"]),
-            ("tcp_port 1", ["line 1", ""]),
-            ("tls_versions = [\"a,b\"]", ["tls_versions must contain", "commas"]),
-        ] {
-            let problems = from_file(text).problems;
-            let line = problems[0].to_string();
-            assert!(problems.len() == 1 && parts.iter().all(|part| line.contains(part)), "{text}: {line}");
-            assert!(line.contains("settings.toml") && !line.contains('\n'), "{line}");
-        }
-        let variable = [("MALACHI_TCP_PROT".to_owned(), "1".to_owned())];
-        let warnings = Sources::read(variable.into_iter(), None).warnings;
-        assert_eq!(warnings, ["MALACHI_TCP_PROT is not a setting; did you mean MALACHI_TCP_PORT?"]);
-    }
-
-    #[test]
-    fn missing_or_oversized_file_is_an_error() {
-        let missing = Sources::read(std::iter::empty(), Some(Path::new("no/such/file.toml"))).problems;
-        assert!(missing[0].to_string().contains("no/such/file.toml: cannot be read"), "{missing:?}");
-        let huge = from_file(&"#".repeat(1024 * 1024 + 1)).problems;
-        assert!(huge[0].to_string().contains("more than"), "{huge:?}");
     }
 }

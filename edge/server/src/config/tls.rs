@@ -4,10 +4,11 @@
 //! production are warnings in development, provided the certificate is usable at all.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::{Environment, Values};
-use crate::tls::{ClientAuth, Settings, Severity, Version, check};
+use crate::tls::{ClientAuth, Listener, Settings, Severity, Tls, Version};
 
 const OBSOLETE_VERSIONS: [&str; 4] = ["tlsv1.1", "tlsv1", "sslv3", "sslv2"];
 
@@ -31,9 +32,14 @@ pub(super) fn tls(values: &mut Values, environment: Environment) -> Option<Setti
                 .refuse(name, "is required when TLS is on; set MALACHI_REQUIRE_TLS=false to serve plaintext");
         }
     }
-    let settings =
-        Settings { certificate: certificate?, key: key?, client_auth: client_auth?, versions: versions? };
-    report_findings(values, "TLS_CERTFILE", &settings, production);
+    let settings = Settings {
+        listener: Listener::Client,
+        certificate: certificate?,
+        key: key?,
+        client_auth: client_auth?,
+        versions: versions?,
+    };
+    open(values, "TLS_CERTFILE", settings.clone(), production);
     Some(settings)
 }
 
@@ -46,40 +52,47 @@ pub(super) fn http_tls(values: &mut Values, environment: Environment) -> Option<
         (None, Some(_)) => values.refuse("HTTP_TLS_KEYFILE", "needs MALACHI_HTTP_TLS_CERTFILE"),
         (Some(_), Some(_)) | (None, None) => {}
     }
+    let has_login = values.flag("MTLS_AUTH") && values.text("TLS_VERIFY") == Some("verify_peer");
+    let ca = path(values, "TLS_CACERTFILE").filter(|_| has_login);
     let settings = Settings {
+        listener: Listener::Http,
         certificate: certificate?,
         key: key?,
-        client_auth: None,
+        // Never required, because probes and most browsers have no certificate.
+        client_auth: ca.map(|ca| ClientAuth { ca, required: false }),
         versions: versions(values, production)?,
     };
-    report_findings(values, "HTTP_TLS_CERTFILE", &settings, production);
+    open(values, "HTTP_TLS_CERTFILE", settings.clone(), production);
     Some(settings)
 }
 
-/// Checks the certificate, and reports its problems under the setting `name`.
-fn report_findings(values: &mut Values, name: &str, settings: &Settings, production: bool) {
-    match check(settings, SystemTime::now()) {
-        Ok(findings) => {
-            for (severity, detail) in findings {
-                if production && severity == Severity::Fatal {
-                    values.refuse(name, &format!("cannot be used: {detail}"));
-                } else {
-                    values.warnings.push(format!("TLS: {detail}"));
-                }
-            }
+/// Loads and checks the certificate, and reports its problems under the setting `name`.
+pub(super) fn open(
+    values: &mut Values,
+    name: &str,
+    settings: Settings,
+    production: bool,
+) -> Option<Arc<Tls>> {
+    let tls = Tls::open(settings)
+        .inspect_err(|error| values.refuse(name, &format!("cannot be used: {error}")))
+        .ok()?;
+    for (severity, detail) in tls.findings(SystemTime::now()) {
+        if production && severity == Severity::Fatal {
+            values.refuse(name, &format!("cannot be used: {detail}"));
+        } else {
+            values.warnings.push(format!("TLS: {detail}"));
         }
-        Err(error) => values.refuse(name, &format!("cannot be used: {error}")),
     }
+    Some(Arc::new(tls))
 }
 
 fn versions(values: &mut Values, production: bool) -> Option<Vec<Version>> {
     let mut versions = Vec::new();
     for item in values.list("TLS_VERSIONS").to_vec() {
-        match item.as_str() {
-            "tlsv1.3" => versions.push(Version::Tls13),
-            "tlsv1.2" => versions.push(Version::Tls12),
-            obsolete if OBSOLETE_VERSIONS.contains(&obsolete) && !production => {
-                values.warnings.push(format!("MALACHI_TLS_VERSIONS: {obsolete} is not supported"));
+        match Version::parse(&item) {
+            Some(version) => versions.push(version),
+            None if OBSOLETE_VERSIONS.contains(&item.to_ascii_lowercase().as_str()) && !production => {
+                values.warnings.push(format!("MALACHI_TLS_VERSIONS: {item} is not supported"));
             }
             _ => {
                 let problem = format!("contains {item:?}; the supported versions are tlsv1.3 and tlsv1.2");

@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
+use ipnet::IpNet;
+
 use super::ConfigError;
-use super::list;
-use super::setting::{Effect, Setting, Value, default_value};
-use super::sources::{Origin, Sources};
+use super::list::{self, PREFIX};
+use super::setting::{self, Effect, Setting, Value};
+use super::sources::{Input, Origin, Sources};
 
 /// Shown in place of a secret.
 const MASK: &str = "***";
@@ -18,15 +20,15 @@ const MASK: &str = "***";
 pub(crate) struct Resolved {
     pub(crate) setting: &'static Setting,
     pub(crate) value: Value,
-    pub(crate) origin: Origin,
-    /// The raw input, if the setting was set.
-    text: Option<String>,
+    input: Option<Input>,
+    /// Whether `input` was refused, which makes `value` a placeholder.
+    is_invalid: bool,
 }
 
 /// All settings, in the order of the list.
 #[derive(Debug)]
 pub(crate) struct Values {
-    pub(crate) resolved: Vec<Resolved>,
+    resolved: Vec<Resolved>,
     /// Path of the configuration file, for error messages.
     file: String,
     pub(crate) problems: Vec<ConfigError>,
@@ -35,83 +37,97 @@ pub(crate) struct Values {
 
 impl Values {
     /// Parses every setting. An invalid value is recorded as a problem and replaced by the default.
-    pub(crate) fn resolve(sources: Sources, production: bool) -> Self {
-        let file = sources.path.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-        let mut values = Self { resolved: Vec::new(), file, problems: Vec::new(), warnings: Vec::new() };
+    pub(super) fn resolve(sources: &Sources) -> Self {
+        let mut values = Self {
+            resolved: Vec::new(),
+            file: sources.path.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            problems: sources.problems.clone(),
+            warnings: sources.warnings.clone(),
+        };
         for setting in list::all() {
-            values.resolve_one(setting, sources.get(setting.name), production);
+            values.resolve_one(setting, sources);
         }
-        values.problems.splice(0..0, sources.problems);
-        values.warnings.splice(0..0, sources.warnings);
-        values.warn_about_ignored();
         values
     }
 
-    fn resolve_one(&mut self, setting: &'static Setting, raw: Option<(&str, Origin)>, production: bool) {
-        let mut resolved = Resolved {
-            setting,
-            value: default_value(setting.value_type, setting.default, production),
-            origin: Origin::Default,
-            text: None,
-        };
-        if let Some((text, origin)) = raw {
-            (resolved.origin, resolved.text) = (origin, Some(text.to_owned()));
-            match setting.value_type.parse(text, setting.default, production) {
-                Ok(parsed) => {
-                    resolved.value = parsed.value;
-                    if let Some(coerced_to) = parsed.coerced_to {
-                        let displayed = resolved.display_raw();
-                        let warning =
-                            format!("{}: {displayed} is interpreted as {coerced_to}", setting.variable());
-                        self.warnings.push(warning);
-                    }
-                }
-                Err(accepts) => {
-                    let problem = format!("is not {accepts}");
-                    self.problems.push(self.error_for(&resolved, &problem));
-                }
+    /// Also checks overridden inputs, which would take effect as soon as the override is removed.
+    fn resolve_one(&mut self, setting: &'static Setting, sources: &Sources) {
+        let parsed: Vec<_> =
+            sources.inputs(setting).map(|input| (input, setting.parse(&input.text))).collect();
+        for (input, result) in &parsed {
+            if let Err(problem) = result {
+                self.problems.push(self.describe(setting, Some(input), problem));
             }
         }
-        self.resolved.push(resolved);
+        for pair in parsed.windows(2) {
+            if let [(input, Ok(value)), (other, Ok(other_value))] = pair
+                && input.origin == other.origin
+                && value != other_value
+            {
+                let problem =
+                    format!("conflicts with {PREFIX}{}, another name for the same setting", other.name);
+                self.problems.push(self.describe(setting, Some(input), &problem));
+            }
+        }
+        let (input, result) = parsed.into_iter().next().unzip();
+        let is_invalid = matches!(result, Some(Err(_)));
+        let value = result.and_then(Result::ok).unwrap_or_else(|| setting.default_value());
+        self.resolved.push(Resolved { setting, value, input: input.cloned(), is_invalid });
     }
 
-    fn warn_about_ignored(&mut self) {
-        let is_ignored = |resolved: &&Resolved| {
-            resolved.origin != Origin::Default && resolved.setting.effect != Effect::Active
-        };
-        let names: Vec<String> =
-            self.resolved.iter().filter(is_ignored).map(|resolved| resolved.setting.variable()).collect();
-        if !names.is_empty() {
-            self.warnings.push(format!("these settings have no effect in this build: {}", names.join(", ")));
+    /// Supplies a default that depends on the build or on another setting.
+    pub(super) fn default_to(&mut self, name: &str, value: Value) {
+        let is_unset =
+            |resolved: &&mut Resolved| resolved.setting.name == name && resolved.value == Value::Unset;
+        if let Some(resolved) = self.resolved.iter_mut().find(is_unset) {
+            resolved.value = value;
         }
     }
 
-    /// Records an error for a setting. `problem` is printed after the value.
+    /// Records an error for a setting, unless its value failed to parse. `problem` is printed after the value.
     pub(crate) fn refuse(&mut self, name: &str, problem: &str) {
-        let error = self.error_for(self.get(name), problem);
-        self.problems.push(error);
+        let error = self.message(name, problem);
+        if !self.get(name).is_invalid && !self.problems.contains(&error) {
+            self.problems.push(error);
+        }
     }
 
-    /// Builds an error from the setting's name, value (masked if secret), origin and `problem`.
-    fn error_for(&self, resolved: &Resolved, problem: &str) -> ConfigError {
-        let displayed = resolved.display_raw();
-        let problem = match resolved.origin {
-            Origin::Default => problem.to_owned(),
-            Origin::Environment => format!("{displayed} from the environment {problem}"),
-            Origin::File => format!("{displayed} from {} {problem}", self.file),
+    /// Records a warning for a setting. `problem` is printed after the value.
+    pub(crate) fn warn(&mut self, name: &str, problem: &str) {
+        self.warnings.push(self.message(name, problem).to_string());
+    }
+
+    /// The setting's name as the operator wrote it, its value (masked if secret), its origin and `problem`.
+    pub(super) fn message(&self, name: &str, problem: &str) -> ConfigError {
+        let resolved = self.get(name);
+        self.describe(resolved.setting, resolved.input.as_ref(), problem)
+    }
+
+    fn describe(&self, setting: &Setting, input: Option<&Input>, problem: &str) -> ConfigError {
+        let Some(Input { name, text, origin }) = input else {
+            return ConfigError::new(&setting.variable(), problem);
         };
-        ConfigError::new(&resolved.setting.variable(), problem)
+        let shown = if is_secret(setting, text) { MASK.to_owned() } else { format!("{text:?}") };
+        let origin = if *origin == Origin::File { self.file.as_str() } else { "the environment" };
+        ConfigError::new(&format!("{PREFIX}{name}"), format!("{shown} from {origin} {problem}"))
+    }
+
+    /// The settings to display: all but the legacy names that are not in use.
+    pub(super) fn visible(&self) -> impl Iterator<Item = &Resolved> {
+        self.resolved
+            .iter()
+            .filter(|resolved| resolved.setting.effect != Effect::Ignored || resolved.input.is_some())
     }
 
     /// Looks up a setting. Panics if `name` is not in the list.
     pub(crate) fn get(&self, name: &str) -> &Resolved {
-        let found = self.resolved.iter().find(|resolved| resolved.setting.name == name);
-        found.expect("the setting is declared in the list")
+        let found = self.resolved.iter().find(|resolved| resolved.setting.is_named(name));
+        found.unwrap_or_else(|| panic!("{name} is not declared in the list"))
     }
 
-    /// Whether the setting was set explicitly.
+    /// Whether the setting was set explicitly, and not to blank text.
     pub(crate) fn is_set(&self, name: &str) -> bool {
-        self.get(name).origin != Origin::Default
+        self.get(name).input.as_ref().is_some_and(|input| !input.text.trim().is_empty())
     }
 
     /// Returns a numeric setting that has a default.
@@ -141,12 +157,16 @@ impl Values {
         Duration::from_millis(self.number(name))
     }
 
+    /// Returns a boolean setting that has a default.
     pub(crate) fn flag(&self, name: &str) -> bool {
+        self.optional_flag(name)
+            .unwrap_or_else(|| unreachable!("{name} is not a boolean setting with a default"))
+    }
+
+    pub(crate) fn optional_flag(&self, name: &str) -> Option<bool> {
         match self.get(name).value {
-            Value::Flag(flag) => flag,
-            _ => {
-                unreachable!("{name} is not a boolean setting")
-            }
+            Value::Flag(flag) => Some(flag),
+            _ => None,
         }
     }
 
@@ -164,27 +184,30 @@ impl Values {
             _ => &[],
         }
     }
+
+    pub(crate) fn networks(&self, name: &str) -> Vec<IpNet> {
+        self.list(name).iter().map(|item| setting::network(item).expect("the type is Networks")).collect()
+    }
+
+    pub(crate) fn pairs(&self, name: &str) -> Vec<(String, String)> {
+        let pairs = self.list(name).iter().map(|item| setting::pair(item).expect("the type is Pairs"));
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
 }
 
 impl Resolved {
-    /// The effective value, masked if secret, or `None` if unset.
-    pub(crate) fn display_value(&self) -> Option<String> {
-        let value = match &self.value {
-            Value::Unset => return None,
-            _ if self.setting.secret => MASK.to_owned(),
-            Value::Number(number) => number.to_string(),
-            Value::Flag(flag) => flag.to_string(),
-            Value::Text(text) => text.clone(),
-            Value::List(items) => items.join(","),
-        };
-        Some(value)
+    pub(super) fn origin(&self) -> Origin {
+        self.input.as_ref().map_or(Origin::Default, |input| input.origin)
     }
 
-    fn display_raw(&self) -> String {
-        if self.setting.secret {
-            MASK.to_owned()
-        } else {
-            format!("{:?}", self.text.as_deref().unwrap_or(""))
-        }
+    /// The effective value, masked if secret, or `None` if it is unset or invalid.
+    pub(super) fn display_value(&self) -> Option<String> {
+        let text = self.value.to_text().filter(|_| !self.is_invalid)?;
+        Some(if is_secret(self.setting, &text) { MASK.to_owned() } else { text })
     }
+}
+
+/// A URL may carry a password even if its setting is not secret.
+fn is_secret(setting: &Setting, text: &str) -> bool {
+    setting.secret || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
 }

@@ -149,7 +149,9 @@ fn probe(shared: &Shared, lock: Inode) -> Result<(), Failure> {
     lock.check_at(&root.path.join(LOCK_NAME))?;
     shared.links.check_raft_log()?;
     let space = rustix::fs::fstatvfs(&root.lock).ok().map(|volume| VolumeSpace {
-        total_bytes: volume.f_blocks.saturating_mul(volume.f_frsize),
+        // As in `df`, reserved blocks count as neither used nor free.
+        total_bytes: (volume.f_blocks.saturating_sub(volume.f_bfree) + volume.f_bavail)
+            .saturating_mul(volume.f_frsize),
         free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
     });
     *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;

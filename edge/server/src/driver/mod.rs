@@ -29,7 +29,6 @@ use types::{Incarnation, NodeId};
 use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
 use self::reporter::Reporter;
-use crate::audit::{AuditRecord, Kind};
 use crate::boot::clock_steps::ClockSteps;
 use crate::clock::Clock;
 use crate::cluster::PeerRouter;
@@ -84,6 +83,14 @@ pub(crate) struct CoreHandle {
 }
 
 impl CoreHandle {
+    /// A handle that does not keep the core running.
+    pub(crate) fn weak(&self) -> WeakCoreHandle {
+        WeakCoreHandle {
+            inputs: self.inputs.downgrade(),
+            next_connection_id: self.next_connection_id.clone(),
+        }
+    }
+
     /// Registers a connection and its reply channel. Returns `None` if the core has stopped.
     pub(crate) async fn connect(&self, replies: Sender<ClientEvent>) -> Option<ConnectionId> {
         let id = ConnectionId(self.next_connection_id.fetch_add(1, Ordering::Relaxed));
@@ -596,12 +603,6 @@ impl Driver {
         let connections = self.connections.iter().filter(|(_, client)| is_revoked(&client.session));
         let connections: Vec<ConnectionId> = connections.map(|(id, _)| *id).collect();
         tracing::info!(user, connections = connections.len(), "sessions revoked");
-        self.deps.metrics.record_audit_event(Kind::SessionRevoked);
-        let detail = format!("connections={}", connections.len());
-        let (actor, action) = ("system", "revoke_all_sessions");
-        let kind = Kind::SessionRevoked;
-        AuditRecord { kind, actor, client: None, action, failure: None, object: user, detail: &detail }
-            .write();
         for connection in connections {
             self.deliver(connection, ClientEvent::SessionRevoked);
         }

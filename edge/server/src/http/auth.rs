@@ -1,4 +1,4 @@
-//! Authenticates HTTP requests by session token or Basic credentials, and audits the result.
+//! Authenticates HTTP requests by session token, JWT, Basic credentials or client certificate, and audits them.
 //!
 //! Only failures count against the per-address rate limit. The console polls, so `/api/v1` differs from the
 //! dashboard in two ways:
@@ -8,10 +8,11 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use broker::Session;
@@ -21,9 +22,10 @@ use wire::Reason;
 
 use super::Shared;
 use super::error::ApiError;
-use crate::audit::{AuditRecord, Kind};
+use crate::audit::{self, Kind};
 use crate::core_client::CoreClient;
-use crate::identity::{LoginAttempt, LoginLimit, TokenError, log_in};
+use crate::identity::{LoginAttempt, LoginLimit, Proof, TokenError, log_in};
+use crate::tcp::conn_limits::ConnectionSlot;
 use crate::telemetry::{to_bounded_string, truncate};
 
 /// Name of the cookie that carries a token.
@@ -34,9 +36,16 @@ pub(super) struct Visitor {
     pub(super) shared: Shared,
     pub(super) address: IpAddr,
     credential: Option<Credential>,
+    /// The connection's client certificate. It counts only for requests without another credential.
+    certificate: Option<Proof>,
+    /// Set once a JWT is verified.
+    jwt_expires_at: OnceLock<Instant>,
     agent: Vec<u8>,
+    connection: Option<Arc<ConnectionSlot>>,
     /// The method and path, for the audit log.
     action: String,
+    method: Method,
+    uri: Uri,
     is_api: bool,
     has_cookie: bool,
 }
@@ -56,8 +65,13 @@ impl FromRequestParts<Shared> for Visitor {
             shared: shared.clone(),
             address: peer.ip().to_canonical(),
             credential: extract_credential(&parts.headers),
+            certificate: parts.extensions.get().cloned(),
+            jwt_expires_at: OnceLock::new(),
+            connection: parts.extensions.get().cloned(),
             agent: header_bytes(&parts.headers, &header::USER_AGENT).to_vec(),
             action: format!("http_{}_{}", parts.method, truncate(parts.uri.path())),
+            method: parts.method.clone(),
+            uri: parts.uri.clone(),
             is_api: parts.uri.path().starts_with("/api/"),
             has_cookie: cookie(&parts.headers).is_some(),
         })
@@ -67,10 +81,18 @@ impl FromRequestParts<Shared> for Visitor {
 impl Visitor {
     /// Verifies the request's credential. A request without one does not count as an attempt.
     pub(super) async fn authenticate(&self) -> Result<Session, ApiError> {
-        let result = match &self.credential {
-            Some(Credential::Token(token)) => self.verify_token(token),
-            Some(Credential::Password(attempt)) => self.verify_password(attempt.clone()).await,
-            None => {
+        // Session tokens contain no dot.
+        let is_jwt = |token: &Bytes| {
+            token.contains(&b'.') && !self.has_cookie && self.shared.auth.external.is_jwt_enabled()
+        };
+        let result = match (&self.credential, &self.certificate) {
+            (Some(Credential::Token(jwt)), _) if is_jwt(jwt) => {
+                self.verify_proof(&Proof::Jwt(jwt.clone())).await
+            }
+            (Some(Credential::Token(token)), _) => self.verify_token(token),
+            (Some(Credential::Password(attempt)), _) => self.verify_password(attempt.clone()).await,
+            (None, Some(certificate)) => self.verify_proof(certificate).await,
+            (None, None) => {
                 let message = "Log in with POST /api/v1/login, and send the token as a bearer token.";
                 return Err(ApiError::new(
                     StatusCode::UNAUTHORIZED,
@@ -80,6 +102,9 @@ impl Visitor {
                 ));
             }
         };
+        if let (Ok(_), Some(connection)) = (&result, &self.connection) {
+            connection.set_authenticated();
+        }
         result.inspect_err(|error| self.audit_access("", Some(error)))
     }
 
@@ -91,30 +116,41 @@ impl Visitor {
         let kind = if result.is_ok() { Kind::DashboardLoginSuccess } else { Kind::DashboardAuthFailure };
         self.audit(kind, &actor, "login", result.as_ref().err().map(|error| error.name));
         let token = self.shared.auth.sessions.create(result?, self.address, &self.agent, Instant::now());
-        let token = token.map_err(|_| Reason::InternalError)?;
-        self.audit(Kind::SessionCreated, &actor, "create_session", None);
-        Ok(token)
+        Ok(token.map_err(|_| Reason::InternalError)?)
     }
 
     /// Revokes the request's token, if it has one.
     pub(super) fn log_out(&self) {
-        if let Some(session) = self.token().and_then(|token| self.shared.auth.sessions.remove(token)) {
-            self.audit(Kind::SessionRevoked, &session.user, "revoke_session", None);
+        if let Some(token) = self.token() {
+            self.shared.auth.sessions.remove(token, self.address);
         }
     }
 
-    /// Whether the request carries `MALACHI_METRICS_TOKEN`. Always false while the address is rate limited.
+    /// Whether the request carries `MALACHI_METRICS_TOKEN`. The token is too long to guess, so the failures of
+    /// others at the same address do not block it.
     pub(super) fn is_scraper(&self) -> bool {
         let tokens = self.shared.config.http.metrics_token.as_ref().zip(self.token());
-        tokens.is_some_and(|(expected, token)| expected.matches(token)) && self.login_delay().is_none()
+        tokens.is_some_and(|(expected, token)| expected.matches(token))
     }
 
-    /// When the request's token expires, or `None` for Basic credentials. Fails if it is no longer valid.
+    /// When the request's token expires, or `None` if it has no token. Fails if it is no longer valid.
     pub(super) fn expires_at(&self) -> Result<Option<Instant>, ApiError> {
+        if let Some(&at) = self.jwt_expires_at.get() {
+            return if Instant::now() < at { Ok(Some(at)) } else { Err(TokenError::Expired.into()) };
+        }
         let Some(token) = self.token() else { return Ok(None) };
         let sessions = &self.shared.auth.sessions;
         sessions.validate(token, self.address, &self.agent, Instant::now())?;
         Ok(sessions.expires_at(token))
+    }
+
+    /// Completes when the request's token expires, or never if it has none.
+    pub(super) async fn expired(&self) {
+        let of_session = || self.shared.auth.sessions.expires_at(self.token()?);
+        match self.jwt_expires_at.get().copied().or_else(of_session) {
+            Some(at) => tokio::time::sleep_until(at).await,
+            None => std::future::pending().await,
+        }
     }
 
     fn token(&self) -> Option<&[u8]> {
@@ -122,10 +158,6 @@ impl Visitor {
             Credential::Token(token) => Some(token),
             Credential::Password(_) => None,
         }
-    }
-
-    fn login_delay(&self) -> Option<std::time::Duration> {
-        self.shared.auth.http_login_limiter.as_ref()?.delay(&self.address, Instant::now())
     }
 
     fn verify_token(&self, token: &[u8]) -> Result<Session, ApiError> {
@@ -142,26 +174,43 @@ impl Visitor {
                 // The request is denied either way, so an empty bucket needs no handling.
                 let _ = limiter.acquire(&self.address, now);
             }
-            let kind = match error {
-                TokenError::Unknown => return error.into(),
-                TokenError::Expired => Kind::SessionExpired,
-                TokenError::BindingMismatch => Kind::SessionHijackAttempt,
-            };
-            self.audit(kind, "", "validate_session", Some(error.as_str()));
             error.into()
         })
     }
 
     async fn verify_password(&self, attempt: LoginAttempt) -> Result<Session, ApiError> {
-        let Shared { auth, metrics, .. } = &self.shared;
+        let auth = &self.shared.auth;
         let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
         let result = log_in(auth, &mut self.shared.connect().await?, self.address, limit, attempt).await;
-        metrics.record_http_login(result.as_ref().map(drop).map_err(|reason| *reason));
-        result.map_err(|reason| match reason {
-            Reason::RateLimitExceeded => {
-                ApiError::from(reason).retry_after(self.login_delay().unwrap_or_default())
-            }
-            _ => reason.into(),
+        self.finish_login(limit, result.map_err(|error| error.reason))
+    }
+
+    async fn verify_proof(&self, proof: &Proof) -> Result<Session, ApiError> {
+        let auth = &self.shared.auth;
+        // Like a cookie, a browser's certificate comes with every request and must not block a password login.
+        let limit = LoginLimit {
+            limiter: auth.http_login_limiter.as_ref().filter(|_| matches!(proof, Proof::Jwt(_))),
+        };
+        let result =
+            auth.external.log_in(&mut self.shared.connect().await?, self.address, limit, proof).await;
+        if let Err(error) = &result
+            && !auth.is_recently_audited(&format!("{} {}", self.address, error.cause))
+        {
+            self.audit(Kind::AuthFailure, "", proof.audit_action(), Some(error.cause));
+        }
+        let verified = self.finish_login(limit, result.map_err(|error| error.reason))?;
+        if let Some(at) = verified.expires_at {
+            self.jwt_expires_at.get_or_init(|| at);
+        }
+        Ok(verified.session)
+    }
+
+    /// Counts a login, and adds the retry delay to a refusal.
+    fn finish_login<T>(&self, limit: LoginLimit<'_>, result: Result<T, Reason>) -> Result<T, ApiError> {
+        self.shared.metrics.record_http_login(result.as_ref().map(drop).map_err(|reason| *reason));
+        result.map_err(|reason| match limit.retry_delay(self.address, reason) {
+            Some(delay) => ApiError::from(reason).retry_after(delay),
+            None => reason.into(),
         })
     }
 
@@ -178,13 +227,18 @@ impl Visitor {
             }
         }
         let kind = if failure.is_some() { Kind::DashboardAuthFailure } else { Kind::DashboardAccess };
-        self.audit(kind, actor, &self.action, failure);
+        audit::Event::new(kind, &self.action)
+            .user(actor)
+            .client(self.address)
+            .failure(failure)
+            .with("method", self.method.as_str())
+            .with("path", self.uri.path())
+            .with("retry_after_ms", error.and_then(|error| error.retry_after_ms))
+            .emit();
     }
 
     fn audit(&self, kind: Kind, actor: &str, action: &str, failure: Option<&str>) {
-        self.shared.metrics.record_audit_event(kind);
-        AuditRecord { kind, actor, client: Some(self.address), action, failure, object: "", detail: "" }
-            .write();
+        audit::Event::new(kind, action).user(actor).client(self.address).failure(failure).emit();
     }
 }
 

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use broker::{Event, FetchFormat, Reply, Request, Role, Session, UserInfo};
-use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::{ApiKey, Payload, Reason, Response};
 
 use super::auth::Visitor;
+use super::budget::ConnectionBudget;
 use super::error::ApiError;
 use super::{Shared, stopped};
 use crate::audit::Change;
+use crate::budget::UserBudget;
 use crate::core_client::CoreClient;
-use crate::identity::TokenError;
+use crate::identity::{LoginLimit, TokenError, hash_new_password};
 use crate::metrics::Produced;
 use crate::tcp::translate::{self, Dispatch};
 
@@ -27,6 +27,7 @@ pub(super) struct Caller {
     pub(super) shared: Shared,
     pub(super) user: UserInfo,
     pub(super) visitor: Visitor,
+    pub(super) budget: Arc<UserBudget>,
     session: Session,
     /// The role that the route requires.
     role_min: Option<Role>,
@@ -34,7 +35,7 @@ pub(super) struct Caller {
     core_client: Option<CoreClient>,
 }
 
-/// Extracts a caller whose role is ignored, for the routes that topic ACLs protect.
+/// Extracts a caller whose role is ignored, for their own account and the routes that topic ACLs protect.
 pub(super) struct RecordCaller(pub(super) Caller);
 
 /// Extracts a caller with the admin role.
@@ -47,7 +48,11 @@ macro_rules! extractor {
 
             async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, ApiError> {
                 let Ok(visitor) = Visitor::from_request_parts(parts, shared).await;
-                Caller::admit(visitor, $role_min).await.map($wrap)
+                let caller = Caller::admit(visitor, $role_min).await?;
+                if let Some(connection) = parts.extensions.get::<ConnectionBudget>() {
+                    connection.set_user(caller.budget.clone());
+                }
+                Ok($wrap(caller))
             }
         }
     };
@@ -65,6 +70,7 @@ impl Caller {
         visitor.audit_access(&session.user, user.as_ref().err());
         Ok(Self {
             shared: visitor.shared.clone(),
+            budget: visitor.shared.budgets.of_user(&session.user),
             user: user?,
             visitor,
             session,
@@ -93,11 +99,27 @@ impl Caller {
                 Dispatch::Core(request, format) => (request, format),
                 Dispatch::Hello(hello, _) => return Ok(Payload::Hello(hello)),
                 Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),
+                Dispatch::OwnPassword(change) => {
+                    let (auth, user, client) = (&self.shared.auth, &self.session.user, self.visitor.address);
+                    let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
+                    let hash =
+                        change.verify_and_hash(auth, self.shared.connect().await?, user, client, limit).await;
+                    let hash = hash.map_err(|reason| {
+                        Change::password_changed(user.as_bytes()).log_refusal(
+                            user,
+                            client,
+                            operation.name(),
+                            reason,
+                        );
+                        self.refuse(operation, reason)
+                    })?;
+                    (Request::Users(broker::UserRequest::ChangeOwnPassword { hash }), FetchFormat::Records)
+                }
                 Dispatch::HashPassword(pending, password) => {
                     self.require(Role::Admin)?;
-                    let hash = hash_password(&self.shared, password).await.map_err(|reason| {
+                    let hash = hash_new_password(&self.shared.auth, pending.username(), password).await;
+                    let hash = hash.map_err(|reason| {
                         let change = pending.audit_change();
-                        self.shared.metrics.record_audit_event(change.kind());
                         change.log_refusal(
                             &self.session.user,
                             self.visitor.address,
@@ -122,6 +144,7 @@ impl Caller {
         let mut produced = None;
         if let Request::Produce(produce) = &request {
             self.check_produce_rate(operation)?;
+            self.budget.throttle_produce(produce.records.len()).await;
             produced = Some(Produced::uncompressed(produce));
         }
         self.shared.metrics.record_request(operation);
@@ -145,6 +168,7 @@ impl Caller {
         let reply = tokio::select! {
             reply = call(&mut client, self.session.clone(), request) => reply,
             () = stopped(self.shared.draining.clone()), if is_fetch => return Err(Reason::ServerShutdown),
+            () = self.visitor.expired(), if is_fetch => return Err(Reason::SessionExpired),
         };
         self.core_client = Some(client);
         Ok(reply)
@@ -158,11 +182,9 @@ impl Caller {
         change: Change,
     ) -> Result<Reply, Reason> {
         let mut client = self.shared.connect().await?;
-        let (metrics, session, address) =
-            (self.shared.metrics.clone(), self.session.clone(), self.visitor.address);
+        let (session, address) = (self.session.clone(), self.visitor.address);
         let task = tokio::spawn(async move {
             let reply = call(&mut client, session.clone(), request).await;
-            metrics.record_audit_event(change.kind());
             change.log_reply(&session.user, address, operation.name(), &reply);
             reply
         });
@@ -204,13 +226,4 @@ fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {
     let message =
         format!("This needs the {role} role. Ask an administrator to run `malachi user role {user} {role}`.");
     Err(ApiError::from(Reason::PermissionDenied).with_message(message))
-}
-
-async fn hash_password(shared: &Shared, password: Bytes) -> Result<Arc<str>, Reason> {
-    if !shared.auth.passwords.allows(&password) {
-        return Err(Reason::InvalidPassword);
-    }
-    let (sender, receiver) = oneshot::channel();
-    shared.auth.pool.hash(password, move |hash| drop(sender.send(hash))).map_err(|_| Reason::Overloaded)?;
-    receiver.await.ok().flatten().ok_or(Reason::InternalError)
 }

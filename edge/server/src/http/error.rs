@@ -14,7 +14,7 @@ pub(crate) struct ApiError {
     area: &'static str,
     pub(super) name: &'static str,
     message: String,
-    retry_after_ms: Option<u64>,
+    pub(super) retry_after_ms: Option<u64>,
 }
 
 /// The body of every error response.
@@ -122,15 +122,15 @@ fn next_step(reason: Reason) -> &'static str {
     match reason {
         Reason::AlreadyExists | Reason::UserExists => "Choose another name.",
         Reason::GroupActive => "Stop its consumers first, or set `force`.",
-        Reason::InvalidAcl => "Use a topic name, or a prefix followed by `*`.",
+        Reason::InvalidAcl => "Use a topic or group name, or a prefix followed by `*`.",
         Reason::InvalidCredentials => "Check both and try again.",
         Reason::InvalidPermissions | Reason::InvalidRole => "Use one of the allowed values.",
         Reason::InvalidPolicy => {
-            "Keep names within 128 bytes, use only known settings, and set `retention.read_max_age_ms` only \
-             with `retention.unread_max_age_ms`."
+            "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -` and only known settings. \
+             Set `retention.read_max_age_ms` only with `retention.unread_max_age_ms`."
         }
         Reason::PermissionDenied => {
-            "Ask an administrator for a higher role or, to access records, for an ACL entry on the topic."
+            "Ask an administrator for a higher role or for an ACL entry on the topic and the consumer group."
         }
         Reason::PolicyInUse => "Unbind those topics first, or set `force`.",
         Reason::RateLimitExceeded => "Wait a minute and retry.",
@@ -147,7 +147,8 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::MtlsAuthUnavailable
         | R::NoPeerCertificate
         | R::OidcAuthDisabled
-        | R::OidcMisconfigured => ("auth", StatusCode::UNAUTHORIZED),
+        | R::OidcMisconfigured
+        | R::SessionExpired => ("auth", StatusCode::UNAUTHORIZED),
         R::AccountLocked | R::PermissionDenied => ("auth", StatusCode::FORBIDDEN),
         R::RateLimitExceeded => ("auth", StatusCode::TOO_MANY_REQUESTS),
         R::InvalidPassword | R::InvalidPermissions | R::InvalidRole | R::InvalidUsername => {

@@ -2,38 +2,25 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt, stream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use super::error::ApiError;
 use super::{Shared, stopped};
-
-/// Maximum open event streams, over both ports.
-const STREAMS_MAX: usize = 64;
-
-/// Limits the number of open event streams.
-#[derive(Clone, Debug)]
-pub(crate) struct StreamSlots(Arc<Semaphore>);
-
-impl Default for StreamSlots {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(STREAMS_MAX)))
-    }
-}
 
 impl Shared {
     /// Streams `events` at the client's pace. Fails with 429 if too many streams are open.
     pub(super) fn event_stream(
         &self,
+        user: &str,
         events: impl Stream<Item = Event> + Send + 'static,
     ) -> Result<Response, ApiError> {
-        let slot = self.streams.0.clone().try_acquire_owned().map_err(|_| {
-            let message = format!("This node already serves {STREAMS_MAX} event streams. Close one first.");
+        let slot = self.budgets.of_user(user).event_streams.try_take_slot().ok_or_else(|| {
+            let message = "This user's share of the node's event streams is in use. Close one first.";
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, "request", "too_many_streams", message)
         })?;
         let (sender, mut receiver) = mpsc::channel(1);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::body::HttpBody;
 use axum::extract::{FromRequest, FromRequestParts, OptionalFromRequest, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -10,7 +11,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::budget::ConnectionBudget;
 use super::error::ApiError;
+use super::middleware::BODY_BYTES_MAX;
 use crate::telemetry::truncate;
 
 /// Time allowed for receiving a request body.
@@ -49,6 +52,10 @@ impl<T: DeserializeOwned, S: Send + Sync> OptionalFromRequest<S> for Json<T> {
 }
 
 async fn read_body(request: Request) -> Result<Bytes, ApiError> {
+    let length = request.body().size_hint().upper().map_or(BODY_BYTES_MAX, |length| length as usize);
+    if let Some(budget) = request.extensions().get::<ConnectionBudget>().cloned() {
+        budget.reserve_body(length.min(BODY_BYTES_MAX)).await;
+    }
     match tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(error)) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::ConnectInfo;
@@ -13,14 +13,16 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::budget::ConnectionBudget;
 use super::{Shared, stopped};
-use crate::tcp::conn_limits::ConnectionLimiter;
+use crate::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
+use crate::tcp::proxy::Balancers;
 use crate::tcp::socket::{self, Socket};
 
-/// Maximum concurrent connections. Further ones wait in the listen backlog.
+/// Maximum concurrent connections. A further one replaces one that has not authenticated, or is closed.
 const CONNECTIONS_MAX: usize = 1024;
 /// Maximum connections per address. Further ones are closed, so that one client cannot block health checks.
 const CONNECTIONS_PER_ADDRESS_MAX: usize = 128;
@@ -30,14 +32,12 @@ const HEAD_TIMEOUT: Duration = Duration::from_millis(5000);
 const SEND_TIMEOUT_MS: u32 = 60_000;
 /// Delay after a failed accept, typically caused by running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// The smallest header buffer that hyper accepts.
-const HEAD_BYTES_MIN: usize = 8192;
 
 /// Limits on the request line and headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadLimits {
     pub(crate) headers_max: usize,
-    /// Values below 8192 are raised to 8192.
+    /// At least 8192, the smallest buffer that hyper accepts.
     pub(crate) bytes_max: usize,
 }
 
@@ -48,23 +48,24 @@ pub(super) async fn serve(
     shared: Shared,
     stop: watch::Receiver<bool>,
 ) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let limiter = ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), None);
+    let balancers = Arc::new(Balancers::new(&shared.config.identity.http_balancers));
+    let limiter = ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), Some(CONNECTIONS_MAX));
     let mut tasks = JoinSet::new();
     loop {
-        let accept = async {
-            let permit = permits.clone().acquire_owned().await;
-            (listener.accept().await, permit)
-        };
         tokio::select! {
-            (accepted, permit) = accept => match accepted {
-                Ok((stream, peer)) => {
-                    let slot = limiter.acquire(peer.ip().to_canonical());
-                    let Ok(slot) = slot else { continue };
+            accepted = listener.accept() => match accepted {
+                Ok((mut stream, mut peer)) => {
+                    let (balancers, limiter) = (balancers.clone(), limiter.clone());
                     let (router, shared, stop) = (router.clone(), shared.clone(), stop.clone());
                     tasks.spawn(crate::panics::isolated(async move {
-                        let _guards = (permit, slot);
-                        connection(stream, peer, router, shared, stop).await;
+                        let client = balancers.client_address(&mut stream, peer.ip()).await;
+                        let Some(client) = client else { return };
+                        let Ok((slot, eviction)) = limiter.acquire_evictable(client, Instant::now()) else { return };
+                        peer.set_ip(client);
+                        tokio::select! {
+                            () = connection(stream, peer, Arc::new(slot), router, shared, stop) => {}
+                            Ok(()) = eviction => tracing::info!(%client, "connection evicted before login"),
+                        }
                     }));
                 }
                 Err(error) => {
@@ -83,6 +84,7 @@ pub(super) async fn serve(
 async fn connection(
     stream: TcpStream,
     peer: SocketAddr,
+    slot: Arc<ConnectionSlot>,
     router: Router,
     shared: Shared,
     stop: watch::Receiver<bool>,
@@ -97,21 +99,30 @@ async fn connection(
             Err(error) => return tracing::debug!(client = %peer.ip(), %error, "TLS handshake failed"),
         },
     };
+    let certificate = stream.peer_certificate().map(|der| crate::identity::Proof::Certificate(Some(der)));
     let router = TowerToHyperService::new(router);
+    let budget = &ConnectionBudget::new(shared.budgets.of_user(crate::budget::ANONYMOUS));
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
-        router.call(request)
+        if let Some(certificate) = &certificate {
+            request.extensions_mut().insert(certificate.clone());
+        }
+        request.extensions_mut().insert(slot.clone());
+        request.extensions_mut().insert(budget.clone());
+        let (response, budget) = (router.call(request), budget.clone());
+        async move { response.await.inspect(|_| budget.finish_request()) }
     });
     let limits = shared.config.http.head_limits;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_headers(limits.headers_max)
-        .max_buf_size(limits.bytes_max.max(HEAD_BYTES_MIN))
+        .max_buf_size(limits.bytes_max)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
     let result = tokio::select! {
         result = connection.as_mut() => result,
+        () = budget.slow_reader(peer.ip()) => return,
         () = stopped(stop.clone()) => {
             connection.as_mut().graceful_shutdown();
             connection.await

@@ -12,6 +12,7 @@ pub(super) async fn snapshot(shared: &Shared) -> JsonSnapshot {
 
 /// The Prometheus text form.
 pub(super) async fn exposition(shared: &Shared) -> String {
+    shared.budgets.update_gauges();
     let Shared { metrics, core, auth, .. } = shared;
     let (stats, _, topics) =
         tokio::join!(core.stats(), metrics.refresh_totals(core), metrics.list_topics(core));

@@ -14,7 +14,7 @@ use wire::Reason;
 use super::error::ApiError;
 use crate::config::http::Http;
 
-const BODY_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 /// Rejects malformed targets, oversized bodies and cross-site writes, and turns a panic into a 500.
 pub(super) fn guard(router: Router) -> Router {
@@ -27,6 +27,7 @@ pub(super) fn guard(router: Router) -> Router {
         CatchPanicLayer::custom(|_| ApiError::from(Reason::InternalError).into_response()),
         map_request(check_target),
         CsrfLayer::new().with_rejection_response(cross_site),
+        map_request(super::api::undeclared::refuse_undeclared_input),
         DefaultBodyLimit::max(BODY_BYTES_MAX),
     ))
 }

@@ -5,6 +5,7 @@
 
 mod api;
 mod auth;
+mod budget;
 mod caller;
 mod console;
 mod dashboard;
@@ -29,7 +30,6 @@ use crate::metrics::Metrics;
 use crate::readiness::Readiness;
 use crate::tls::Tls;
 pub use console::EmbeddedFiles;
-pub(crate) use events::StreamSlots;
 pub(crate) use listener::HeadLimits;
 
 /// State shared by the route handlers.
@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     pub(crate) cluster_id: Arc<std::sync::OnceLock<types::ControlPlaneId>>,
     /// `None` serves plain HTTP.
     pub(crate) tls: Option<Arc<Tls>>,
-    pub(crate) streams: StreamSlots,
+    pub(crate) budgets: Arc<crate::budget::Budgets>,
     /// Set when shutdown begins. Streams and long polls must then end, because the core waits for them.
     pub(crate) draining: watch::Receiver<bool>,
 }

@@ -3,16 +3,13 @@
 //! This module selects them, validates their passwords and generates the admin password in production.
 //! Existing users are never modified, so changing a variable does not change a password.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
-use std::sync::Arc;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::{Permissions, SeedUser};
 
 use super::is_valid_username;
 use super::password::{self, Error, PASSWORD_BYTES_MAX, PasswordPolicy};
+use crate::config::drift::InitialUser;
 use crate::config::{Environment, Values};
 
 /// Name of the administrator whose password is generated in production.
@@ -108,7 +105,7 @@ fn check(defaults: &DefaultUsers, values: &mut Values, production: bool) {
     let policy = PasswordPolicy {
         cost: password::Cost::Full,
         require_strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
-        chars_min: values.count("MIN_PASSWORD_LEN"),
+        chars_min: password::configured_chars_min(values),
     };
     for user in &defaults.users {
         // Skip the built-in development passwords unless strong passwords are required.
@@ -131,21 +128,12 @@ fn check(defaults: &DefaultUsers, values: &mut Values, production: bool) {
 
 fn password_problem(user: &User, policy: &PasswordPolicy) -> Option<String> {
     let (name, password) = (&user.name, user.password.as_bytes());
-    if password::is_well_known(password) {
-        Some(format!("is not an acceptable password for {name:?}: it is empty or well known"))
-    } else if password.len() > PASSWORD_BYTES_MAX {
-        Some(format!(
-            "is not an acceptable password for {name:?}: it is longer than {PASSWORD_BYTES_MAX} bytes"
-        ))
-    } else if policy.require_strong && policy.is_short(password) {
-        let (length, min_length) = (user.password.chars().count(), policy.chars_min);
-        Some(format!(
-            "is not an acceptable password for {name:?}: it has {length} characters, but {min_length} \
-             are required"
-        ))
+    let problem = if password.len() > PASSWORD_BYTES_MAX {
+        format!("it is longer than {PASSWORD_BYTES_MAX} bytes")
     } else {
-        None
-    }
+        policy.weakness(name.as_bytes(), password)?
+    };
+    Some(format!("is not an acceptable password for {name:?}: {problem}"))
 }
 
 /// Parses `user:password:perm,perm;...`. Errors never quote an entry, because it contains a password.
@@ -186,48 +174,37 @@ fn parse_permissions(list: &str) -> Option<Permissions> {
 }
 
 impl DefaultUsers {
-    /// Hashes the passwords in parallel. Blocks until done.
+    /// The configured users, without a generated administrator.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = InitialUser> {
+        self.users.iter().map(|user| InitialUser {
+            name: user.name.clone(),
+            password: user.password.clone().into(),
+            permissions: (user.setting == "DEFAULT_USERS").then_some(user.permissions),
+            setting: user.setting,
+        })
+    }
+
+    /// Hashes the passwords one at a time, because each hash takes 64 MiB. Blocks until done.
     pub(crate) fn into_seed_users(mut self, policy: PasswordPolicy) -> Result<SeedUsers, Error> {
         let mut generated = None;
         if self.generate_admin {
-            let password = generate()?;
+            let password = generate_password().map_err(|_| Error::NoRandomness)?;
             generated = Some(GeneratedPassword(password.clone()));
             let permissions = Permissions { admin: true, ..Permissions::default() };
             self.users.push(User { name: ADMIN.to_owned(), password, permissions, setting: "ADMIN_PASS" });
         }
-        let hashes = hash_all(&self.users, policy)?;
-        let seed = |(user, hash): (User, Arc<str>)| SeedUser {
-            name: user.name.into(),
-            hash,
-            permissions: user.permissions,
+        let seed = |user: User| {
+            let hash = policy.hash(user.password.as_bytes())?.into();
+            Ok(SeedUser { name: user.name.into(), hash, permissions: user.permissions })
         };
-        Ok(SeedUsers { users: self.users.into_iter().zip(hashes).map(seed).collect(), generated })
+        Ok(SeedUsers { users: self.users.into_iter().map(seed).collect::<Result<_, Error>>()?, generated })
     }
 }
 
-fn hash_all(users: &[User], policy: PasswordPolicy) -> Result<Vec<Arc<str>>, Error> {
-    let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let hash_stride = |first: usize| {
-        let assigned = users.iter().enumerate().skip(first).step_by(threads);
-        assigned
-            .map(|(index, user)| Ok((index, policy.hash(user.password.as_bytes())?.into())))
-            .collect::<Result<Vec<(usize, Arc<str>)>, Error>>()
-    };
-    let hash_stride = &hash_stride;
-    let parts = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|first| scope.spawn(move || hash_stride(first))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap_or(Err(Error::Failed))).collect::<Vec<_>>()
-    });
-    let mut hashes = BTreeMap::new();
-    for part in parts {
-        hashes.extend(part?);
-    }
-    Ok(hashes.into_values().collect())
-}
-
-fn generate() -> Result<String, Error> {
+/// Returns a password of 32 random URL-safe characters. Fails if the system provides no randomness.
+pub fn generate_password() -> std::io::Result<String> {
     let mut bytes = [0; GENERATED_BYTES];
-    getrandom::fill(&mut bytes).map_err(|_| Error::NoRandomness)?;
+    getrandom::fill(&mut bytes).map_err(|_| std::io::Error::other(Error::NoRandomness))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 

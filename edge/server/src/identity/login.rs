@@ -1,19 +1,37 @@
-//! Password login. To leak nothing about the password, it checks the lockout first, then the rate limit, then
-//! the password.
+//! Password login and session resumption. To leak nothing about the password, a login checks the lockout
+//! first, then the rate limit, then the password.
 //!
 //! The core stores users and lockouts, and this module verifies the hash. A failure is recorded before the
-//! reply is sent, so concurrent attempts are all counted.
+//! reply is sent, and before the next attempt from the same address starts.
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use broker::{Credentials, Event, Login, Reply, Session};
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::{Instant, timeout_at};
 use wire::Reason;
 
-use super::{Auth, Overloaded, RateLimiter, is_valid_username};
+use super::sources::History;
+use super::verified::Fingerprint;
+use super::{Auth, RateLimiter, is_valid_username};
+use crate::audit::{self, Kind};
 use crate::core_client::CoreClient;
+use crate::driver::CoreHandle;
+
+/// How long a login waits for its hash to start. Clients give up after 10 s by default.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+const OVERLOADED_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+static HASHES: AtomicU64 = AtomicU64::new(0);
+
+/// The number of passwords hashed for logins since the process started.
+pub(crate) fn password_hashes() -> u64 {
+    HASHES.load(Ordering::Relaxed)
+}
 
 /// The username and password that a client sent. A null value never authenticates.
 #[derive(Clone)]
@@ -22,20 +40,52 @@ pub(crate) struct LoginAttempt {
     pub(crate) password: Option<Bytes>,
 }
 
+/// A refused login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoginError {
+    /// What the client is told.
+    pub(crate) reason: Reason,
+    /// What the audit log is told, which may reveal more.
+    pub(crate) cause: &'static str,
+}
+
+impl LoginError {
+    pub(super) fn invalid(cause: &'static str) -> Self {
+        Self { reason: Reason::InvalidCredentials, cause }
+    }
+}
+
+impl From<Reason> for LoginError {
+    fn from(reason: Reason) -> Self {
+        Self { reason, cause: reason.as_str() }
+    }
+}
+
 /// The optional per-address limit on failed logins. Successful ones are free, because all the clients behind
 /// one address reconnect together when a broker fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoginLimit<'a> {
-    pub(crate) limiter: Option<&'a RateLimiter<IpAddr>>,
+    pub(crate) limiter: Option<&'a Arc<RateLimiter<IpAddr>>>,
 }
 
 impl LoginLimit<'_> {
-    fn check(self, client: IpAddr) -> Result<(), Reason> {
+    /// How long to wait after `reason`, or `None` if a client should not retry by itself.
+    pub(crate) fn retry_delay(self, client: IpAddr, reason: Reason) -> Option<Duration> {
+        match reason {
+            Reason::RateLimitExceeded => {
+                Some(self.limiter?.delay(&client, Instant::now()).unwrap_or_default())
+            }
+            Reason::Overloaded => Some(OVERLOADED_RETRY_DELAY),
+            _ => None,
+        }
+    }
+
+    pub(super) fn check(self, client: IpAddr) -> Result<(), Reason> {
         let allowed = self.limiter.map_or(Ok(()), |limiter| limiter.check(&client, Instant::now()));
         allowed.map_err(|_| Reason::RateLimitExceeded)
     }
 
-    fn record_failure(self, client: IpAddr) {
+    pub(super) fn record_failure(self, client: IpAddr) {
         if let Some(limiter) = self.limiter {
             // The login fails either way, so an empty bucket needs no handling.
             let _ = limiter.acquire(&client, Instant::now());
@@ -43,64 +93,154 @@ impl LoginLimit<'_> {
     }
 }
 
-/// Authenticates `attempt`. Returns the session, or the reason to send to the client.
+/// Authenticates `attempt`. Dropping the future does not keep a wrong password from being counted.
 pub(crate) async fn log_in(
-    auth: &Auth,
+    auth: &Arc<Auth>,
     core_client: &mut CoreClient,
     client: IpAddr,
     limit: LoginLimit<'_>,
     attempt: LoginAttempt,
-) -> Result<Session, Reason> {
-    let LoginAttempt { username, password } = attempt;
-    let address: Arc<str> = client.to_string().into();
+) -> Result<Session, LoginError> {
     // An invalid username is not sent to the core, but still costs a hash to keep the timing uniform.
-    let username = username.filter(|name| is_valid_username(name));
-    let credentials = match &username {
-        Some(username) => fetch_credentials(core_client, username.clone(), address.clone()).await?,
-        None => Credentials { hash: None, revision: 0, locked: false },
-    };
-    if credentials.locked {
-        return Err(Reason::AccountLocked);
+    let username = attempt.username.filter(|name| is_valid_username(name));
+    let password = attempt.password.unwrap_or_default();
+    let mut credentials = unlocked_credentials(core_client, username.clone(), client).await?;
+    let deadline = Instant::now() + QUEUE_TIMEOUT;
+    let turn = timeout_at(deadline, auth.sources.turn(client)).await.map_err(|_| Reason::Overloaded)?;
+    if turn.priority().has_failed {
+        // The attempts ahead of this one may have locked the account.
+        credentials = unlocked_credentials(core_client, username.clone(), client).await?;
     }
     limit.check(client)?;
-    let is_valid = match auth.pool.verify(credentials.hash, password).await {
-        Ok(is_valid) => is_valid,
-        Err(Overloaded) => return Err(Reason::Overloaded),
-    };
-    let Some(username) = username else {
-        limit.record_failure(client);
-        return Err(Reason::InvalidCredentials);
-    };
-    if is_valid {
-        let revision = credentials.revision;
-        let login = Login::Succeeded { username, address, revision };
-        let Reply::Authenticated(session) = request(core_client, login).await? else {
-            return Err(Reason::InternalError);
-        };
-        return Ok(session);
+    let Credentials { hash, revision, .. } = credentials;
+    let fingerprint = auth.verified.fingerprint(hash.as_deref().unwrap_or_default(), &password);
+    if turn.may_skip_queue() && auth.verified.contains(fingerprint) {
+        drop(turn);
+    } else {
+        let (auth, core, limiter) = (auth.clone(), core_client.core.clone(), limit.limiter.cloned());
+        let username = username.clone();
+        let check = PasswordCheck { auth, core, limiter, client, username, hash, password, fingerprint };
+        check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)??;
     }
-    limit.record_failure(client);
-    match request(core_client, Login::Failed { username, address }).await {
-        Ok(_) => {}
-        // The account was locked while the password was being verified.
-        Err(Reason::AccountLocked) => return Err(Reason::AccountLocked),
-        Err(reason) => tracing::warn!(%client, reason = reason.as_str(), "could not record failed login"),
-    }
-    Err(Reason::InvalidCredentials)
+    let (username, address) = (username.unwrap_or_default(), client.to_string().into());
+    open_session(core_client, Login::Succeeded { username, address, revision }).await
 }
 
-async fn fetch_credentials(
+/// Authenticates by the token of an earlier password login on the client port.
+///
+/// Neither the rate limit nor a lockout applies: a token cannot be guessed, and after a restart every client
+/// presents a stale one.
+pub(crate) async fn resume(
+    auth: &Auth,
     core_client: &mut CoreClient,
-    username: Bytes,
-    address: Arc<str>,
+    client: IpAddr,
+    token: &[u8],
+) -> Result<Session, LoginError> {
+    let session = auth.sessions.resume(token, client, Instant::now());
+    let Session { user, revision, .. } = session.map_err(|error| LoginError::invalid(error.as_str()))?;
+    // Without an address, the core neither checks nor clears a lockout.
+    let (username, address) = (Bytes::copy_from_slice(user.as_bytes()), Arc::default());
+    open_session(core_client, Login::Succeeded { username, address, revision }).await
+}
+
+/// The part of a login that goes through the hashing pool.
+struct PasswordCheck {
+    auth: Arc<Auth>,
+    core: CoreHandle,
+    limiter: Option<Arc<RateLimiter<IpAddr>>>,
+    client: IpAddr,
+    username: Option<Bytes>,
+    hash: Option<Arc<str>>,
+    password: Bytes,
+    fingerprint: Fingerprint,
+}
+
+impl PasswordCheck {
+    /// Runs in a task of its own, because a client can tell from the delay that its guess was wrong, and
+    /// disconnect. The turn bounds these tasks to one per address.
+    fn spawn(
+        self,
+        mut turn: OwnedMutexGuard<History>,
+        deadline: Instant,
+    ) -> oneshot::Receiver<Result<(), LoginError>> {
+        let (check, (sender, receiver)) = (Arc::new(self), oneshot::channel());
+        tokio::spawn(async move {
+            let job = check.clone();
+            let is_valid = check.auth.pool.run(turn.priority(), deadline, move || job.verify()).await.ok();
+            turn.record(is_valid);
+            let result = match is_valid {
+                Some(true) => Ok(()),
+                Some(false) => Err(check.record_failure().await),
+                None => Err(Reason::Overloaded.into()),
+            };
+            // The caller audits the result, unless it has gone.
+            if let Err(Err(error)) = sender.send(result) {
+                let user = crate::telemetry::to_bounded_string(check.username.as_deref().unwrap_or_default());
+                let event = audit::Event::new(Kind::AuthFailure, "authenticate");
+                event.user(&user).client(check.client).failure(Some(error.cause)).emit();
+            }
+        });
+        receiver
+    }
+
+    /// CPU-intensive.
+    fn verify(&self) -> bool {
+        // A client at another address may have sent the same password while this one was queued.
+        if self.auth.verified.contains(self.fingerprint) {
+            return true;
+        }
+        HASHES.fetch_add(1, Ordering::Relaxed);
+        let is_valid = self.auth.passwords.verify(self.hash.as_deref(), &self.password);
+        if is_valid {
+            self.auth.verified.insert(self.fingerprint);
+        }
+        is_valid
+    }
+
+    async fn record_failure(&self) -> LoginError {
+        let client = self.client;
+        LoginLimit { limiter: self.limiter.as_ref() }.record_failure(client);
+        if let Some(username) = self.username.clone()
+            && let Some(mut core_client) = CoreClient::open(&self.core, 1).await
+        {
+            match request(&mut core_client, Login::Failed { username, address: client.to_string().into() })
+                .await
+            {
+                Ok(_) => {}
+                // The account was locked while the password was being verified.
+                Err(Reason::AccountLocked) => return Reason::AccountLocked.into(),
+                Err(reason) => {
+                    tracing::warn!(%client, reason = reason.as_str(), "could not record failed login")
+                }
+            }
+        }
+        LoginError::invalid(if self.hash.is_some() { "invalid_password" } else { "user_not_found" })
+    }
+}
+
+/// Fails with `AccountLocked` if the user is locked out at `client`.
+async fn unlocked_credentials(
+    core_client: &mut CoreClient,
+    username: Option<Bytes>,
+    client: IpAddr,
 ) -> Result<Credentials, Reason> {
-    let reply = request(core_client, Login::Credentials { username, address }).await?;
+    let Some(username) = username else { return Ok(Credentials { hash: None, revision: 0, locked: false }) };
+    let reply =
+        request(core_client, Login::Credentials { username, address: client.to_string().into() }).await?;
     let Reply::Credentials(credentials) = reply else { return Err(Reason::InternalError) };
-    Ok(credentials)
+    if credentials.locked { Err(Reason::AccountLocked) } else { Ok(credentials) }
+}
+
+/// Sends the last step of a login.
+pub(super) async fn open_session(core_client: &mut CoreClient, login: Login) -> Result<Session, LoginError> {
+    match request(core_client, login).await? {
+        Reply::Authenticated(session) => Ok(session),
+        _ => Err(Reason::InternalError.into()),
+    }
 }
 
 /// Sends one login step to the core and maps a refusal to `Err`.
-async fn request(core_client: &mut CoreClient, login: Login) -> Result<Reply, Reason> {
+pub(super) async fn request(core_client: &mut CoreClient, login: Login) -> Result<Reply, Reason> {
     match core_client.request(|id| Event::Login { id, login }).await {
         Some(Reply::Failed(reason)) => Err(reason),
         Some(reply) => Ok(reply),

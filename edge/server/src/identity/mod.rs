@@ -8,19 +8,26 @@
 //! - Every table has a size limit.
 
 mod defaults;
+mod external;
 mod login;
-mod network;
+mod new_password;
 mod password;
 mod pool;
 mod rate;
 mod session;
+mod sources;
+mod trivial;
+mod verified;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use defaults::generate_password;
 pub(crate) use defaults::{DefaultUsers, GeneratedPassword, SeedUsers, defaults};
-pub(crate) use login::{LoginAttempt, LoginLimit, log_in};
-pub(crate) use password::{PasswordPolicy, password_policy};
+pub(crate) use external::{ExternalLogin, Proof, Verified};
+pub(crate) use login::{LoginAttempt, LoginError, LoginLimit, log_in, password_hashes, resume};
+pub(crate) use new_password::{PasswordChange, hash_new_password};
+pub(crate) use password::{PasswordPolicy, importable_hash, password_policy};
 pub(crate) use pool::{HashPool, Overloaded};
 pub(crate) use rate::{Rate, RateLimiter};
 pub(crate) use session::{SessionPolicy, Sessions, TokenError, session_policy};
@@ -37,28 +44,38 @@ const REPEATED_AUDIT_RATE: Rate = Rate { limit: 1, window: std::time::Duration::
 pub(crate) struct Auth {
     pub(crate) passwords: PasswordPolicy,
     pub(crate) pool: HashPool,
+    sources: sources::Sources,
+    verified: verified::VerifiedPasswords,
     pub(crate) sessions: Sessions,
+    pub(crate) external: ExternalLogin,
     /// Limits failed logins on the client port, per address.
-    pub(crate) login_limiter: Option<RateLimiter<IpAddr>>,
+    pub(crate) login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits failed HTTP logins, per address.
-    pub(crate) http_login_limiter: Option<RateLimiter<IpAddr>>,
+    pub(crate) http_login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits produce requests, per user.
     pub(crate) produce_limiter: Option<RateLimiter<Arc<str>>>,
     audit_limiter: RateLimiter<String>,
 }
 
 impl Auth {
-    /// Starts the hashing threads.
+    /// Starts the hashing threads, which share `hashing_bytes` of memory.
     ///
     /// # Errors
     /// Fails when a thread cannot be started.
-    pub(crate) fn open(config: &Identity, produce_rate: Option<Rate>) -> std::io::Result<Self> {
+    pub(crate) fn open(
+        config: &Identity,
+        produce_rate: Option<Rate>,
+        hashing_bytes: usize,
+    ) -> std::io::Result<Self> {
         Ok(Self {
             passwords: config.passwords,
-            pool: HashPool::start(config.passwords)?,
+            pool: HashPool::start(config.passwords, hashing_bytes)?,
+            sources: sources::Sources::default(),
+            verified: verified::VerifiedPasswords::new()?,
+            external: config.external.clone(),
             sessions: Sessions::new(config.sessions.clone()),
-            login_limiter: config.login_rate.map(RateLimiter::new),
-            http_login_limiter: config.http_login_rate.map(RateLimiter::new),
+            login_limiter: config.login_rate.map(RateLimiter::new).map(Arc::new),
+            http_login_limiter: config.http_login_rate.map(RateLimiter::new).map(Arc::new),
             produce_limiter: produce_rate.map(RateLimiter::new),
             audit_limiter: RateLimiter::new(REPEATED_AUDIT_RATE),
         })
@@ -86,10 +103,13 @@ impl Auth {
         }
         self.audit_limiter.sweep(now);
         self.sessions.sweep(now);
+        self.sources.sweep(now);
+        self.verified.sweep(now);
     }
 }
 
 pub(crate) fn is_valid_username(name: &[u8]) -> bool {
-    let allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._@:/+-".contains(b);
-    !name.is_empty() && name.len() <= limits::USER_NAME_BYTES_MAX && name.iter().all(allowed)
+    !name.is_empty()
+        && name.len() <= limits::USER_NAME_BYTES_MAX
+        && name.iter().all(types::name::is_allowed_byte)
 }

@@ -5,6 +5,7 @@
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use types::limits;
 
 use crate::config::{Environment, Values};
 
@@ -13,23 +14,11 @@ pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
 const SALT_BYTES: usize = 16;
 const TAG_BYTES: usize = 32;
 /// Limits on the memory, passes and lanes of a stored hash. This broker never produces a hash above them.
-const MEMORY_KIB_MAX: u32 = 256 * 1024;
+const MEMORY_KIB_MAX: u32 = 64 * 1024;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 16;
-
-/// Well-known weak passwords.
-pub(super) const WELL_KNOWN: &[&str] = &[
-    "",
-    "admin123",
-    "producer123",
-    "consumer123",
-    "app123",
-    "password",
-    "changeme",
-    "CHANGEME",
-    "123456",
-    "qwerty",
-];
+/// The most memory that one hash takes.
+pub(super) const HASH_BYTES_MAX: usize = MEMORY_KIB_MAX as usize * 1024;
 
 /// The Argon2 cost for new hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +33,7 @@ pub(crate) enum Cost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PasswordPolicy {
     pub(super) cost: Cost,
-    /// Whether to reject short and well-known passwords.
+    /// Whether to reject short and trivial passwords.
     pub(super) require_strong: bool,
     /// Minimum length of a strong password, in characters.
     pub(super) chars_min: usize,
@@ -63,8 +52,8 @@ pub(crate) fn password_policy(values: &mut Values, environment: Environment) -> 
     }
     PasswordPolicy {
         cost,
-        require_strong: values.flag("REQUIRE_STRONG_PASSWORDS"),
-        chars_min: values.count("MIN_PASSWORD_LEN"),
+        require_strong: environment == Environment::Production || values.flag("REQUIRE_STRONG_PASSWORDS"),
+        chars_min: configured_chars_min(values),
     }
 }
 
@@ -80,14 +69,20 @@ pub(crate) enum Error {
 }
 
 impl PasswordPolicy {
-    /// Whether `password` is acceptable as a new password.
-    pub(crate) fn allows(&self, password: &[u8]) -> bool {
-        let has_valid_length = !password.is_empty() && password.len() <= PASSWORD_BYTES_MAX;
-        has_valid_length && !(self.require_strong && (self.is_short(password) || is_well_known(password)))
+    /// Whether `password` is acceptable as a new password of `user`.
+    pub(crate) fn allows(&self, user: &[u8], password: &[u8]) -> bool {
+        (1..=PASSWORD_BYTES_MAX).contains(&password.len())
+            && !(self.require_strong && self.weakness(user, password).is_some())
     }
 
-    pub(super) fn is_short(&self, password: &[u8]) -> bool {
-        String::from_utf8_lossy(password).chars().count() < self.chars_min
+    /// Why `password` is not strong, as a clause for an error message. `None` if it is.
+    pub(super) fn weakness(&self, user: &[u8], password: &[u8]) -> Option<String> {
+        let (length, required) = (String::from_utf8_lossy(password).chars().count(), self.chars_min);
+        if length < required {
+            return Some(format!("it has {length} characters, but {required} are required"));
+        }
+        super::trivial::problem(&user[..user.len().min(limits::USER_NAME_BYTES_MAX)], password)
+            .map(str::to_owned)
     }
 
     /// Hashes `password` with a fresh salt and returns the PHC string. CPU-intensive.
@@ -133,16 +128,33 @@ fn is_within_cost_limits(hash: &PasswordHash) -> bool {
     within("m", MEMORY_KIB_MAX) && within("t", PASSES_MAX) && within("p", LANES_MAX)
 }
 
-pub(super) fn is_well_known(password: &[u8]) -> bool {
-    WELL_KNOWN.iter().any(|known| known.as_bytes() == password)
+/// Returns `hash` if it is a complete Argon2 PHC string that logins can verify within the cost limits.
+pub(crate) fn importable_hash(hash: &[u8]) -> Option<&str> {
+    let hash = std::str::from_utf8(hash).ok().filter(|hash| hash.len() <= limits::PASSWORD_HASH_BYTES_MAX)?;
+    let parsed = PasswordHash::new(hash).ok()?;
+    let is_usable = parsed.algorithm.as_str().parse::<Algorithm>().is_ok()
+        && parsed.version.is_some_and(|version| Version::try_from(version).is_ok())
+        // A repeated parameter could pass the limits with one value and be used with the other.
+        && parsed.params.iter().count() == 3
+        && ["m", "t", "p"].into_iter().all(|name| parsed.params.get_decimal(name).is_some())
+        && is_within_cost_limits(&parsed)
+        && Params::try_from(&parsed).is_ok()
+        && parsed.hash.is_some();
+    is_usable.then_some(hash)
+}
+
+/// `MIN_PASSWORD_LEN` if strong passwords are required, and otherwise 0.
+pub(super) fn configured_chars_min(values: &Values) -> usize {
+    if values.flag("REQUIRE_STRONG_PASSWORDS") { values.count("MIN_PASSWORD_LEN") } else { 0 }
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    const LIGHT: PasswordPolicy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
+    pub(crate) const LIGHT: PasswordPolicy =
+        PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 12 };
 
     #[test]
     fn only_the_exact_password_verifies_and_hashes_are_salted() {
@@ -189,13 +201,36 @@ mod tests {
             ("x", true, true),
             ("admin123", true, true),
             ("a-long-passphrase", false, true),
-            ("ääääääääääää", false, true),
-            ("äääääääääää", true, true),
+            ("äöüéèêàâçñßø", false, true),
+            ("äöüéèêàâçñß", true, true),
         ] {
-            assert_eq!(LIGHT.allows(password.as_bytes()), allowed, "{password}");
-            assert_eq!(strong.allows(password.as_bytes()), allowed && !weak, "{password}");
+            assert_eq!(LIGHT.allows(b"ann", password.as_bytes()), allowed, "{password}");
+            assert_eq!(strong.allows(b"ann", password.as_bytes()), allowed && !weak, "{password}");
         }
-        assert!(LIGHT.allows(&[b'x'; PASSWORD_BYTES_MAX]) && !LIGHT.allows(&[b'x'; PASSWORD_BYTES_MAX + 1]));
+        assert!(
+            LIGHT.allows(b"ann", &[b'x'; PASSWORD_BYTES_MAX])
+                && !LIGHT.allows(b"ann", &[b'x'; PASSWORD_BYTES_MAX + 1])
+        );
         assert!(!LIGHT.verify(Some(&LIGHT.hash(&[b'x'; PASSWORD_BYTES_MAX]).unwrap()), &[b'x'; 1025]));
+    }
+
+    #[test]
+    fn only_complete_argon2_hashes_of_bounded_cost_are_imported() {
+        let policy = PasswordPolicy { cost: Cost::Light, require_strong: false, chars_min: 0 };
+        let hash = policy.hash(b"x").unwrap();
+        assert_eq!(importable_hash(hash.as_bytes()), Some(&hash[..]));
+        for (from, to) in [
+            ("m=8192", "m=4194304"),
+            ("m=8192", "m=1"),
+            ("m=8192", "m=8192,m=4194304"),
+            ("t=1", "t=9999"),
+            ("t=1", "t=0"),
+            ("p=1", "p=4294967295"),
+            ("v=19", "v=7"),
+            ("argon2id", "scrypt"),
+            (&hash[hash.rfind('$').unwrap()..], ""),
+        ] {
+            assert_eq!(importable_hash(hash.replace(from, to).as_bytes()), None, "{to}");
+        }
     }
 }

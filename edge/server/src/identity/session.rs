@@ -1,9 +1,9 @@
-//! Session tokens, issued at login and used for HTTP requests.
+//! Session tokens, issued at login and used for HTTP requests and reconnects.
 //!
 //! Tokens are kept in memory and are valid only on this node, until they expire, are revoked or the process
-//! exits. Client protocol connections authenticate once, at login, and do not use them.
+//! exits. Client protocol connections authenticate once, so only a revocation closes them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -13,12 +13,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::Session;
 use tokio::time::Instant;
 
-use super::network::Network;
+use crate::audit::{Event, Kind};
 use crate::config::Values;
+use crate::core_client::ClientEvent;
+use crate::inbox;
 
 /// Bytes of randomness in a token.
 const TOKEN_BYTES: usize = 32;
-/// Maximum live sessions. At the limit, the oldest is evicted.
+/// Maximum live sessions. At the limit, the users with the most sessions lose their oldest.
 const SESSIONS_MAX: usize = 100_000;
 /// The User-Agent is truncated to this length before it is stored or compared.
 const AGENT_BYTES_MAX: usize = 256;
@@ -30,28 +32,16 @@ pub(crate) struct SessionPolicy {
     bind_address: bool,
     bind_agent: bool,
     /// Sessions created from these networks are not bound to an address.
-    proxies: Vec<Network>,
+    proxies: Vec<ipnet::IpNet>,
 }
 
 /// Builds the session policy from the configuration.
-pub(crate) fn session_policy(values: &mut Values) -> SessionPolicy {
-    let mut proxies = Vec::new();
-    for item in values.list("TRUSTED_PROXY_RANGES").to_vec() {
-        match item.parse() {
-            Ok(network) => proxies.push(network),
-            Err(()) => {
-                let warning = format!(
-                    "MALACHI_TRUSTED_PROXY_RANGES: ignoring {item:?}, which is not a valid CIDR range"
-                );
-                values.warnings.push(warning);
-            }
-        }
-    }
+pub(crate) fn session_policy(values: &Values) -> SessionPolicy {
     SessionPolicy {
         lifetime: Duration::from_secs(values.number("SESSION_TIMEOUT_SEC")),
         bind_address: values.flag("SESSION_IP_BINDING"),
         bind_agent: values.flag("SESSION_UA_BINDING"),
-        proxies,
+        proxies: values.networks("TRUSTED_PROXY_RANGES"),
     }
 }
 
@@ -80,8 +70,10 @@ type Token = [u8; TOKEN_BYTES];
 #[derive(Debug)]
 struct Entry {
     session: Session,
-    /// The bound address, or `None` if any is accepted.
-    address: Option<IpAddr>,
+    /// The address that logged in.
+    address: IpAddr,
+    is_address_bound: bool,
+    is_resumable: bool,
     agent: Option<Vec<u8>>,
     expires_at: Instant,
 }
@@ -89,8 +81,8 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Table {
     entries: HashMap<Token, Entry>,
-    /// Tokens in creation order, which is also expiry order. May include tokens that were already removed.
-    order: VecDeque<Token>,
+    /// The client protocol connections, with their tokens. Closed ones are removed before the list grows.
+    connections: Vec<(Token, inbox::Handle<ClientEvent>)>,
 }
 
 /// Every live session of this node.
@@ -116,20 +108,31 @@ impl Sessions {
     ) -> Result<String, getrandom::Error> {
         let mut token = [0; TOKEN_BYTES];
         getrandom::fill(&mut token)?;
-        let proxied = self.policy.proxies.iter().any(|network| network.contains(address));
+        let proxied = self.policy.proxies.iter().any(|network| network.contains(&address));
         let entry = Entry {
             session,
-            address: (self.policy.bind_address && !proxied).then_some(address),
+            address,
+            is_address_bound: self.policy.bind_address && !proxied,
+            is_resumable: false,
             agent: self.policy.bind_agent.then(|| truncate(agent).to_vec()),
             expires_at: now + self.policy.lifetime,
         };
+        let event = entry.event(Kind::SessionCreated, "create_session", &token).client(address);
+        event.with("ip_binding_disabled", !entry.is_address_bound).emit();
         let mut table = self.lock();
-        while table.entries.len() >= SESSIONS_MAX {
-            table.drop_oldest();
+        if table.entries.len() >= SESSIONS_MAX {
+            table.make_room();
         }
         table.entries.insert(token, entry);
-        table.order.push_back(token);
         Ok(URL_SAFE_NO_PAD.encode(token))
+    }
+
+    /// Makes a session end at `deadline`, unless it ends earlier.
+    pub(crate) fn shorten(&self, token: &[u8], deadline: Instant) {
+        let mut table = self.lock();
+        if let Some(entry) = decode(token).and_then(|token| table.entries.get_mut(&token)) {
+            entry.expires_at = entry.expires_at.min(deadline);
+        }
     }
 
     /// Returns the session for `token` if it is unexpired and its bindings match.
@@ -143,36 +146,81 @@ impl Sessions {
         let bytes = decode(token).ok_or(TokenError::Unknown)?;
         let mut table = self.lock();
         let entry = table.entries.get(&bytes).ok_or(TokenError::Unknown)?;
+        let event = |kind| entry.event(kind, "validate_session", &bytes).client(address);
+        let mismatch = entry.mismatch(address, agent);
+        if !mismatch.is_empty() {
+            event(Kind::SessionHijackAttempt)
+                .with("session_ip", entry.address.to_string())
+                .with("request_ip", address.to_string())
+                .with("mismatch", mismatch.clone())
+                .emit();
+        }
         if entry.expires_at < now {
+            event(Kind::SessionExpired).emit();
             table.entries.remove(&bytes);
             return Err(TokenError::Expired);
         }
-        let same_address = entry.address.is_none_or(|bound| bound == address);
-        let same_agent = entry.agent.as_ref().is_none_or(|bound| bound == truncate(agent));
-        if same_address && same_agent { Ok(entry.session.clone()) } else { Err(TokenError::BindingMismatch) }
+        if mismatch.is_empty() { Ok(entry.session.clone()) } else { Err(TokenError::BindingMismatch) }
+    }
+
+    /// Registers a client protocol connection that must close when `token` is revoked. `is_resumable` lets
+    /// later connections log in with the token.
+    pub(crate) fn attach(&self, token: &[u8], inbox: inbox::Handle<ClientEvent>, is_resumable: bool) {
+        let Some(token) = decode(token) else { return };
+        let mut table = self.lock();
+        let Some(entry) = table.entries.get_mut(&token) else {
+            inbox.try_send(ClientEvent::SessionRevoked);
+            return;
+        };
+        entry.is_resumable = is_resumable;
+        if table.connections.len() == table.connections.capacity() {
+            table.connections.retain(|(_, inbox)| !inbox.is_closed());
+        }
+        table.connections.push((token, inbox));
+    }
+
+    /// Like [`validate`](Self::validate), for a new client protocol connection.
+    pub(super) fn resume(&self, token: &[u8], address: IpAddr, now: Instant) -> Result<Session, TokenError> {
+        let is_resumable =
+            decode(token).and_then(|token| Some(self.lock().entries.get(&token)?.is_resumable));
+        if is_resumable == Some(true) {
+            self.validate(token, address, b"", now)
+        } else {
+            Err(TokenError::Unknown)
+        }
     }
 
     pub(crate) fn expires_at(&self, token: &[u8]) -> Option<Instant> {
         self.lock().entries.get(&decode(token)?).map(|entry| entry.expires_at)
     }
 
-    /// Revokes one token and returns its session.
-    pub(crate) fn remove(&self, token: &[u8]) -> Option<Session> {
-        self.lock().entries.remove(&decode(token)?).map(|entry| entry.session)
+    /// Revokes one token at the request of `client`.
+    pub(crate) fn remove(&self, token: &[u8], client: IpAddr) {
+        if let Some((token, entry)) = decode(token).and_then(|token| self.lock().entries.remove_entry(&token))
+        {
+            entry.event(Kind::SessionRevoked, "revoke_session", &token).client(client).emit();
+            for (_, inbox) in self.lock().connections.extract_if(.., |(used, _)| *used == token) {
+                inbox.try_send(ClientEvent::SessionRevoked);
+            }
+        }
     }
 
     /// Revokes the user's sessions with a revision below `revision`.
     pub(crate) fn revoke(&self, user: &str, revision: u64) {
         let is_valid = |session: &Session| &*session.user != user || session.revision >= revision;
-        self.lock().entries.retain(|_, entry| is_valid(&entry.session));
+        let count = self.lock().entries.extract_if(|_, entry| !is_valid(&entry.session)).count();
+        if count > 0 {
+            let event = Event::new(Kind::SessionRevoked, "revoke_all_sessions").user(user);
+            event.with("session_count", count).emit();
+        }
     }
 
     /// Evicts expired sessions.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut table = self.lock();
-        let Table { entries, order } = &mut *table;
+        let Table { entries, connections } = &mut *table;
         entries.retain(|_, entry| entry.expires_at >= now);
-        order.retain(|token| entries.contains_key(token));
+        connections.retain(|(_, inbox)| !inbox.is_closed());
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -184,12 +232,34 @@ impl Sessions {
     }
 }
 
+impl Entry {
+    /// The bindings that a request violates.
+    fn mismatch(&self, address: IpAddr, agent: &[u8]) -> Vec<&'static str> {
+        let ip = self.is_address_bound && self.address != address;
+        let user_agent = self.agent.as_ref().is_some_and(|bound| bound != truncate(agent));
+        ip.then_some("ip").into_iter().chain(user_agent.then_some("user_agent")).collect()
+    }
+
+    /// An audit event that identifies the session by the first 8 characters of its token.
+    fn event(&self, kind: Kind, action: &'static str, token: &Token) -> Event<'_> {
+        let prefix = URL_SAFE_NO_PAD.encode(&token[..6]);
+        Event::new(kind, action).user(&self.session.user).with("token_prefix", prefix)
+    }
+}
+
 impl Table {
-    fn drop_oldest(&mut self) {
-        match self.order.pop_front() {
-            Some(token) => drop(self.entries.remove(&token)),
-            // Not reached: every entry is in `order`.
-            None => self.entries.clear(),
+    /// Evicts a tenth of the sessions, so that the scan is rare: those with the most newer ones of their user.
+    fn make_room(&mut self) {
+        let mut newest_first = Vec::from_iter(&self.entries);
+        newest_first.sort_unstable_by_key(|(_, entry)| std::cmp::Reverse(entry.expires_at));
+        let mut counts = HashMap::<&str, usize>::new();
+        let mut ranked = Vec::from_iter(newest_first.into_iter().map(|(token, entry)| {
+            let count = counts.entry(&entry.session.user).or_default();
+            *count += 1;
+            (*count, *token)
+        }));
+        for (_, token) in ranked.select_nth_unstable(SESSIONS_MAX / 10 * 9).2 {
+            self.entries.remove(token);
         }
     }
 }
@@ -265,13 +335,16 @@ mod tests {
     }
 
     #[test]
-    fn full_table_evicts_the_oldest_session() {
+    fn full_table_evicts_the_oldest_sessions_of_the_user_with_the_most() {
         let (sessions, now) = (Sessions::new(policy()), Instant::now());
-        let first = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
+        let other = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
+        let first = sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
+        let now = now + Duration::from_secs(1);
         for _ in 0..SESSIONS_MAX {
             sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
         }
-        assert_eq!(sessions.count(), SESSIONS_MAX);
+        assert!(sessions.count() <= SESSIONS_MAX);
+        assert!(sessions.validate(other.as_bytes(), CLIENT_IP, b"", now).is_ok());
         assert_eq!(sessions.validate(first.as_bytes(), CLIENT_IP, b"", now), Err(TokenError::Unknown));
     }
 }

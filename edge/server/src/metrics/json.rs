@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::topic_list::{self, TopicList};
 use super::{Metrics, process, unix_time};
-use crate::audit::Kind;
+use crate::audit::{self, Kind};
 
 #[derive(Debug, Serialize)]
 pub(crate) struct JsonSnapshot {
@@ -26,8 +26,7 @@ impl Metrics {
     ) -> JsonSnapshot {
         let totals = self.totals.last();
         let get = |counters: &IntCounterVec, label: &str| counters.with_label_values(&[label]).get();
-        let audit_events = Kind::ALL
-            .map(|kind| (kind.as_str().to_owned(), Value::from(get(&self.audit_events, kind.as_str()))));
+        let audit_events = Kind::ALL.map(|kind| (kind.as_str().to_owned(), Value::from(audit::count(kind))));
         let system = json!({
             "timestamp": unix_time().as_secs(),
             "uptime_seconds": self.sampled.started.elapsed().as_secs(),

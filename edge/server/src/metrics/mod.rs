@@ -3,6 +3,7 @@
 //! Recording on the hot path takes a few atomic operations and one shared lock, for the topic's counters.
 //! Statistics kept by the core and the disks are sampled on demand (see `sampled` and `totals`).
 
+mod budget;
 #[cfg(test)]
 mod docs;
 mod family;
@@ -13,6 +14,7 @@ mod maintenance;
 mod process;
 mod registrar;
 mod sampled;
+mod security;
 mod series;
 mod topic_list;
 mod topics;
@@ -33,12 +35,12 @@ use wire::{ApiKey, Reason};
 use self::history::History;
 pub(crate) use self::maintenance::scrub_result_label;
 use self::registrar::Registrar;
+pub(crate) use self::security::CertificateSeries;
 use self::topic_list::{TopicListCache, TopicRow};
 use self::topics::{Count, TopicSeries};
 use self::totals::TotalSeries;
-use crate::audit::Kind;
-use crate::tcp::recv_budget::Gauges;
 
+pub(crate) use budget::BudgetSeries;
 pub(crate) use json::JsonSnapshot;
 pub(crate) use maintenance::MaintenanceSeries;
 pub(crate) use sampled::{CoreStats, SampledMetrics};
@@ -76,12 +78,11 @@ pub(crate) struct Metrics {
     pub(crate) core_busy: Counter,
     pub(crate) core_batches: IntCounter,
     log_events: IntCounterVec,
-    audit_events: IntCounterVec,
+    pub(crate) certificates: CertificateSeries,
     segments_sealed: IntCounterVec,
     /// Retention, orphans, scrub.
     pub(crate) maintenance: MaintenanceSeries,
-    /// Usage of the receive budget for large frames.
-    pub(crate) recv_budget: Gauges,
+    pub(crate) budget: BudgetSeries,
     pause_seconds: Histogram,
     roll_seconds: Histogram,
     produce_refused: IntCounterVec,
@@ -250,28 +251,14 @@ impl Metrics {
                 "State changes and failures reported by the node, by kind",
                 &["kind"],
             ),
-            audit_events: registrar.fixed_counters(
-                "malachi_audit_events_total",
-                "Audit log records, by event type",
-                "event_type",
-                &Kind::ALL.map(Kind::as_str),
-            ),
+            certificates: CertificateSeries::new(&registrar),
             segments_sealed: registrar.fixed_counters(
                 "malachi_segments_sealed_total",
                 "Segments sealed, by cause",
                 "cause",
                 &["size", "restart", "failure", "age", "replaced", "moved", "lost"],
             ),
-            recv_budget: Gauges {
-                bytes: registrar.gauge(
-                    "malachi_receive_bytes",
-                    "Receive budget in use by large request bodies, in bytes",
-                ),
-                waiting: registrar.gauge(
-                    "malachi_receive_waiting",
-                    "Connections paused because the receive budget is exhausted",
-                ),
-            },
+            budget: BudgetSeries::new(&registrar),
             pause_seconds: registrar.latency_histogram(
                 "malachi_range_pause_seconds",
                 "Time producers waited for a new range to accept writes after a split or merge",
@@ -443,10 +430,6 @@ impl Metrics {
 
     pub(crate) fn record_log_event(&self, kind: &str) {
         self.log_events.with_label_values(&[kind]).inc();
-    }
-
-    pub(crate) fn record_audit_event(&self, kind: Kind) {
-        self.audit_events.with_label_values(&[kind.as_str()]).inc();
     }
 
     /// Records the write pause before a new segment: `paused` after a split or merge, `rolled` after a

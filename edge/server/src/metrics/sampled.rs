@@ -12,6 +12,7 @@ use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::family::{family, histogram};
 use super::process::ProcessStats;
+use super::security::AuditSeries;
 use super::series::{CoreAccessor, core_counters, core_series};
 use super::{Registrar, unix_time, volume};
 use crate::disk::Snapshot;
@@ -49,6 +50,9 @@ pub(crate) struct SampledMetrics {
     descriptors_max: IntGauge,
     sessions: IntGauge,
     dropped_lines: IntCounter,
+    suppressed_lines: IntCounter,
+    hashes: IntCounter,
+    audit: AuditSeries,
     core: Vec<(IntGauge, CoreAccessor)>,
     core_counters: Vec<(IntCounter, CoreAccessor)>,
     disks: Vec<(IntCounterVec, DiskAccessor)>,
@@ -83,6 +87,12 @@ impl SampledMetrics {
                 "malachi_log_lines_dropped_total",
                 "Log and audit lines dropped because standard error failed or was read too slowly",
             ),
+            audit: AuditSeries::new(registrar),
+            suppressed_lines: registrar.counter(
+                "malachi_log_lines_suppressed_total",
+                "Repeated lines that the rate limit kept out of the log stream",
+            ),
+            hashes: registrar.counter("malachi_password_hashes_total", "Passwords hashed for logins"),
             core: core_series(registrar),
             core_counters: core_counters(registrar),
             disks: disk_series(registrar),
@@ -106,6 +116,10 @@ impl SampledMetrics {
         set(&self.sessions, sessions as u64);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         self.dropped_lines.inc_by(crate::stderr::dropped_lines().saturating_sub(self.dropped_lines.get()));
+        self.hashes.inc_by(crate::identity::password_hashes().saturating_sub(self.hashes.get()));
+        let suppressed = crate::log_limit::suppressed_lines();
+        self.suppressed_lines.inc_by(suppressed.saturating_sub(self.suppressed_lines.get()));
+        self.audit.update();
         if let Some(stats) = stats {
             *last = Some((now, stats));
         }

@@ -18,6 +18,9 @@ pub(super) fn core_series(registrar: &Registrar<'_>) -> Vec<(IntGauge, CoreAcces
 pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreAccessor)> {
     let mut all =
         vec![(registrar.counter(PRODUCER_STATE_READS.0, PRODUCER_STATE_READS.1), PRODUCER_STATE_READS.2)];
+    let throttled = registrar
+        .counter("malachi_consume_throttled_total", "Fetches and pushes delayed by a byte-rate quota");
+    all.push((throttled, |s| s.gauges.reads.throttled));
     let labelled: [(_, _, &[_]); 3] = [
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
         (COMMITS, "result", &COMMIT_RESULTS),
@@ -34,6 +37,10 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
 
 #[rustfmt::skip]
 const CORE: &[Series] = &[
+    ("malachi_reply_bytes", "Bytes of records that are being read for clients or sent to them", |s| count(s.gauges.reads.replies.used)),
+    ("malachi_reply_limit_bytes", "Size of the reply pool", |s| count(s.gauges.reads.replies.capacity)),
+    ("malachi_reply_users_waiting", "Users whose reads wait because their share of the reply pool is full", |s| count(s.gauges.reads.replies.waiting)),
+    ("malachi_read_cache_bytes", "Bytes of readahead and of partly delivered batches", |s| count(s.gauges.reads.cached_bytes)),
     ("malachi_core_requests_waiting", "Batches of client requests queued for the core thread", |s| count(s.requests_waiting)),
     ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
     ("malachi_topics", "Topics in the cluster metadata", |s| count(s.gauges.topics)),
@@ -60,7 +67,7 @@ const CLUSTER: &[Series] = &[
     ("malachi_nodes", "Nodes registered in the cluster", |s| count(s.gauges.cluster.nodes)),
     ("malachi_peers_up", "Peers that this node is connected to", |s| count(s.gauges.cluster.peers_up)),
     ("malachi_peers_relayed", "Peers that this node reaches only through another node", |s| count(s.peers_relayed)),
-    ("malachi_vnode_domain_violations", "Vnodes led by this node whose members span fewer failure domains than MALACHI_LOG_MIN_DOMAINS", |s| count(s.gauges.domain_violations.vnodes)),
+    ("malachi_vnode_domain_violations", "Vnodes led by this node whose members span fewer failure domains than MALACHI_MIN_DOMAINS", |s| count(s.gauges.domain_violations.vnodes)),
     ("malachi_raft_groups", "Raft groups with a replica on this node", |s| count(s.gauges.cluster.groups)),
     ("malachi_raft_groups_led", "Raft groups that this node leads", |s| count(s.gauges.cluster.led)),
     ("malachi_raft_groups_leaderless", "Raft groups on this node with no known leader", |s| count(s.gauges.cluster.leaderless)),

@@ -92,8 +92,7 @@ pub(super) fn serialize<S: Serializer>(list: &Arc<TopicList>, serializer: S) -> 
 
 impl From<TopicStats> for TopicRow {
     fn from(TopicStats { overview, domain_violations }: TopicStats) -> Self {
-        let groups =
-            overview.groups.iter().map(|group| String::from_utf8_lossy(group.as_bytes()).into_owned());
+        let groups = overview.groups.iter().map(|group| types::name::escape(group.as_bytes()));
         Self {
             name: overview.name.as_str().to_owned(),
             state: match overview.state {

@@ -152,7 +152,7 @@ fn report_failure(
             tracing::error!(
                 address = target.address,
                 reason,
-                "a listed address belongs to another cluster; check MALACHI_LOG_NODES and the data \
+                "a listed address belongs to another cluster; check MALACHI_SEED_NODES and the data \
                  directories of both nodes"
             );
         } else if is_transient_refusal(cause) {
@@ -223,7 +223,8 @@ pub(super) async fn start_link(
     };
     let mut setup = shared.setup(binding)?;
     setup.identity.features |= features;
-    let link = Link::dial(setup, target.node, shared.clock.now());
+    let mut link = Link::dial(setup, target.node, shared.clock.now());
+    link.limit_queue(shared.queue_bytes_max);
     Ok((link, transport))
 }
 

@@ -134,6 +134,7 @@ async fn open(stream: TcpStream, shared: &Shared) -> std::io::Result<(Link, Box<
             (Box::new(stream), binding)
         }
     };
-    let link = Link::accept(shared.setup(binding)?, shared.clock.now());
+    let mut link = Link::accept(shared.setup(binding)?, shared.clock.now());
+    link.limit_queue(shared.queue_bytes_max);
     Ok((link, transport))
 }

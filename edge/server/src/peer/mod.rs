@@ -32,7 +32,7 @@ use crate::clock::Clock;
 use crate::log_events::names::{Id, NameCache};
 pub(crate) use dial::is_foreign_cluster;
 use table::ConnectionTable;
-pub use tls::{Tls, TlsError, TlsFiles};
+pub use tls::Tls;
 
 /// Minimum interval between log lines about rejected inbound connections.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +48,8 @@ pub struct Settings {
     pub tls: Option<Tls>,
     /// Maximum queued commands per peer. Exceeding it closes the connection.
     pub queue_max: usize,
+    /// Maximum queued bytes per peer. Exceeding it closes the connection.
+    pub queue_bytes_max: usize,
 }
 
 /// An address to dial.
@@ -196,6 +198,7 @@ struct Shared {
     trust: Trust,
     tls: Option<Tls>,
     queue_max: usize,
+    queue_bytes_max: usize,
     clock: Clock,
     table: ConnectionTable,
     events: mpsc::Sender<PeerEvent>,
@@ -286,7 +289,7 @@ impl Peers {
         listener: TcpListener,
         events: mpsc::Sender<PeerEvent>,
     ) -> (Self, PeerTasks) {
-        let Settings { claim, trust, tls, queue_max } = settings;
+        let Settings { claim, trust, tls, queue_max, queue_bytes_max } = settings;
         assert!(claim.is_valid(), "the node's claim was validated with the configuration");
         assert!(trust != Trust::Certificate || tls.is_some(), "certificate authentication requires TLS");
         let (targets, stop) = (watch::Sender::new(Vec::new()), watch::Sender::new(false));
@@ -295,6 +298,7 @@ impl Peers {
             trust,
             tls,
             queue_max: queue_max.max(1),
+            queue_bytes_max,
             clock: Clock::new(),
             table: ConnectionTable::new(),
             events,

@@ -30,7 +30,13 @@ pub(super) fn settings(node: u128) -> Settings {
         build: "0.1.0".to_owned(),
         address: String::new(),
     };
-    Settings { claim, trust: secret("a secret of the cluster"), tls: None, queue_max: 1024 }
+    Settings {
+        claim,
+        trust: secret("a secret of the cluster"),
+        tls: None,
+        queue_max: 1024,
+        queue_bytes_max: usize::MAX,
+    }
 }
 
 pub(super) struct Node {
@@ -447,13 +453,13 @@ pub(super) fn test_ca() -> (tempfile::TempDir, Tls) {
         std::fs::write(&path, content).unwrap();
         path
     };
-    let files = TlsFiles {
-        certificate: file("node.pem", node.pem()),
-        key: file("key.pem", node_key.serialize_pem()),
-        ca: file("ca.pem", ca.pem()),
-    };
-    let tls = Tls::open(&files).unwrap();
-    (dir, tls)
+    let settings = crate::tls::Settings::for_peers(
+        "localhost",
+        file("node.pem", node.pem()),
+        file("key.pem", node_key.serialize_pem()),
+        file("ca.pem", ca.pem()),
+    );
+    (dir, Tls(Arc::new(crate::tls::Tls::open(settings).unwrap())))
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@
 use std::net::IpAddr;
 use std::pin::pin;
 
+use broker::budget::Charge;
 use broker::{Event, FetchFormat, Request, RequestId, Session};
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncReadExt;
@@ -28,19 +29,23 @@ use wire::frame::{self, PREFIX_BYTES};
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, VectoredBuf, features};
 
+use super::conn_limits::ConnectionSlot;
 use super::handshake::{self, AuthenticatedConn};
 use super::in_flight::{Continuation, InFlightRequests, Slot};
-use super::recv_budget::{PendingReservation, RecvBudget, Reservation};
+use super::recv_budget::{RecvBudget, SlowSender};
 use super::socket::{self, READ_BYTES_MIN, Socket};
 use super::streams::Streams;
 use super::translate::{self, Dispatch};
 use super::{Shared, stopped};
-use crate::audit::Change;
+use crate::audit::{self, Change};
 use crate::core_client::CoreClient;
+use crate::identity::PasswordChange;
 use crate::metrics::{ConnectionState, GaugeGuard, Produced};
 
 /// Maximum buffer growth per step. A frame's length prefix is untrusted until its bytes arrive.
-const READ_BYTES_MAX: usize = 1024 * 1024;
+const READ_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
+/// A buffer is replaced after a larger frame, or an idle connection would keep that memory unaccounted.
+const KEPT_BUFFER_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// Minimum free buffer capacity for a read.
 const READ_CAPACITY_MIN: usize = READ_BYTES_MIN / 4;
 /// How far to read ahead while requests are in flight, so that a disconnect is noticed.
@@ -49,13 +54,28 @@ const READAHEAD_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
 const TIME_SLICE: std::time::Duration = std::time::Duration::from_millis(1);
 
 /// Authenticates a connection and serves it until it closes.
-pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: watch::Receiver<bool>) {
+pub(super) async fn run(
+    socket: Socket,
+    client: IpAddr,
+    slot: &ConnectionSlot,
+    shared: &Shared,
+    stop: watch::Receiver<bool>,
+) {
     let authenticating = shared.metrics.track_connection(ConnectionState::Authenticating);
     let Some(authenticated) = handshake::authenticate(socket, client, shared, stop.clone()).await else {
         return;
     };
     drop(authenticating);
-    let AuthenticatedConn { socket, buffer, core_client, session, out } = authenticated;
+    slot.set_authenticated();
+    let AuthenticatedConn { mut socket, buffer, core_client, session, expires_at, out } = authenticated;
+    let user = shared.budgets.of_user(&session.user);
+    let Some(_user_slot) = user.connections.try_take_slot() else {
+        shared.metrics.connections_refused.inc();
+        tracing::warn!(%client, user = &*session.user, "user has too many connections");
+        let refusal =
+            wire::response::LoginRefusal { reason: Reason::ConnectionLimitExceeded, retry_after: None };
+        return socket::refuse(&mut socket, 0, refusal, shared.limits.send_timeout).await;
+    };
     let connection = Connection {
         socket,
         client,
@@ -64,8 +84,8 @@ pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: w
         session,
         shared,
         buffer,
-        reservation: None,
-        pending_reservation: None,
+        budget: RecvBudget::new(user),
+        unsent: Charge::default(),
         out,
         events: Vec::new(),
         next: None,
@@ -74,6 +94,7 @@ pub(super) async fn run(socket: Socket, client: IpAddr, shared: &Shared, stop: w
         now: Instant::now(),
         streams: Streams::default(),
         revoked: false,
+        expires_at,
         features: 0,
         state_gauge: shared.metrics.track_connection(ConnectionState::Serving),
     };
@@ -88,10 +109,9 @@ pub(super) struct Connection<'a> {
     pub(super) session: Session,
     pub(super) shared: &'a Shared,
     buffer: BytesMut,
-    /// The receive budget held for the large frame being read.
-    reservation: Option<Reservation>,
-    /// A queued request for receive budget.
-    pending_reservation: Option<PendingReservation>,
+    budget: RecvBudget,
+    /// Pays for the records in `out`.
+    pub(super) unsent: Charge,
     pub(super) out: VectoredBuf,
     /// Events to send to the core, in order.
     pub(super) events: Vec<Event>,
@@ -105,6 +125,8 @@ pub(super) struct Connection<'a> {
     pub(super) streams: Streams,
     /// Set when the user is modified or deleted. In-flight requests complete, and then the connection closes.
     pub(super) revoked: bool,
+    /// When the JWT of the login expires. No request starts after that, so unanswered ones had no effect.
+    expires_at: Option<Instant>,
     /// The feature bits from the client's `hello`.
     pub(super) features: u64,
     /// Counts this connection in `malachi_connections`.
@@ -131,6 +153,7 @@ enum Decoded {
     /// The core must confirm that the session is an administrator before a password is hashed or an error is
     /// revealed.
     AdminCheck(Slot),
+    OwnPassword(Slot, PasswordChange),
     Respond(u32, Response),
 }
 
@@ -140,6 +163,8 @@ enum Exit {
     Done,
     /// The client disconnected or timed out.
     Lost,
+    /// The login's token has expired.
+    Expired,
     /// The node is shutting down.
     Shutdown,
 }
@@ -153,6 +178,11 @@ impl Connection<'_> {
                 InputState::Closing => socket::drain(&mut self.socket).await,
                 InputState::Open | InputState::Eof => {}
             },
+            Exit::Expired => {
+                let event = audit::Event::new(audit::Kind::SessionExpired, "close_connection");
+                event.user(&self.session.user).client(self.client).emit();
+                self.close_with(Reason::SessionExpired).await;
+            }
             Exit::Shutdown => self.close_with(Reason::ServerShutdown).await,
         }
     }
@@ -173,7 +203,11 @@ impl Connection<'_> {
         let mut stopped = pin!(stopped(stop));
         let mut idle_timer = pin!(tokio::time::sleep_until(last_activity + self.shared.limits.recv_timeout));
         let mut keepalive = pin!(tokio::time::sleep_until(last_activity + features::KEEPALIVE_INTERVAL));
+        let mut expiry = pin!(tokio::time::sleep_until(self.expires_at.unwrap_or(last_activity)));
         loop {
+            // The timer only wakes the loop: a busy connection might never poll it.
+            let is_expired = self.expires_at.is_some_and(|at| at <= Instant::now());
+            stopping |= is_expired;
             let has_more = !stopping && !self.revoked && self.dispatch_fairly().await;
             if !(self.flush().await && self.send_to_core().await) {
                 return Exit::Lost;
@@ -182,13 +216,13 @@ impl Connection<'_> {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let idle = self.in_flight.is_empty();
-            let can_close = idle || self.in_flight.is_polling();
+            let idle = self.in_flight.is_empty() && self.next.is_none();
+            let can_close = self.in_flight.is_empty() || self.in_flight.is_polling();
             if self.revoked && can_close {
                 self.close_revoked();
             }
             if stopping && can_close {
-                return Exit::Shutdown;
+                return if is_expired { Exit::Expired } else { Exit::Shutdown };
             }
             if self.input == InputState::Closing {
                 return if self.flush().await { Exit::Done } else { Exit::Lost };
@@ -203,12 +237,7 @@ impl Connection<'_> {
             if reading {
                 self.grow_buffer();
             }
-            if !wants_input {
-                self.pending_reservation = None;
-            }
-            let deadline = self.reservation.as_ref().map(|reservation| {
-                reservation.deadline(self.buffer.len(), frame::missing_bytes(&self.buffer).unwrap_or(0))
-            });
+            let received = reading.then_some(self.buffer.len());
             tokio::select! {
                 biased;
                 is_open = self.core_client.inbox.recv_all(&mut inbox_events) => {
@@ -217,6 +246,9 @@ impl Connection<'_> {
                     }
                     self.now = Instant::now();
                     last_activity = self.now;
+                    if !reading {
+                        self.budget.restart_clock();
+                    }
                     inbox_events.drain(..).for_each(|event| self.on_client_event(event));
                 }
                 read = self.socket.read_buf(&mut self.buffer), if reading => match read {
@@ -234,18 +266,18 @@ impl Connection<'_> {
                     }
                     Err(_) => return Exit::Lost,
                 },
-                reservation = wait_for_reservation(&mut self.pending_reservation), if self.pending_reservation.is_some() => {
-                    (self.reservation, self.pending_reservation) = (Some(reservation), None);
+                changed = self.budget.changed(received) => match changed {
                     // Time spent waiting for budget does not count as idle.
-                    last_activity = Instant::now();
-                }
+                    Ok(()) => last_activity = Instant::now(),
+                    Err(SlowSender) => self.cut_slow_sender(),
+                },
+                () = &mut expiry, if !stopping && self.expires_at.is_some() => {}
                 () = &mut stopped, if !stopping => stopping = true,
-                () = Reservation::sleep_until(deadline), if deadline.is_some() => self.on_receive_deadline(),
                 () = &mut keepalive, if self.needs_keepalive() => {
                     Response::Ok(Payload::Empty).encode(0, &mut self.out);
                     keepalive.as_mut().reset(Instant::now() + features::KEEPALIVE_INTERVAL);
                 }
-                () = &mut idle_timer, if idle && self.streams.is_empty() && self.pending_reservation.is_none() => {
+                () = &mut idle_timer, if idle && self.streams.is_empty() && !self.budget.is_waiting() => {
                     // The timer is reset lazily, so check for activity since it was set.
                     let idle_until = last_activity + self.shared.limits.recv_timeout;
                     if idle_until <= Instant::now() {
@@ -260,7 +292,10 @@ impl Connection<'_> {
     /// Whether the client asked for keepalive frames and has a request, a stream or a partial frame pending.
     fn needs_keepalive(&self) -> bool {
         self.features & features::KEEPALIVE != 0
-            && !(self.in_flight.is_empty() && self.streams.is_empty() && self.buffer.is_empty())
+            && !(self.in_flight.is_empty()
+                && self.streams.is_empty()
+                && self.buffer.is_empty()
+                && self.next.is_none())
     }
 
     /// Runs [`dispatch`](Self::dispatch), with a permit if it must decompress. A few compressed bytes can
@@ -283,7 +318,11 @@ impl Connection<'_> {
             let started_at = *started_at.get_or_insert_with(Instant::now);
             let Some(next) = self.next.take().or_else(|| self.decode()) else { break };
             match next {
-                Decoded::Request(slot, mut request) if self.in_flight.can_start(&request) => {
+                Decoded::Request(mut slot, mut request) if self.in_flight.can_start(&request) => {
+                    if !self.budget.may_start(&request, &mut slot, self.in_flight.is_empty()) {
+                        self.next = Some(Decoded::Request(slot, request));
+                        break;
+                    }
                     if let (Request::Fetch(fetch), InputState::Eof) = (&mut request, self.input) {
                         fetch.wait_ms = 0;
                     }
@@ -304,13 +343,19 @@ impl Connection<'_> {
                     self.next = Some(next);
                     return true;
                 }
+                Decoded::OwnPassword(slot, change) if self.in_flight.is_empty() => {
+                    self.start_own_password_change(slot, change)
+                }
                 Decoded::AdminCheck(slot) if self.in_flight.is_empty() => {
                     self.submit(slot, Request::Users(broker::UserRequest::CheckAdmin));
                 }
                 Decoded::Respond(correlation_id, response) if self.in_flight.is_empty() => {
                     response.encode(correlation_id, &mut self.out);
                 }
-                Decoded::Request(..) | Decoded::AdminCheck(_) | Decoded::Respond(..) => {
+                Decoded::Request(..)
+                | Decoded::AdminCheck(_)
+                | Decoded::OwnPassword(..)
+                | Decoded::Respond(..) => {
                     self.next = Some(next);
                     break;
                 }
@@ -343,19 +388,27 @@ impl Connection<'_> {
         if matches!(self.input, InputState::Refused(_) | InputState::Closing) {
             return None;
         }
-        match frame::take(&mut self.buffer, self.shared.limits.frame_bytes_max) {
-            Ok(body) => Some(match Envelope::split(body?) {
-                None => refusal(0, Reason::MalformedRequest),
-                Some((envelope, payload)) if self.streams.is_exclusive() => {
-                    self.decode_stream_ack(envelope, payload)
-                }
-                Some((envelope, payload)) => self.decode_request(envelope, payload),
-            }),
-            Err(_) => {
-                self.input = InputState::Refused(Reason::FrameTooLarge);
-                None
-            }
+        let Ok(body) = frame::take(&mut self.buffer, self.shared.limits.frame_bytes_max) else {
+            self.input = InputState::Refused(Reason::FrameTooLarge);
+            return None;
+        };
+        let (body, memory) = (body?, self.budget.finish_frame());
+        if body.len() > KEPT_BUFFER_BYTES_MAX {
+            self.buffer = BytesMut::from(&self.buffer[..]);
         }
+        let mut decoded = match Envelope::split(body) {
+            None => refusal(0, Reason::MalformedRequest),
+            Some((envelope, payload)) if self.streams.is_exclusive() => {
+                self.decode_stream_ack(envelope, payload)
+            }
+            Some((envelope, payload)) => self.decode_request(envelope, payload),
+        };
+        if let Decoded::Request(slot, _) | Decoded::Decompress(slot, _) | Decoded::AdminCheck(slot) =
+            &mut decoded
+        {
+            slot.memory = memory;
+        }
+        Some(decoded)
     }
 
     fn decode_request(&mut self, envelope: Envelope, payload: bytes::Bytes) -> Decoded {
@@ -391,11 +444,16 @@ impl Connection<'_> {
             }
             Ok(Dispatch::HashPassword(pending, password)) => {
                 let change = Some(Box::new(pending.audit_change()));
-                let allowed = self.shared.auth.passwords.allows(&password);
+                let allowed = self.shared.auth.passwords.allows(pending.username(), &password);
                 let refused = Continuation::Refuse(Reason::InvalidPassword);
                 let continuation =
                     if allowed { Continuation::HashPassword(pending, password) } else { refused };
                 Decoded::AdminCheck(Slot { change, ..slot(continuation) })
+            }
+            Ok(Dispatch::OwnPassword(passwords)) => {
+                let pending = translate::NewPassword::Own { username: self.session.user.to_string().into() };
+                let change = Some(Box::new(pending.audit_change()));
+                Decoded::OwnPassword(Slot { change, ..slot(Continuation::ApplyPassword(pending)) }, passwords)
             }
             Ok(Dispatch::Refuse(reason)) => Decoded::AdminCheck(slot(Continuation::Refuse(reason))),
             Ok(Dispatch::Hello(mut hello, requested)) => {
@@ -443,6 +501,7 @@ impl Connection<'_> {
             operation,
             received_at: self.last_read_at,
             bytes: 0,
+            memory: Charge::default(),
             produced: None,
             continuation,
             change: None,
@@ -471,29 +530,17 @@ impl Connection<'_> {
     /// this requests.
     fn reserve_recv_budget(&mut self) -> bool {
         let missing = frame::missing_bytes(&self.buffer).unwrap_or(0);
-        let frame_bytes = self.buffer.len() + missing;
-        if missing == 0 || !RecvBudget::applies_to(frame_bytes) {
-            (self.reservation, self.pending_reservation) = (None, None);
-            return true;
-        }
-        if frame_bytes > self.shared.limits.frame_bytes_max + PREFIX_BYTES {
+        // Behind a request that cannot start, the connection only reads ahead.
+        self.next.is_some()
             // The decoder rejects an oversized frame before its body is read.
-            return true;
-        }
-        if self.reservation.is_none() && self.pending_reservation.is_none() {
-            self.pending_reservation = Some(self.shared.recv_budget.reserve(frame_bytes));
-        }
-        self.reservation.is_some()
+            || self.buffer.len() + missing > self.shared.limits.frame_bytes_max + PREFIX_BYTES
+            || self.budget.may_receive(self.buffer.len(), missing)
     }
 
-    /// Handles a large frame that arrives too slowly: times it out if others are waiting for budget, and
-    /// otherwise extends its deadline.
-    fn on_receive_deadline(&mut self) {
-        if self.shared.recv_budget.has_waiters() {
-            self.input = InputState::Refused(Reason::Timeout);
-        } else if let Some(reservation) = &mut self.reservation {
-            reservation.extend();
-        }
+    fn cut_slow_sender(&mut self) {
+        let bytes = self.budget.finish_frame().amount();
+        self.budget.user.report_cut(self.client, "slow_sender", bytes);
+        (self.buffer, self.input) = (BytesMut::new(), InputState::Refused(Reason::Timeout));
     }
 
     fn grow_buffer(&mut self) {
@@ -501,10 +548,10 @@ impl Connection<'_> {
         if self.buffer.capacity() - self.buffer.len() >= needed.clamp(READ_CAPACITY_MIN, READ_BYTES_MAX / 2) {
             return;
         }
-        if self.reservation.is_some() {
+        if self.budget.has_reservation() {
             // The frame is already charged in full. Allocate for it and the start of the next one, to avoid
             // copying.
-            return self.buffer.reserve(needed.min(READ_BYTES_MAX) + READ_CAPACITY_MIN);
+            return self.buffer.reserve(needed + READ_CAPACITY_MIN);
         }
         // Reserve at most twice what has arrived, so memory use follows received bytes and not the length
         // prefix.
@@ -517,16 +564,21 @@ impl Connection<'_> {
         if !self.out.has_remaining() {
             return true;
         }
-        self.shared.metrics.output_bytes.inc_by(self.out.remaining() as u64);
-        socket::write(&mut self.socket, &mut self.out, self.shared.limits.send_timeout).await
-    }
-}
-
-/// Waits for the pending reservation, or forever if there is none.
-async fn wait_for_reservation(pending_reservation: &mut Option<PendingReservation>) -> Reservation {
-    match pending_reservation {
-        Some(pending_reservation) => pending_reservation.await,
-        None => std::future::pending().await,
+        let bytes = self.out.remaining();
+        self.shared.metrics.output_bytes.inc_by(bytes as u64);
+        let is_written = tokio::select! {
+            biased;
+            is_written = socket::write(&mut self.socket, &mut self.out, std::time::Duration::MAX) => is_written,
+            () = self.budget.user.slow_reader(self.client, bytes, self.unsent.account()) => false,
+        };
+        if !is_written {
+            socket::discard_on_close(&self.socket);
+        }
+        if bytes > KEPT_BUFFER_BYTES_MAX {
+            self.out = VectoredBuf::new();
+        }
+        self.unsent.resize(0);
+        is_written
     }
 }
 

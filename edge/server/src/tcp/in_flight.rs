@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use broker::budget::Charge;
 use broker::{FetchFormat, Request};
 use tokio::time::Instant;
 use wire::{ApiKey, Reason};
@@ -25,6 +26,8 @@ pub(super) struct Slot {
     pub(super) received_at: Instant,
     /// Decompressed size of the request's records.
     pub(super) bytes: usize,
+    /// Counts the request against its user's share of the request pool.
+    pub(super) memory: Charge,
     /// Set for a produce request.
     pub(super) produced: Option<crate::metrics::Produced>,
     pub(super) continuation: Continuation,
@@ -173,6 +176,7 @@ mod tests {
             operation: ApiKey::Produce,
             received_at: Instant::now(),
             bytes,
+            memory: Charge::default(),
             produced: None,
             continuation,
             change: None,

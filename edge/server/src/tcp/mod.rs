@@ -7,7 +7,8 @@ pub(crate) mod conn_limits;
 mod connection;
 mod handshake;
 mod in_flight;
-pub(crate) mod recv_budget;
+pub(crate) mod proxy;
+mod recv_budget;
 mod replies;
 pub(crate) mod socket;
 mod streams;
@@ -21,6 +22,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use wire::Reason;
+use wire::response::LoginRefusal;
 
 pub(crate) use self::translate::policies::settings as policy_settings;
 use crate::config::Connections;
@@ -30,7 +32,7 @@ use crate::metrics::Metrics;
 use crate::readiness::Readiness;
 use crate::tls::Tls;
 use conn_limits::ConnectionLimiter;
-use recv_budget::RecvBudget;
+use proxy::Balancers;
 use socket::Socket;
 
 const BACKLOG: u32 = 4096;
@@ -44,12 +46,14 @@ const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Shared {
     /// Sent in `hello`, so that clients can detect a broker of another cluster.
     pub(crate) cluster_id: types::ControlPlaneId,
+    /// Sent in an early `hello`, so that clients know whether to try a default password.
+    pub(crate) is_development: bool,
     pub(crate) limits: Connections,
+    pub(crate) balancers: Balancers,
     pub(crate) auth: Arc<Auth>,
     pub(crate) core: CoreHandle,
     pub(crate) metrics: Arc<Metrics>,
-    /// Memory budget for receiving large frames.
-    pub(crate) recv_budget: Arc<RecvBudget>,
+    pub(crate) budgets: Arc<crate::budget::Budgets>,
     /// Limits concurrent decompression to one per connection thread.
     pub(crate) decompress_permits: tokio::sync::Semaphore,
     /// `None` serves plaintext.
@@ -142,30 +146,39 @@ fn log_panic(result: Result<(), tokio::task::JoinError>) {
 }
 
 async fn handle_connection(
-    stream: TcpStream,
+    mut stream: TcpStream,
     peer: SocketAddr,
     limiter: Arc<ConnectionLimiter>,
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
-    let client = peer.ip().to_canonical();
-    // Apply the limits before the TLS handshake, which is the most expensive step.
-    let slot = limiter.acquire(client);
-    let rejection_permit = slot.is_err().then(|| limiter.rejection_permit());
-    if let Some(None) = rejection_permit {
-        shared.metrics.connections_refused.inc();
-        return;
-    }
+    let Some(client) = shared.balancers.client_address(&mut stream, peer.ip()).await else { return };
     socket::configure(&stream);
-    let Some(mut socket) = tls_handshake(stream, client, &shared).await else { return };
-    let reason = match slot {
-        Ok(_slot) => return connection::run(socket, client, &shared, stop).await,
+    // Apply the limits before the TLS handshake, which is the most expensive step.
+    let reason = match limiter.acquire_evictable(client, std::time::Instant::now()) {
+        Ok((slot, eviction)) => {
+            let serve = async {
+                if let Some(socket) = tls_handshake(stream, client, &shared).await {
+                    connection::run(socket, client, &slot, &shared, stop).await;
+                }
+            };
+            return tokio::select! {
+                () = Box::pin(serve) => {}
+                Ok(()) = eviction => {
+                    shared.metrics.connections_refused.inc();
+                    tracing::info!(%client, "connection evicted before login");
+                }
+            };
+        }
         Err(conn_limits::LimitExceeded::Address) => Reason::ConnectionLimitExceeded,
         Err(conn_limits::LimitExceeded::Total) => Reason::GlobalLimitExceeded,
     };
     shared.metrics.connections_refused.inc();
-    tracing::debug!(%client, reason = reason.as_str(), "connection refused");
-    socket::refuse(&mut socket, 0, reason, shared.limits.send_timeout).await;
+    tracing::info!(%client, reason = reason.as_str(), "connection refused");
+    let Some(_permit) = limiter.rejection_permit() else { return };
+    let Some(mut socket) = tls_handshake(stream, client, &shared).await else { return };
+    socket::refuse(&mut socket, 0, LoginRefusal { reason, retry_after: None }, shared.limits.send_timeout)
+        .await;
 }
 
 async fn tls_handshake(stream: TcpStream, client: IpAddr, shared: &Shared) -> Option<Socket> {

@@ -14,8 +14,8 @@ use super::connection::{Connection, InputState};
 use super::in_flight::{Continuation, Slot};
 use super::translate::{self, NewPassword};
 use crate::audit::Change;
-use crate::core_client::ClientEvent;
-use crate::identity::Overloaded;
+use crate::core_client::{ClientEvent, CoreClient};
+use crate::identity::{LoginLimit, Overloaded, PasswordChange};
 use crate::inbox::Handle;
 use crate::metrics::ConnectionState;
 
@@ -30,10 +30,15 @@ impl Connection<'_> {
     pub(super) fn on_client_event(&mut self, mut client_event: ClientEvent) {
         if let ClientEvent::Reply { reply: Reply::Fetched(fetched), .. } | ClientEvent::Push { fetched, .. } =
             &mut client_event
-            && self.features & wire::features::LOSS_REPORTING == 0
         {
-            // A client without this feature would reject the extra field as trailing bytes.
-            fetched.lost = 0;
+            if fetched.memory.amount() > 0 {
+                fetched.memory.resize(fetched.memory.amount() + self.unsent.amount());
+                self.unsent = std::mem::take(&mut fetched.memory);
+            }
+            if self.features & wire::features::LOSS_REPORTING == 0 {
+                // A client without this feature would reject the extra field as trailing bytes.
+                fetched.lost = 0;
+            }
         }
         if let ClientEvent::Reply { reply: Reply::Failed(reason @ Reason::StorageFull), .. } =
             &mut client_event
@@ -54,7 +59,8 @@ impl Connection<'_> {
 
     fn on_reply(&mut self, number: u64, reply: Reply) {
         let Some(slot) = self.in_flight.finish(number) else { return };
-        let Slot { correlation_id, operation, received_at, bytes, produced, continuation, change } = slot;
+        let Slot { correlation_id, operation, received_at, bytes, memory, produced, continuation, change } =
+            slot;
         let target = ReplyTarget { correlation_id, operation };
         match (continuation, reply) {
             (Continuation::Refuse(reason), Reply::Done) => {
@@ -64,14 +70,22 @@ impl Connection<'_> {
             (Continuation::HashPassword(pending, password), Reply::Done) => {
                 let continuation = Continuation::ApplyPassword(pending);
                 self.start_hashing(
-                    Slot { correlation_id, operation, received_at, bytes, produced, continuation, change },
+                    Slot {
+                        correlation_id,
+                        operation,
+                        received_at,
+                        bytes,
+                        memory,
+                        produced,
+                        continuation,
+                        change,
+                    },
                     password,
                 );
             }
             // Anything else goes to the client: the result, or a failed admin check.
             (continuation, reply) => {
                 if let Some(change) = change {
-                    self.shared.metrics.record_audit_event(change.kind());
                     change.log_reply(&self.session.user, self.client, operation.name(), &reply);
                 }
                 let metrics = &self.shared.metrics;
@@ -94,7 +108,6 @@ impl Connection<'_> {
 
     fn audit_refusal(&self, change: Option<&Change>, operation: ApiKey, reason: Reason) {
         if let Some(change) = change {
-            self.shared.metrics.record_audit_event(change.kind());
             change.log_refusal(&self.session.user, self.client, operation.name(), reason);
         }
     }
@@ -116,24 +129,36 @@ impl Connection<'_> {
         }
     }
 
-    fn on_password_hashed(&mut self, number: u64, hash: Option<Arc<str>>) {
+    /// Uses a task, so that the connection's streams continue and a wrong guess counts even after a disconnect.
+    pub(super) fn start_own_password_change(&mut self, slot: Slot, change: PasswordChange) {
+        let (inbox, number) = (self.core_client.inbox.handle(), self.in_flight.start_exclusive(slot));
+        let (auth, core) = (self.shared.auth.clone(), self.shared.core.clone());
+        let (user, client) = (self.session.user.clone(), self.client);
+        tokio::spawn(async move {
+            let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
+            let hash = match CoreClient::open(&core, 1).await {
+                Some(core) => change.verify_and_hash(&auth, core, &user, client, limit).await,
+                None => Err(Reason::ServerShutdown),
+            };
+            inbox.try_send(ClientEvent::PasswordHashed { number, hash });
+        });
+    }
+
+    fn on_password_hashed(&mut self, number: u64, hash: Result<Arc<str>, Reason>) {
         let Some(slot) = self.in_flight.finish(number) else { return };
         let target = ReplyTarget { correlation_id: slot.correlation_id, operation: slot.operation };
         match (slot.continuation, hash) {
-            (Continuation::ApplyPassword(pending), Some(hash)) => {
+            (Continuation::ApplyPassword(pending), Ok(hash)) => {
                 let continuation = Continuation::Respond(FetchFormat::Records);
                 self.submit(Slot { continuation, ..slot }, NewPassword::into_request(pending, hash));
             }
-            (
-                Continuation::ApplyPassword(_)
-                | Continuation::Respond(_)
-                | Continuation::OpenStream
-                | Continuation::Refuse(_)
-                | Continuation::HashPassword(..),
-                _,
-            ) => {
-                self.audit_refusal(slot.change.as_deref(), target.operation, Reason::InternalError);
-                self.refuse(target, Reason::InternalError)
+            (_, hash) => {
+                let reason = hash.err().unwrap_or(Reason::InternalError);
+                self.audit_refusal(slot.change.as_deref(), target.operation, reason);
+                self.refuse(target, reason);
+                if reason.closes_connection() {
+                    self.input = InputState::Closing;
+                }
             }
         }
     }
@@ -173,5 +198,5 @@ impl Connection<'_> {
 /// Called on a hashing thread. The inbox has a slot for every in-flight request.
 fn send_hash(inbox: &Handle<ClientEvent>, number: u64, hash: Option<Arc<str>>) {
     // The connection may have closed.
-    inbox.try_send(ClientEvent::PasswordHashed { number, hash });
+    inbox.try_send(ClientEvent::PasswordHashed { number, hash: hash.ok_or(Reason::InternalError) });
 }

@@ -15,7 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
-use wire::{Reason, Response, VectoredBuf};
+use wire::VectoredBuf;
+use wire::response::LoginRefusal;
 
 /// How long the client has to read the final response before the socket is dropped.
 const LINGER: Duration = Duration::from_secs(1);
@@ -29,6 +30,14 @@ pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
 pub(crate) enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+}
+
+impl Socket {
+    /// The client's own certificate, in DER. TLS has one only if it verified it.
+    pub(crate) fn peer_certificate(&self) -> Option<bytes::Bytes> {
+        let Self::Tls(stream) = self else { return None };
+        Some(stream.get_ref().1.peer_certificates()?.first()?.to_vec().into())
+    }
 }
 
 /// Runs `$work` on the inner stream of either variant.
@@ -96,6 +105,15 @@ pub(crate) fn configure(stream: &TcpStream) {
     let _ = sockopt::set_tcp_keepcnt(stream, probes);
 }
 
+/// Makes closing the socket discard its unsent data, which the kernel would otherwise keep for minutes.
+pub(super) fn discard_on_close(socket: &Socket) {
+    let stream = match socket {
+        Socket::Plain(stream) => stream,
+        Socket::Tls(stream) => stream.get_ref().0,
+    };
+    let _ = sockopt::set_socket_linger(stream, Some(Duration::ZERO));
+}
+
 /// Writes all of `out`. Returns `false` on an error or timeout.
 pub(super) async fn write(socket: &mut Socket, out: &mut VectoredBuf, time_limit: Duration) -> bool {
     let write = async {
@@ -117,9 +135,14 @@ pub(super) async fn write(socket: &mut Socket, out: &mut VectoredBuf, time_limit
 }
 
 /// Sends a final error and closes the connection.
-pub(super) async fn refuse(socket: &mut Socket, correlation_id: u32, reason: Reason, time_limit: Duration) {
+pub(super) async fn refuse(
+    socket: &mut Socket,
+    correlation_id: u32,
+    refusal: LoginRefusal,
+    time_limit: Duration,
+) {
     let mut out = VectoredBuf::new();
-    Response::Error(reason).encode(correlation_id, &mut out);
+    refusal.encode(correlation_id, &mut out);
     if write(socket, &mut out, time_limit).await {
         drain(socket).await;
     }

@@ -1,17 +1,16 @@
-//! Startup checks on the TLS files: usability, validity period, key strength and key file permissions.
+//! Checks a certificate that loads, at startup and before each reload: dates, key file mode and peer use.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use x509_parser::prelude::{FromDer, X509Certificate};
-use x509_parser::public_key::PublicKey;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 
-use super::{Settings, TlsError, files, server_config};
+use super::{Listener, Loaded, Settings};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Smaller RSA keys are considered breakable.
-const RSA_BITS_MIN: usize = 2048;
+const DAY_SECONDS: i64 = 24 * 3600;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,56 +19,51 @@ pub(crate) enum Severity {
     Warn,
     /// Needs attention now.
     Error,
-    /// Prevents startup in production.
+    /// Prevents a reload, and startup in production.
     Fatal,
 }
 
-/// Returns all findings, most severe first, each naming its file. Returns [`TlsError`] if the files cannot be
-/// used at all.
-pub(crate) fn check(settings: &Settings, now: SystemTime) -> Result<Vec<(Severity, String)>, TlsError> {
-    server_config(settings)?;
-    let mut findings = Vec::new();
-    findings.extend(expiry(&settings.certificate, now));
-    findings.extend(weak_key(&settings.certificate));
+/// Returns all findings, most severe first, each naming its file.
+pub(super) fn findings(settings: &Settings, loaded: &Loaded, now: SystemTime) -> Vec<(Severity, String)> {
+    let mut findings = Vec::from_iter(expiry(loaded, now));
+    if let Listener::Peer { host } = &settings.listener
+        && !matches!(findings.first(), Some((Severity::Fatal, _)))
+        && let Err(problem) = check_as_peer(loaded, host, now)
+    {
+        findings.push((Severity::Fatal, loaded.files.certificate.error(problem).0));
+    }
     findings.extend(readable_key(&settings.key));
     findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
-    Ok(findings)
+    findings
 }
 
-/// Reports a certificate that is not yet valid, has expired, or expires within 30 days.
-pub(super) fn expiry(path: &Path, now: SystemTime) -> Option<(Severity, String)> {
-    let chain = files::certificates(path).ok()?;
-    let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
-    let file = path.display();
-    let validity = certificate.validity();
-    let seconds = i64::try_from(now.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()?;
-    if seconds < validity.not_before.timestamp() {
-        return Some((Severity::Fatal, format!("{file}: the certificate is not valid yet")));
-    }
-    let remaining = validity.not_after.timestamp() - seconds;
-    if remaining < 0 {
-        return Some((Severity::Fatal, format!("{file}: the certificate has expired")));
-    }
-    let remaining = Duration::from_secs(remaining.unsigned_abs());
-    let days = remaining.as_secs() / DAY.as_secs();
-    let detail = format!("{file}: the certificate expires in {days} days");
-    if remaining <= 7 * DAY {
-        Some((Severity::Error, detail))
-    } else if remaining <= 30 * DAY {
-        Some((Severity::Warn, detail))
-    } else {
-        None
-    }
+/// Reports a chain that is not yet valid, has expired, or expires within 30 days.
+pub(super) fn expiry(loaded: &Loaded, now: SystemTime) -> Option<(Severity, String)> {
+    let now = i64::try_from(unix_time(now).as_secs()).unwrap_or(i64::MAX);
+    let days = loaded.not_after.saturating_sub(now).div_euclid(DAY_SECONDS);
+    let (severity, problem) = match days {
+        _ if now < loaded.not_before => (Severity::Fatal, "is not valid yet".to_owned()),
+        ..0 => (Severity::Fatal, "has expired".to_owned()),
+        0..7 => (Severity::Error, format!("expires in {days} days")),
+        7..30 => (Severity::Warn, format!("expires in {days} days")),
+        30.. => return None,
+    };
+    Some((severity, loaded.files.certificate.error(format!("the certificate {problem}")).0))
 }
 
-fn weak_key(path: &Path) -> Option<(Severity, String)> {
-    let chain = files::certificates(path).ok()?;
-    let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
-    let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else { return None };
-    let bits = key.key_size();
-    let detail =
-        format!("{}: the RSA key has {bits} bits; at least {RSA_BITS_MIN} are required", path.display());
-    (bits < RSA_BITS_MIN).then_some((Severity::Fatal, detail))
+/// Verifies this node's certificate as the other nodes will, given that they have the same CA bundle.
+fn check_as_peer(loaded: &Loaded, host: &str, now: SystemTime) -> Result<(), String> {
+    loaded.verify_node(&loaded.chain, unix_time(now)).map_err(|error| {
+        format!("a node needs a certificate from the peer CA for both serverAuth and clientAuth: {error}")
+    })?;
+    let name = ServerName::try_from(host).map_err(|error| format!("peer address {host}: {error}"))?;
+    ParsedCertificate::try_from(&loaded.chain[0])
+        .and_then(|leaf| verify_server_name(&leaf, &name))
+        .map_err(|_| format!("the certificate does not cover {host}, the host of MALACHI_PEER_ADDRESS"))
+}
+
+fn unix_time(time: SystemTime) -> UnixTime {
+    UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 fn readable_key(path: &Path) -> Option<(Severity, String)> {

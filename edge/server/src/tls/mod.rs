@@ -1,39 +1,71 @@
-//! TLS on the client port and the HTTP ports.
+//! Certificates for every listener: the client port, the HTTP ports and the peer port.
 //!
-//! Certificates are loaded at startup and reloaded on SIGHUP. Established connections keep their
-//! configuration. The `checks` module validates the files before startup.
+//! `reload` replaces them at runtime, but only with files that pass the startup `checks` of production.
+//! Established connections keep their configuration.
 
 mod checks;
 pub(crate) mod files;
+mod loaded;
+mod reload;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
-use rustls::version::{TLS12, TLS13};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-pub(crate) use checks::{Severity, check};
-use files::CertifiedKey;
+pub(crate) use checks::Severity;
+use files::Files;
+use loaded::Loaded;
+pub use reload::survive_sighup;
+pub(crate) use reload::watch;
 
 /// Time allowed from accept to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(5000);
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
+    pub(crate) listener: Listener,
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
     /// Client certificate verification; `None` requests no certificate.
     pub(crate) client_auth: Option<ClientAuth>,
     pub(crate) versions: Vec<Version>,
+}
+
+impl Settings {
+    /// Mutual TLS 1.3 for a node that other nodes reach at `host`.
+    pub(crate) fn for_peers(host: &str, certificate: PathBuf, key: PathBuf, ca: PathBuf) -> Self {
+        let listener = Listener::Peer { host: host.to_owned() };
+        let client_auth = Some(ClientAuth { ca, required: true });
+        Self { listener, certificate, key, client_auth, versions: vec![Version::Tls13] }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    Client,
+    /// Both HTTP ports.
+    Http,
+    /// Inbound and outbound peer connections. The certificate must cover `host`.
+    Peer {
+        host: String,
+    },
+}
+
+impl Listener {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Http => "http",
+            Self::Peer { .. } => "peer",
+        }
+    }
 }
 
 /// The CA bundle for client certificates, and whether a certificate is required.
@@ -50,6 +82,16 @@ pub(crate) enum Version {
     Tls13,
 }
 
+impl Version {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        match name.to_ascii_lowercase().as_str() {
+            "tlsv1.2" => Some(Self::Tls12),
+            "tlsv1.3" => Some(Self::Tls13),
+            _ => None,
+        }
+    }
+}
+
 /// A TLS file cannot be used. The message names the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -59,7 +101,7 @@ pub(crate) struct TlsError(pub(crate) String);
 #[derive(Debug)]
 pub(crate) struct Tls {
     settings: Settings,
-    current: RwLock<Arc<ServerConfig>>,
+    current: RwLock<Arc<Loaded>>,
 }
 
 impl Tls {
@@ -68,84 +110,35 @@ impl Tls {
     /// # Errors
     /// Fails if a file is unreadable or malformed, or if the key does not match the certificate.
     pub(crate) fn open(settings: Settings) -> Result<Self, TlsError> {
-        let config = server_config(&settings)?;
-        Ok(Self { settings, current: RwLock::new(Arc::new(config)) })
+        let loaded = Loaded::new(&settings, Files::read(&settings)?)?;
+        Ok(Self { settings, current: RwLock::new(Arc::new(loaded)) })
     }
 
-    /// Reloads the files for new connections. On failure, the current configuration stays.
-    pub(crate) fn reload(&self) -> Result<(), TlsError> {
-        let config = Arc::new(server_config(&self.settings)?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = config;
-        Ok(())
+    /// What is wrong with the certificate in use, most severe first.
+    pub(crate) fn findings(&self, now: SystemTime) -> Vec<(Severity, String)> {
+        checks::findings(&self.settings, &self.current(), now)
+    }
+
+    /// The configuration for a new connection.
+    pub(crate) fn current(&self) -> Arc<Loaded> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Runs the server handshake with a timeout.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let config = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let config = self.current().server.clone();
         timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?
     }
 
-    /// Reloads on SIGHUP, and checks daily for an expiring certificate.
-    pub(crate) async fn watch(&self, mut hangup: tokio::signal::unix::Signal) {
-        let mut expiry_timer = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
-        loop {
-            tokio::select! {
-                received = hangup.recv() => {
-                    if received.is_none() {
-                        return;
-                    }
-                    match self.reload() {
-                        Ok(()) => tracing::info!("certificates reloaded"),
-                        Err(error) => tracing::error!(reason = %error, "failed to reload certificates"),
-                    }
-                    self.log_expiry();
-                }
-                _ = expiry_timer.tick() => self.log_expiry(),
-            }
+    /// Uses `files` for new connections. On failure, the current configuration stays.
+    fn replace(&self, files: Files, now: SystemTime) -> Result<(), TlsError> {
+        let loaded = Loaded::new(&self.settings, files)?;
+        if let Some((Severity::Fatal, problem)) = checks::findings(&self.settings, &loaded, now).first() {
+            return Err(TlsError(problem.clone()));
         }
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        Ok(())
     }
-
-    fn log_expiry(&self) {
-        match checks::expiry(&self.settings.certificate, SystemTime::now()) {
-            None => {}
-            Some((Severity::Warn, detail)) => tracing::warn!(detail, "certificate expires soon"),
-            Some((Severity::Error | Severity::Fatal, detail)) => {
-                tracing::error!(detail, "certificate is about to expire or is not valid")
-            }
-        }
-    }
-}
-
-fn server_config(settings: &Settings) -> Result<ServerConfig, TlsError> {
-    let CertifiedKey { chain, key } = CertifiedKey::read(&settings.certificate, &settings.key)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = settings.versions.iter().map(|version| match version {
-        Version::Tls12 => &TLS12,
-        Version::Tls13 => &TLS13,
-    });
-    let versions: Vec<_> = versions.collect();
-    let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&versions)
-        .map_err(|error| TlsError(format!("TLS versions: {error}")))?;
-    let builder = match &settings.client_auth {
-        None => builder.with_no_client_auth(),
-        Some(client_auth) => {
-            let roots = Arc::new(files::roots(&client_auth.ca)?);
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-            let verifier = if client_auth.required { verifier } else { verifier.allow_unauthenticated() };
-            let verifier = verifier.build().map_err(|error| file_error(&client_auth.ca, &error))?;
-            builder.with_client_cert_verifier(verifier)
-        }
-    };
-    let mut config =
-        builder.with_single_cert(chain, key).map_err(|error| file_error(&settings.certificate, &error))?;
-    // Prefer the server's cipher suite order.
-    config.ignore_client_order = true;
-    Ok(config)
-}
-
-fn file_error(path: &Path, reason: &dyn std::fmt::Display) -> TlsError {
-    TlsError(format!("{}: {reason}", path.display()))
 }
 
 #[cfg(test)]

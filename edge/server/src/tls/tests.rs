@@ -47,7 +47,17 @@ fn settings(pki: &Pki, required: Option<bool>) -> Settings {
     let file = |name: &str| pki.dir.path().join(name);
     let client_auth = required.map(|required| ClientAuth { ca: file("ca.pem"), required });
     let versions = vec![Version::Tls13, Version::Tls12];
-    Settings { certificate: file("cert.pem"), key: file("key.pem"), client_auth, versions }
+    Settings {
+        listener: Listener::Client,
+        certificate: file("cert.pem"),
+        key: file("key.pem"),
+        client_auth,
+        versions,
+    }
+}
+
+fn check(settings: &Settings, now: SystemTime) -> Result<Vec<(Severity, String)>, TlsError> {
+    Ok(Tls::open(settings.clone())?.findings(now))
 }
 
 /// Connects, sends "hello" and returns what the server read.
@@ -106,18 +116,44 @@ async fn client_certificate_is_required_only_when_configured() {
 }
 
 #[tokio::test]
-async fn reload_applies_new_files_and_keeps_the_old_on_failure() {
-    let (old, new) = (pki(365), pki(365));
-    let tls = Tls::open(settings(&old, None)).unwrap();
-    std::fs::write(old.dir.path().join("key.pem"), "garbage").unwrap();
-    assert!(tls.reload().unwrap_err().to_string().contains("key.pem"));
-    assert!(send_hello(&tls, &old, false).await.is_ok());
-    for name in ["cert.pem", "key.pem"] {
-        std::fs::copy(new.dir.path().join(name), old.dir.path().join(name)).unwrap();
+async fn reload_applies_only_a_complete_and_valid_set_of_files() {
+    let (old, new, now) = (pki(365), pki(100), SystemTime::now());
+    let tls = Arc::new(Tls::open(settings(&old, Some(true))).unwrap());
+    let series = crate::metrics::Metrics::default().certificates;
+    let mut reloader = reload::Reloader::new(tls.clone(), series.clone());
+    let install = |name| std::fs::copy(new.dir.path().join(name), old.dir.path().join(name)).unwrap();
+    let failures = series.reloads.with_label_values(&["client", "failure"]);
+    let failing = series.failing.with_label_values(&["client"]);
+    install("cert.pem");
+    for expected in [0, 1, 1] {
+        reloader.poll(false, now);
+        assert_eq!(failures.get(), expected, "half a pair is reported once, after it has settled");
     }
-    tls.reload().unwrap();
-    assert!(send_hello(&tls, &old, false).await.is_err(), "a different CA signed the new certificate");
-    assert!(send_hello(&tls, &new, false).await.is_ok());
+    install("key.pem");
+    install("ca.pem");
+    for outside_validity in [now + 101 * DAY, now - 2 * DAY] {
+        reloader.poll(true, outside_validity);
+    }
+    assert_eq!((failures.get(), failing.get()), (3, 1));
+    assert!(send_hello(&tls, &old, true).await.is_ok());
+    reloader.poll(false, now);
+    assert_eq!(failing.get(), 0, "the same files are accepted once they are valid");
+    assert!(send_hello(&tls, &new, true).await.is_ok());
+    let client_of_old_ca = Pki { client: old.client, ..new };
+    assert!(send_hello(&tls, &client_of_old_ca, true).await.is_err());
+}
+
+#[test]
+fn peer_certificate_must_be_trusted_and_cover_the_advertised_host() {
+    let (own, other) = (pki(365), pki(365));
+    let is_fatal = |host, trusted: &Pki| {
+        let Settings { certificate, key, .. } = settings(&own, None);
+        let settings = Settings::for_peers(host, certificate, key, trusted.dir.path().join("ca.pem"));
+        matches!(check(&settings, SystemTime::now()).unwrap().first(), Some((Severity::Fatal, _)))
+    };
+    assert!(!is_fatal("localhost", &own));
+    assert!(is_fatal("127.0.0.1", &own));
+    assert!(is_fatal("localhost", &other));
 }
 
 #[test]

@@ -114,7 +114,7 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, nam
         83..=87 => (saved, Some(world.random_group()), world.rng.random_bool(0.5).then_some(member)),
         88..=94 => (random_cursor(world), None, None),
         95 | 96 => (Some(Cursor::for_missing_topic().encode()), None, None),
-        97 => (None, Some(Bytes::from(vec![b'g'; limits::GROUP_NAME_BYTES_MAX + 1])), None),
+        97 => (None, Some(Bytes::from(vec![b'g'; limits::GROUP_NAME_BYTES_MAX])), None),
         _ => (Some(corrupt_cursor(world)), None, None),
     };
     let (max, wait_ms) = random_limits(world);
@@ -222,7 +222,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
             (Some(CursorKind::Known(token)), _) if token.topic == index => {
                 start = token.position.extended_to_keyspace(&topic.log.key_hashes);
             }
-            (None, Some(group)) if group.len() <= limits::GROUP_NAME_BYTES_MAX && is_authorized => {
+            (None, Some(group)) if is_authorized => {
                 let group = topic.group(group);
                 (start, version) = (group.position.clone(), group.version);
                 if let Some(member) = &op.member {
@@ -315,9 +315,6 @@ fn check_page(world: &mut World, id: CallId, op: &Fetch, fetched: &Fetched) -> R
     let now = world.now;
     let topic = &mut world.model.topics[index];
     let Some(group) = op.effective_group() else { return Ok(()) };
-    if group.len() > limits::GROUP_NAME_BYTES_MAX {
-        return Ok(());
-    }
     let group = topic.group(group);
     match &context.owner {
         Some(CursorOwner { member, generation, .. }) => {

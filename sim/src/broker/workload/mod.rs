@@ -34,7 +34,7 @@ pub(super) const TOPICS: [&str; 3] = ["a", "orders.v1", "b_-"];
 const UNKNOWN_TOPICS: [Option<&[u8]>; 6] =
     [Some(b"nobody"), None, Some(b""), Some(b".."), Some(b"a/b"), Some(b"\xff\0")];
 /// Consumer group names that clients use.
-const GROUPS: [&[u8]; 3] = [b"g", b"", b"workers\0"];
+const GROUPS: [&[u8]; 3] = [b"g", b"", b"workers/"];
 
 /// One request and its outcome.
 #[derive(Debug)]

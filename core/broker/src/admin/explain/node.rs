@@ -157,7 +157,7 @@ impl Node {
             return Cause::waiting(
                 "joining",
                 "the node is registered but has not finished joining",
-                "start the node with a cluster member in MALACHI_LOG_NODES",
+                "start the node with a cluster member in MALACHI_SEED_NODES",
             );
         }
         if !raft.learners.is_empty() {

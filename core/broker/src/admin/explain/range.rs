@@ -161,7 +161,7 @@ impl Node {
                 Cause::stalled(
                     "insufficient_domains",
                     text,
-                    "add a node in another failure domain, or lower MALACHI_LOG_MIN_DOMAINS",
+                    "add a node in another failure domain, or lower MALACHI_MIN_DOMAINS",
                 )
             }
             PrimaryLocation::Local => self.cause_of_idle_on(self.ctx.config.node),

@@ -161,7 +161,7 @@ impl Node {
     }
 
     pub(super) fn foreign_cluster_cause(&self, node: NodeId) -> Option<Cause> {
-        let next = "clusters cannot merge: correct MALACHI_LOG_NODES, or start the node at that address with \
+        let next = "clusters cannot merge: correct MALACHI_SEED_NODES, or start the node at that address with \
                     the right data directories";
         Some(Cause::stalled("foreign_cluster", self.describe_foreign(node)?, next))
     }

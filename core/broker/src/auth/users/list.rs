@@ -7,7 +7,7 @@ use metadata::cluster::{User, UserName};
 use types::limits;
 use wire::Reason;
 
-use crate::api::action::UserInfo;
+use crate::api::action::{Reply, UserInfo};
 use crate::auth::{Operation, Permissions, Role};
 use crate::node::Context;
 
@@ -16,6 +16,8 @@ const LIST_OVERHEAD_BYTES: usize = 6 + 4;
 /// Size of a non-null string's presence flag and length.
 const STRING_OVERHEAD_BYTES: usize = 1 + 4;
 const ROLE_BYTES_MAX: usize = "operator".len();
+/// Upper bound on one entry of a `describe_users` reply, and on everything else in that reply.
+const DETAILS_BYTES_MAX: usize = 256;
 
 impl Context {
     /// All users, if they fit in one frame. `bytes` returns a user's encoded size.
@@ -55,6 +57,18 @@ impl Context {
         (users, more)
     }
 
+    /// A page of users that starts at the name `from`, which need not exist.
+    pub(super) fn user_details(&self, from: &[u8], max: u32) -> Reply {
+        let fitting = self.config.frame_bytes_max / DETAILS_BYTES_MAX - 1;
+        let max = fitting.min(wire::request::list_max_effective(max) as usize);
+        let from = from.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        let mut rest = self.meta.cluster().users_from(from);
+        let page = rest.by_ref().take(max);
+        let users = page.map(|(name, user)| (info(name, user), user.created_at, user.updated_at)).collect();
+        let next = rest.next().map(|(name, _)| name.shared());
+        Reply::UserDetails { users, next, acl_strict: self.config.acl_strict }
+    }
+
     /// A user's ACL grants, if they fit in one frame.
     pub(super) fn acl_grants_of(&self, user: &[u8]) -> Result<Vec<(&'static str, String)>, Reason> {
         let user = std::str::from_utf8(user).unwrap_or_default();
@@ -80,6 +94,7 @@ const _: () = {
         + 4
         + permissions;
     assert!(LIST_OVERHEAD_BYTES + 1 + user <= limits::FRAME_BYTES_MIN);
+    assert!(user + 2 * 8 <= DETAILS_BYTES_MAX && 2 * DETAILS_BYTES_MAX <= limits::FRAME_BYTES_MIN);
 };
 
 fn info(name: &UserName, user: &User) -> UserInfo {
@@ -110,5 +125,6 @@ fn operation_name(operation: Operation) -> &'static str {
     match operation {
         Operation::Produce => "produce",
         Operation::Consume => "consume",
+        Operation::Group => "group",
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::{self as cluster_state, Grant, PasswordHash, Refusal, UserName};
-use types::Instant;
+use types::{Instant, limits};
 use wire::Reason;
 
 use crate::api::action::{Action, LogEvent, Reply};
@@ -33,7 +33,12 @@ pub(crate) struct Seeding {
 impl Node {
     /// Authorizes and handles a user administration request.
     pub(crate) fn handle_user_request(&mut self, id: RequestId, session: &Session, request: UserRequest) {
-        if !self.has_role(session, Role::Admin) {
+        let is_allowed = if matches!(request, UserRequest::ChangeOwnPassword { .. }) {
+            self.session_user(session).is_some()
+        } else {
+            self.has_role(session, Role::Admin)
+        };
+        if !is_allowed {
             return self.ctx.reply(id, Reply::Failed(Reason::PermissionDenied));
         }
         if let Err(reason) = self.dispatch_user_request(id, session, request) {
@@ -50,9 +55,21 @@ impl Node {
         match request {
             UserRequest::CheckAdmin => self.ctx.reply(id, Reply::Done),
             UserRequest::Create { username, hash, permissions } => {
-                UserName::new(&username).map_err(|_| Reason::InvalidUsername)?;
-                self.ctx.create_user(username, parse_hash(&hash)?, permissions, Continuation::User(id));
+                let (username, hash) = (new_user_name(username)?, parse_hash(&hash)?);
+                self.ctx.create_user(username, hash, permissions, None, Continuation::User(id));
             }
+            UserRequest::Import { username, hash, permissions, role } => {
+                let (username, hash) = (new_user_name(username)?, parse_hash(&hash)?);
+                self.ctx.create_user(username, hash, permissions, parse_role(role)?, Continuation::User(id));
+            }
+            UserRequest::ChangeOwnPassword { hash } => {
+                let username = Bytes::copy_from_slice(session.user.as_bytes());
+                self.ctx.change_password(id, Some(Arc::clone(&session.user)), username, parse_hash(&hash)?);
+            }
+            UserRequest::SetPermissions { username, permissions } => {
+                self.ctx.set_permissions(id, username, permissions)
+            }
+            UserRequest::Describe { from, max } => self.ctx.reply(id, self.ctx.user_details(&from, max)),
             UserRequest::Delete { username } => self.ctx.delete_user(id, username),
             UserRequest::ChangePassword { username, hash } => {
                 let own_user = (username == session.user.as_bytes()).then(|| Arc::clone(&session.user));
@@ -89,6 +106,7 @@ impl Node {
     /// Dispatches an event from the cluster Raft group.
     pub(crate) fn on_cluster_event(&mut self, event: ClusterEvent) {
         match event {
+            ClusterEvent::AccessChanged => self.reauthorize_consumers(),
             ClusterEvent::SessionsRevoked { user, revision } => {
                 // Before the node serves there are no sessions, and this event comes from log replay.
                 if self.is_serving() {
@@ -144,6 +162,7 @@ impl Node {
         if let (Some(user), Ok(cluster_state::Reply::PasswordChanged { revision, .. })) = (own_user, &result)
         {
             let session = Session { user, revision: revision.0, uses_role: false };
+            self.streams.renew_session(id.connection, &session);
             self.ctx.out.push(Action::SessionRenewed { connection: id.connection, session });
         }
         self.reply_done_or_failed(id, result.map_err(user_error_reason));
@@ -161,7 +180,7 @@ impl Node {
             match PasswordHash::new(seed.hash.as_bytes()) {
                 Ok(hash) => {
                     let name = Bytes::copy_from_slice(seed.name.as_bytes());
-                    self.ctx.create_user(name, hash, seed.permissions, continuation);
+                    self.ctx.create_user(name, hash, seed.permissions, None, continuation);
                 }
                 Err(_) => self.fail_seed_user(&seed.name, "its password hash is not a PHC string"),
             }
@@ -215,7 +234,11 @@ impl Context {
     }
 }
 
-/// The edge produced this hash, so anything but a PHC string is a bug.
+fn new_user_name(name: Bytes) -> Result<Bytes, Reason> {
+    types::name::is_valid(&name, limits::USER_NAME_BYTES_MAX).then_some(name).ok_or(Reason::InvalidUsername)
+}
+
+/// The edge produced or checked this hash, so anything but a PHC string is a bug.
 fn parse_hash(hash: &str) -> Result<PasswordHash, Reason> {
     PasswordHash::new(hash.as_bytes()).map_err(|_| Reason::InternalError)
 }
@@ -224,6 +247,7 @@ fn parse_grant(acl: AclGrant) -> Result<Grant, Reason> {
     let operation = match &acl.operation[..] {
         b"produce" => Operation::Produce,
         b"consume" => Operation::Consume,
+        b"group" => Operation::Group,
         _ => return Err(Reason::InvalidOperation),
     };
     Ok(Grant { user: acl.username, operation, pattern: acl.pattern })

@@ -23,8 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use types::cursor::SpanPosition;
-use types::{GroupName, Instant, Offset, RangeId, TopicId, WallTime, limits};
-use wire::Reason;
+use types::{Instant, Offset, RangeId, TopicId, WallTime, limits};
 use wire::response::GroupLag;
 
 use crate::api::action::Reply;
@@ -91,26 +90,11 @@ impl Node {
         (topic, group): (Option<&Bytes>, Option<&Bytes>),
         (from_range, max): (u64, u32),
     ) {
-        let key = self.authorize_lag_query(session, topic, group);
+        let key = self.describable_group(session, topic, group);
         match key {
             Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
             Ok(key) => self.query_group_lag(id, key, from_range, max),
         }
-    }
-
-    fn authorize_lag_query(
-        &mut self,
-        session: &Session,
-        topic: Option<&Bytes>,
-        group: Option<&Bytes>,
-    ) -> Result<GroupKey, Reason> {
-        let name = topic.map(|topic| &topic[..]).unwrap_or_default();
-        if !self.can_access_topic(session, name) {
-            return Err(Reason::PermissionDenied);
-        }
-        let topic = topic.and_then(|name| self.topic(name)).ok_or(Reason::NoSuchTopic)?;
-        let group = group.and_then(|group| GroupName::new(group).ok()).ok_or(Reason::InvalidGroup)?;
-        Ok(GroupKey { topic, group })
     }
 
     /// The number of records at or after `positions` according to local state, and whether it is exact rather

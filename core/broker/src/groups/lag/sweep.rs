@@ -190,7 +190,7 @@ impl Node {
         if !matches!(self.lags.sweep.phase, Phase::Measuring) {
             return;
         }
-        let group = String::from_utf8_lossy(key.group.as_bytes()).into_owned();
+        let group = types::name::escape(key.group.as_bytes());
         let lag = GroupLag { ranges: Vec::new(), ..lag };
         let topic = self.topic_display_name(key.topic);
         self.lags.sweep.results.push(LaggingGroup { topic, group, lag });

@@ -11,9 +11,11 @@
 //! - Readers at the same offset share one store read.
 //! - A reader consumes its ranges in order, regardless of what has been prefetched.
 
+mod budget;
 mod prefetch;
+mod reads;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use metadata::vnode::RangeState;
@@ -22,19 +24,17 @@ use storage::store;
 use types::cursor::{Cursor, CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
 use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, SegmentId, TopicId, limits};
 
+pub(crate) use self::reads::Reads;
 use crate::api::action::{Fetched, LogEvent, RecordSlice};
-use crate::api::event::{ConnectionId, Fetch, RequestId};
+use crate::api::event::{Fetch, RequestId};
 use crate::groups;
 use crate::mutants::Mutant;
 use crate::node::Node;
 use crate::read::batch_slice::{BatchSlice, Budget, KeyFilter, Selection};
-use crate::read::end_check::EndChecks;
 use crate::read::fetch;
-use crate::read::partial_batch_cache::PartialBatchCache;
 use crate::read::positions;
-use crate::read::readahead::Readahead;
 use crate::read::scan::Scan;
-use crate::replica::selector::{MissingReplicas, ReadAttempts, ReadError};
+use crate::replica::selector::ReadError;
 use crate::write::range_writer::RangeWriter;
 
 /// Generous allowance for the envelope and counts in a response.
@@ -66,6 +66,7 @@ pub(crate) struct Reader {
     read_concurrency: usize,
     last_range: Option<RangeId>,
     slices: Vec<RecordSlice>,
+    allowance: budget::Allowance,
     /// Offsets skipped because no replica has them intact.
     pub(crate) lost_offsets: u64,
     /// Offsets skipped because retention deleted them.
@@ -137,6 +138,7 @@ impl Reader {
             read_concurrency: 1,
             last_range: None,
             slices: Vec::new(),
+            allowance: budget::Allowance::default(),
             lost_offsets: 0,
             expired_offsets: 0,
             scan: Scan::default(),
@@ -154,6 +156,7 @@ impl Reader {
     /// Starts a new pass over the positions that overlap `span`, or over all of them.
     pub(crate) fn rescan(&mut self, span: Option<KeySpan>) {
         self.failed = None;
+        self.allowance.was_queued = false;
         let Some(span) = span else { return self.rescan_all() };
         let indices = positions::overlapping(&self.positions, span);
         self.remaining = self.positions[indices.clone()].iter().map(|position| position.span.size()).sum();
@@ -241,6 +244,7 @@ impl Reader {
             cursor: cursor.encode(),
             lost: self.lost_offsets,
             expired: self.expired_offsets,
+            memory: self.allowance.memory,
         };
         Some((fetched, cursor.positions))
     }
@@ -317,6 +321,7 @@ impl Reader {
         slice: BatchSlice,
         filter: Option<&KeyFilter>,
     ) -> Result<BatchSlice, crate::read::batch_slice::MalformedBatch> {
+        let (count, decompressed_bytes) = (self.count, decompressed_bytes(slice.compression, &slice.records));
         let rest = match filter.filter(|_| self.scan.span.is_none()) {
             None => {
                 let (taken, rest) = slice.take(self.budget())?;
@@ -332,7 +337,11 @@ impl Reader {
             }
         };
         self.move_to(rest.first);
-        if rest.count > 0 {
+        let is_expanded = self.count > count && decompressed_bytes > 0;
+        if is_expanded {
+            self.allowance.add(decompressed_bytes);
+        }
+        if rest.count > 0 || (is_expanded && !self.allowance.can_grow(decompressed_bytes)) {
             // Something did not fit: the response is full.
             self.remaining = 0;
         }
@@ -368,49 +377,14 @@ pub(crate) enum Location {
     Unknown,
 }
 
-/// Suspended readers, in-flight store reads and the read caches.
-#[derive(Debug, Default)]
-pub(crate) struct Reads {
-    running: BTreeMap<RequestId, Reader>,
-    /// The readers waiting for each in-flight store read.
-    waiters: BTreeMap<(SegmentId, Offset), Vec<RequestId>>,
-    pub(crate) readahead: Readahead,
-    partial_batches: PartialBatchCache,
-    pub(super) end_checks: EndChecks,
-    pub(crate) attempts: ReadAttempts,
-    pub(crate) missing_replicas: MissingReplicas,
+/// The memory that the result of a store read occupies.
+fn stored_bytes(batches: &[Batch]) -> usize {
+    batches.iter().map(|batch| HEADER_BYTES + batch.payload.len()).sum()
 }
 
-impl Reads {
-    /// Drops a closed connection's readers, so that they do not go on to long-poll.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
-        let first = RequestId { connection, number: 0 };
-        let last = RequestId { connection, number: u64::MAX };
-        let ids: Vec<RequestId> = self.running.range(first..=last).map(|(id, _)| *id).collect();
-        for id in ids {
-            self.running.remove(&id);
-        }
-    }
-
-    /// Stores a reader that is waiting for something other than a store read.
-    pub(crate) fn suspend(&mut self, id: RequestId, reader: Reader) {
-        self.running.insert(id, reader);
-    }
-
-    /// Takes back a suspended reader. Returns `None` if it was dropped.
-    pub(crate) fn resume(&mut self, id: RequestId) -> Option<Reader> {
-        self.running.remove(&id)
-    }
-
-    /// Whether any reader is waiting for this store read.
-    pub(crate) fn has_waiters(&self, key: (SegmentId, Offset)) -> bool {
-        self.waiters.get(&key).is_some_and(|ids| !ids.is_empty())
-    }
-
-    /// Inserts a slice into the cache directly. A mutant uses this to expose uncommitted records.
-    pub(crate) fn cache_slice(&mut self, segment: SegmentId, slice: BatchSlice) {
-        self.partial_batches.put(segment, slice);
-    }
+/// The additional memory that decompressing `records` takes.
+fn decompressed_bytes(compression: types::Compression, records: &Bytes) -> usize {
+    if compression.is_none() { 0 } else { crate::write::records::uncompressed_len(compression, records) }
 }
 
 impl Node {
@@ -455,25 +429,36 @@ impl Node {
                     }
                 }
                 Location::Segment { segment, from, .. } => {
+                    if !self.reads.budget.admit(id, &mut reader, self.ctx.now) {
+                        if reader.is_empty() {
+                            return self.reads.suspend(id, reader);
+                        }
+                        break;
+                    }
                     if from > position.next && !self.skip_absent_records(&mut reader, position, from) {
                         continue;
                     }
                     reader.move_to(from);
-                    let Some(slice) = self.reads.partial_batches.take(segment, from) else {
-                        let Some(batches) = self.reads.readahead.take((segment, from)) else {
+                    let Some((slice, bytes)) = self.reads.partial_batches.take(segment, from) else {
+                        let Some((batches, bytes)) = self.reads.readahead.take((segment, from)) else {
                             return self.start_read(id, reader, segment, from);
                         };
-                        self.consume_batches(&mut reader, segment, from, &batches);
+                        self.consume_batches(&mut reader, segment, from, &batches, bytes);
                         continue;
                     };
                     let filter = self.key_filter(range, position);
+                    let count = reader.count;
                     match reader.take(slice, filter.as_ref()) {
-                        Ok(rest) => self.reads.partial_batches.put(segment, rest),
+                        Ok(rest) => self.reads.partial_batches.put(segment, rest, bytes),
                         Err(error) => self.on_read_failed(&mut reader, segment, from, &error.to_string()),
+                    }
+                    if reader.count > count {
+                        reader.allowance.add(bytes);
                     }
                 }
             }
         }
+        self.reads.budget.meter(&mut reader, self.ctx.now);
         self.finish_read(id, reader);
     }
 
@@ -541,6 +526,7 @@ impl Node {
         let is_new = !self.reads.waiters.contains_key(&(segment, from));
         self.reads.waiters.entry((segment, from)).or_default().push(id);
         if is_new {
+            self.reads.budget.reserve(&mut reader, self.ctx.config.frame_bytes_max);
             self.start_replica_read(segment, from, limits::READ_WINDOW_BYTES);
         }
         self.prefetch_ranges(&reader, extra_ranges);
@@ -555,14 +541,20 @@ impl Node {
         result: Result<Vec<Batch>, ReadError>,
     ) {
         let ids = self.reads.waiters.remove(&(segment, from)).unwrap_or_default();
+        let bytes = result.as_deref().map_or(0, stored_bytes);
+        if let Ok(batches) = &result {
+            self.reads.budget.on_batches_read(segment.range.topic, batches);
+        }
         if self.reads.readahead.on_completed((segment, from)) && ids.is_empty() {
             // Ignore a failed prefetch. A reader that needs the data repeats the read and sees the error.
-            return self.cache_readahead(segment, from, result.unwrap_or_default());
+            return self.cache_readahead(segment, from, result.unwrap_or_default(), bytes);
         }
         for id in ids {
             let Some(mut reader) = self.reads.running.remove(&id) else { continue };
+            let may_keep = self.reads.budget.may_keep(&mut reader, bytes, self.ctx.now);
             match &result {
-                Ok(batches) => self.consume_batches(&mut reader, segment, from, batches),
+                Ok(_) if !may_keep => {}
+                Ok(batches) => self.consume_batches(&mut reader, segment, from, batches, bytes),
                 Err(ReadError::Store(store::Error::EndOfData { .. })) => {
                     self.on_replica_end(&mut reader, segment, from)
                 }
@@ -587,15 +579,6 @@ impl Node {
         }
     }
 
-    /// Caches prefetched batches if all of them are committed.
-    fn cache_readahead(&mut self, segment: SegmentId, from: Offset, batches: Vec<Batch>) {
-        let Some(last) = batches.last() else { return };
-        let location = self.locate(segment.range, last.header.base_offset.max(from));
-        if matches!(location, Location::Segment { segment: found, .. } if found == segment) {
-            self.reads.readahead.insert((segment, from), batches);
-        }
-    }
-
     /// Handles a read past the end of a replica. That is expected if the end was unknown, and an error if a
     /// committed record is known to exist there.
     fn on_replica_end(&mut self, reader: &mut Reader, segment: SegmentId, from: Offset) {
@@ -612,23 +595,16 @@ impl Node {
         }
     }
 
-    /// Prefetches twice the size of `batches` for a reader that is catching up in a sealed segment. Returns
-    /// `false` if the segment is still active.
-    fn prefetch_sequential(&mut self, segment: SegmentId, batches: &[Batch]) -> bool {
-        let end = self.ctx.meta.state_for(segment.range.topic).segment(segment).and_then(|entry| entry.end());
-        let Some((end, last)) = end.zip(batches.last()) else { return false };
-        if last.header.end_offset() < end && self.reads.readahead.is_under_half_full() {
-            let bytes: usize = batches.iter().map(|batch| HEADER_BYTES + batch.payload.len()).sum();
-            self.prefetch(
-                segment,
-                last.header.end_offset(),
-                (2 * bytes).min(limits::CATCH_UP_READ_BYTES_MAX),
-            );
-        }
-        true
-    }
-
-    fn consume_batches(&mut self, reader: &mut Reader, segment: SegmentId, from: Offset, batches: &[Batch]) {
+    /// Takes records from `batches`, which are slices of one buffer of `buffer_bytes`.
+    fn consume_batches(
+        &mut self,
+        reader: &mut Reader,
+        segment: SegmentId,
+        from: Offset,
+        batches: &[Batch],
+        buffer_bytes: usize,
+    ) {
+        let (count, mut unpaid) = (reader.count, buffer_bytes);
         let is_catching_up = self.prefetch_sequential(segment, batches);
         // Look these up once. There may be thousands of batches, and the reader stays in the same range.
         let location = reader.current().map(|(range, position)| self.locate(range, position.next));
@@ -640,7 +616,12 @@ impl Node {
         for (index, batch) in batches.iter().enumerate() {
             let Some((_, position)) = reader.current() else {
                 if is_catching_up {
-                    self.cache_readahead(segment, batch.header.base_offset, batches[index..].to_vec());
+                    self.cache_readahead(
+                        segment,
+                        batch.header.base_offset,
+                        batches[index..].to_vec(),
+                        buffer_bytes,
+                    );
                 }
                 return;
             };
@@ -652,8 +633,14 @@ impl Node {
                 batch.header.base_offset <= position.next && position.next < batch.header.end_offset();
             let take = |slice| reader.take(slice, filter.as_ref());
             let taken = inside.then(|| BatchSlice::from_batch(segment, batch, position.next).and_then(take));
+            let decompressed = decompressed_bytes(batch.header.flags.compression(), &batch.payload);
+            if reader.count > count {
+                // A batch that is entered in the middle was decompressed before the reader saw it.
+                let is_entered = position.next > batch.header.base_offset;
+                reader.allowance.add(std::mem::take(&mut unpaid) + if is_entered { decompressed } else { 0 });
+            }
             match taken {
-                Some(Ok(rest)) => self.reads.partial_batches.put(segment, rest),
+                Some(Ok(rest)) => self.reads.partial_batches.put(segment, rest, buffer_bytes + decompressed),
                 Some(Err(error)) => return self.on_read_failed(reader, segment, from, &error.to_string()),
                 None => {
                     return self.on_read_failed(reader, segment, from, "the store returned the wrong batch");

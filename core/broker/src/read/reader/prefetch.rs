@@ -1,8 +1,9 @@
 //! Starts reads for the ranges that a reader will visit next. The results go to the readahead cache.
 
+use storage::format::batch::Batch;
 use types::{KeySpan, Offset, RangeId, SegmentId, limits};
 
-use super::{Location, Reader};
+use super::{Location, Reader, stored_bytes};
 use crate::node::Node;
 
 /// Positions examined per prefetch. In a topic with many ranges, most positions have nothing to read.
@@ -55,11 +56,45 @@ impl Node {
         ids.filter(overlaps).map(|id| (id, Offset::ZERO)).collect()
     }
 
-    pub(super) fn prefetch(&mut self, segment: SegmentId, from: Offset, bytes_max: usize) {
+    /// Caches prefetched batches if all of them are committed.
+    pub(super) fn cache_readahead(
+        &mut self,
+        segment: SegmentId,
+        from: Offset,
+        batches: Vec<Batch>,
+        buffer_bytes: usize,
+    ) {
+        let Some(last) = batches.last() else { return };
+        let location = self.locate(segment.range, last.header.base_offset.max(from));
+        if matches!(location, Location::Segment { segment: found, .. } if found == segment) {
+            self.reads.readahead.insert((segment, from), batches, buffer_bytes);
+        }
+    }
+
+    /// Prefetches twice the size of `batches` for a reader that is catching up in a sealed segment. Returns
+    /// `false` if the segment is still active.
+    pub(super) fn prefetch_sequential(&mut self, segment: SegmentId, batches: &[Batch]) -> bool {
+        let end = self.ctx.meta.state_for(segment.range.topic).segment(segment).and_then(|entry| entry.end());
+        let Some((end, last)) = end.zip(batches.last()) else { return false };
+        if last.header.end_offset() < end && self.reads.readahead.is_under_half_full() {
+            self.prefetch(
+                segment,
+                last.header.end_offset(),
+                (2 * stored_bytes(batches)).min(limits::CATCH_UP_READ_BYTES_MAX),
+            );
+        }
+        true
+    }
+
+    fn prefetch(&mut self, segment: SegmentId, from: Offset, bytes_max: usize) {
         let key = (segment, from);
-        if !self.reads.waiters.contains_key(&key) && !self.reads.readahead.contains(key) {
+        let bytes = self.reads.budget.read_size(segment.range.topic, bytes_max);
+        if !self.reads.waiters.contains_key(&key)
+            && !self.reads.readahead.contains(key)
+            && self.reads.readahead.has_room_for(bytes)
+        {
             self.reads.waiters.insert(key, Vec::new());
-            self.reads.readahead.on_started(key);
+            self.reads.readahead.on_started(key, bytes);
             self.start_replica_read(segment, from, bytes_max);
         }
     }

@@ -360,7 +360,7 @@ fn group_is_limited_to_a_thousand_members() {
     let leader = coordinator(&cluster);
     assert_eq!(cluster.nodes[leader].node.gauges().groups, (1, 1000));
     for node in 0..3 {
-        let one_more = cluster.call(node, Request::Fetch(as_member("one more")));
+        let one_more = cluster.call(node, Request::Fetch(as_member("one-more")));
         assert_eq!(one_more, Reply::Failed(Reason::Overloaded));
     }
     produce_numbered(&mut cluster, 0, 0..40);

@@ -352,11 +352,15 @@ impl Node {
             range.producers.table.evict_until(WallTime(idle_cutoff));
             requests += range.producers.len().1;
         }
-        while requests > limits::PRODUCER_REQUESTS_PER_NODE_MAX {
+        while requests > self.ctx.config.budget.producer_requests {
+            // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.
+            let largest = self.ranges.values().map(|range| range.producers.len().1).max().unwrap_or(0);
             let before = requests;
             requests = 0;
             for range in self.ranges.values_mut() {
-                range.producers.table.evict_oldest();
+                if range.producers.len().1 > largest / 2 {
+                    range.producers.table.evict_oldest();
+                }
                 requests += range.producers.len().1;
             }
             if requests == before {

@@ -67,7 +67,7 @@ fn failure(user: &str, address: &str, at: u64) -> Command {
 }
 
 fn is_granted(cluster: &Cluster, user: &str, operation: Operation, topic: &str) -> bool {
-    cluster.is_granted(user, operation, &TopicName::new(topic.as_bytes()).unwrap())
+    cluster.is_granted(user, operation, TopicName::new(topic.as_bytes()).unwrap().as_str())
 }
 
 fn grants(cluster: &Cluster, user: &str) -> Vec<(Operation, String)> {
@@ -242,6 +242,21 @@ fn a_pattern_that_matches_nothing_is_refused() {
         &grant("ann", Operation::Produce, &format!("x{long}*")),
         Refusal::InvalidPattern,
     );
+}
+
+#[test]
+fn group_is_reserved_while_any_user_holds_a_grant_other_than_the_wildcard() {
+    let mut cluster = Cluster::default();
+    for (user, pattern) in [("ann", "a/*"), ("ann", "a/*"), ("bob", "a/*"), ("ops", "*")] {
+        assert_eq!(run(&mut cluster, &grant(user, Operation::Group, pattern)), Reply::Granted);
+    }
+    assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(&cluster));
+    for _ in 0..2 {
+        run(&mut cluster, &revoke("ann", Operation::Group, "a/*"));
+    }
+    assert!(cluster.is_group_reserved("a/é") && !cluster.is_group_reserved("b"));
+    run(&mut cluster, &Command::DeleteUser { user: "bob".into() });
+    assert!(!cluster.is_group_reserved("a/é"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(super) async fn run(args: Add) -> anyhow::Result<()> {
     let notes: [&dyn std::fmt::Display; 4] = [
         &"On the new node, use separate data directories and set:",
         &"",
-        &format_args!("  MALACHI_LOG_NODES={}", peers.join(",")),
+        &format_args!("  MALACHI_SEED_NODES={}", peers.join(",")),
         &"  MALACHI_NODE_NAME=...       a unique node name (default: the host name)",
     ];
     for note in notes {
@@ -21,7 +21,8 @@ pub(super) async fn run(args: Add) -> anyhow::Result<()> {
     }
     for line in [
         "  MALACHI_PEER_ADDRESS=...    the address advertised to other nodes: host or host:port",
-        "  MALACHI_CLUSTER_SECRET=...  the cluster's shared secret (or peer TLS: MALACHI_DIST_TLS)",
+        "  MALACHI_PEER_TLS_...        its certificate: `malachi cert node` prints these settings",
+        "  MALACHI_CLUSTER_SECRET=...  the cluster's shared secret, if it has one",
         "",
         "Then run `malachi server`. The node contacts one of these seeds and joins.",
         "`malachi cluster status` shows it as joining, then active.",
@@ -33,7 +34,7 @@ pub(super) async fn run(args: Add) -> anyhow::Result<()> {
         print::line(
             &"This is a single-node cluster. To accept peers, the existing node must be restarted with",
         )?;
-        print::line(&"MALACHI_CLUSTER_SECRET (or MALACHI_DIST_TLS) and a reachable MALACHI_PEER_ADDRESS.")?;
+        print::line(&"a peer certificate (`malachi cert init`) and a reachable MALACHI_PEER_ADDRESS.")?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ impl<T> RawConnection<T> {
         let stream = Transport::open(options).await?;
         let mut connection = Self { stream, link: Link::new(options.frame_bytes_max) };
         let string = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
-        let auth = Request::Auth { username: string(&options.user), password: string(&options.password) };
+        let auth = options.credentials.login_request().await?;
         if let Response::Error(reason) = connection.handshake_step(&auth).await? {
             return Err(Error::Refused(reason));
         }

@@ -8,6 +8,7 @@ pub(crate) mod chaos;
 pub(crate) mod checker;
 pub(crate) mod disks;
 pub(crate) mod load;
+pub(crate) mod overload;
 pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod rig;

@@ -60,7 +60,7 @@ fn users_and_acls_are_managed_on_the_dashboard_port() {
     assert_eq!(create("role", json!("viewer")).status, 201);
     assert_eq!(create("role", json!("admin")).error(), "409 user_exists");
     assert_eq!(admin.put("/users/a%2Fb/role", json!({})).error(), "400 invalid_request");
-    let user = json!({ "username": "a/b", "permissions": ["produce", "consume"], "role": "viewer" });
+    let user = json!({ "username": "a/b", "permissions": [], "role": "viewer" });
     assert_eq!(admin.get("/users?limit=1").ok(), json!({ "s": "ok", "users": [user], "next": "a/b" }));
     assert_eq!(admin.get("/users?after=a/b").ok()["users"][0]["username"], "admin");
     admin.put("/users/a%2Fb/password", json!({ "password": "second-password" })).ok();
@@ -125,4 +125,26 @@ fn policies_are_bound_and_bad_input_changes_nothing() {
     admin.delete("/api/v1/topics/t/policy").ok();
     admin.delete(policy).ok();
     assert!(effective()["policy"].is_null());
+}
+
+#[test]
+fn no_change_ignores_a_misplaced_dry_run() {
+    let (fixture, api) = with_console(Fixture::new());
+    let _broker = fixture.start();
+    let admin = api.login("admin", "admin123");
+    for (template, operations) in api.get("/api/v1/openapi.json").ok()["paths"].as_object().unwrap() {
+        let path = template.replace(['{', '}'], "");
+        for (method, operation) in
+            operations.as_object().unwrap().iter().filter(|(method, _)| *method != "get")
+        {
+            let refusal =
+                |path: &str, body| admin.send(&method.to_uppercase(), path, body).json().to_string();
+            assert!(refusal(&format!("{path}?dry_run=true"), "{}").contains("no query parameter"), "{path}");
+            if operation.get("requestBody").is_none() {
+                assert!(refusal(&path, r#"{"dry_run":true}"#).contains("no request body"), "{path}");
+            }
+        }
+    }
+    let dashboard = Http::dashboard(&fixture).login("admin", "admin123");
+    assert_eq!(dashboard.delete("/users/app?dry_run=true").status, 400);
 }

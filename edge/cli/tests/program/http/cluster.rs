@@ -50,7 +50,7 @@ fn every_node_reports_load_lag_assignment_and_disks() {
     let fetch = Fetch {
         topic: Some("t".into()),
         group: Some("g".into()),
-        member: Some("m: 7".into()),
+        member: Some("m:7".into()),
         ..Fetch::default()
     };
     for api in &apis {

@@ -47,7 +47,7 @@ fn node_starts_without_its_console_port_or_bundle() {
     std::fs::remove_file(fixture.dir.path().join("console/index.html")).unwrap();
     let occupant = TcpListener::bind(("127.0.0.1", http.port)).unwrap();
     let mut broker = fixture.start();
-    for message in ["web console is missing", "cannot open the console port"] {
+    for message in ["has no index.html", "web console is missing", "cannot open the console port"] {
         broker.allow_log(message);
         broker.wait_for_output(message);
     }

@@ -108,8 +108,9 @@ fn streams_are_limited_and_end_at_shutdown() {
     let fixture = Fixture::new();
     let broker = fixture.start();
     let admin = Http::dashboard(&fixture).login("admin", "admin123");
-    let _streams: Vec<_> = (0..64).map(|_| admin.events("/stream")).collect();
+    let _streams: Vec<_> = (0..56).map(|_| admin.events("/stream")).collect();
     assert_eq!(admin.get("/stream").error(), "429 too_many_streams");
+    let _other = admin.new_user("other", &[], Some("viewer")).events("/stream");
     admin.get("/health").ok();
     assert!(broker.stop().success());
 }

@@ -167,12 +167,12 @@ fn retention_names_topics_and_groups_up_to_the_cap() {
     broker.allow_log("skipped");
     fill(&fixture, "t", &["1", "2"]);
     expect_series(&fixture, r#"retention_segments_expired_total{topic="t"} 2"#);
-    for group in [&["--group", r#"a"b\"#][..], &["--group", "second"], &["--group", "third"], &[]] {
+    for group in [&["--group", "a/b"][..], &["--group", "second"], &["--group", "third"], &[]] {
         malachi(&fixture, "admin", &[&["consume", "t"], group].concat()).unwrap();
     }
     expect_series(
         &fixture,
-        r#"retention_skips_total{group="a\"b\\",origin="start",reader="group",span="exact",topic="t"} 1
+        r#"retention_skips_total{group="a/b",origin="start",reader="group",span="exact",topic="t"} 1
         retention_skips_total{group="",origin="start",reader="none",span="exact",topic="t"} 1
         retention_offsets_skipped_total{group="",origin="start",reader="other",span="exact",topic="t"} 4
         storage_flushed_records_total 2

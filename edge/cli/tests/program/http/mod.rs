@@ -1,7 +1,7 @@
 //! Both HTTP ports, on real broker processes.
 
 mod access;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod console;
 mod dashboard;

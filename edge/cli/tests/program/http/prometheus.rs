@@ -14,9 +14,13 @@ use crate::process::{Fixture, ports, raw, wait_for, wait_until, write};
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "deploy/prometheus/alerts.test.yml";
 const TOKEN: &str = "the-scrape-token-of-this-test";
-/// Series that exist only once a consumer loses records, or is about to.
-const ABSENT_WHILE_HEALTHY: [&str; 2] =
-    ["malachi_retention_skips_total", "malachi_group_retention_headroom_seconds"];
+/// Series that exist only once a consumer loses records, or is about to, or only with TLS.
+const ABSENT_WHILE_HEALTHY: [&str; 4] = [
+    "malachi_tls_certificate_expiry_timestamp_seconds",
+    "malachi_tls_reload_failing",
+    "malachi_retention_skips_total",
+    "malachi_group_retention_headroom_seconds",
+];
 
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path).canonicalize().unwrap()

@@ -100,6 +100,7 @@ impl Hosts {
             Addressing::Name => format!("{}.test", self.names[index]),
         };
         let fixture = fixture
+            .with("MALACHI_BIND_ADDRESS", "::")
             .with("MALACHI_NODE_NAME", self.names[index])
             .with("MALACHI_PEER_ADDRESS", &format!("{host}:4043"))
             .with("MALACHI_DASHBOARD_AUTH_ENABLED", "false")

@@ -3,6 +3,7 @@
 #![allow(dead_code)]
 
 pub(crate) mod ext4;
+pub(crate) mod hostile;
 pub(crate) mod hosts;
 pub(crate) mod node;
 pub(crate) mod ports;
@@ -30,6 +31,8 @@ pub(crate) struct Fixture {
     pub(crate) host: String,
     /// A wrapper command such as `ip netns exec`.
     pub(crate) command_prefix: Vec<String>,
+    /// Replaces the `malachi` binary that was built with the tests.
+    pub(crate) binary: Option<String>,
     /// Additional environment variables.
     pub(crate) env: Vec<(String, String)>,
 }
@@ -51,6 +54,7 @@ impl Fixture {
             http_port,
             host: "127.0.0.1".to_owned(),
             command_prefix: Vec::new(),
+            binary: None,
             env: Vec::new(),
         }
     }
@@ -79,11 +83,16 @@ impl Fixture {
 
     /// Builds a `malachi` command with this fixture's settings in its environment.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut words = self.command_prefix.iter().map(String::as_str).chain([env!("CARGO_BIN_EXE_malachi")]);
+        let binary = self.binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_malachi"));
+        let mut words = self.command_prefix.iter().map(String::as_str).chain([binary]);
         let mut command = Command::new(words.next().unwrap());
         command.args(words).args(arguments).stdin(Stdio::null());
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
             command.env_remove(name);
+        }
+        if self.env.iter().any(|(name, value)| name == "MALACHI_CONFIG_ENV" && value == "prod") {
+            // The default is a system directory.
+            command.env("MALACHI_AUDIT_LOG_FILE", self.dir.path().join("audit.log"));
         }
         command
             .env_remove("RUST_LOG")

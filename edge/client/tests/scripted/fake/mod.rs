@@ -153,7 +153,8 @@ impl Connection {
         loop {
             let (id, request) = self.next_request()??;
             if let Request::Hello { .. } = request {
-                self.send_hello(id, state)?;
+                let features = state.lock().ok()?.features;
+                self.send_hello(id, features)?;
                 continue;
             }
             state.lock().ok()?.seen.push(request.api_key());
@@ -211,9 +212,13 @@ impl Connection {
         Some(Some((envelope.correlation_id, request)))
     }
 
-    /// Handles the `auth` request. `None` closes the connection.
+    /// Handles an early `hello` or the `auth` request. `None` closes the connection.
     fn login(&mut self, state: &Mutex<State>) -> Option<bool> {
-        let (id, Request::Auth { password, .. }) = self.next_request()?? else { return None };
+        let (id, request) = self.next_request()??;
+        if let Request::Hello { .. } = request {
+            return self.send_hello(id, Some(wire::features::DEVELOPMENT)).map(|()| false);
+        }
+        let Request::Auth { password, .. } = request else { return None };
         if password.as_deref() == Some(b"wrong") {
             self.respond(id, &Response::Error(Reason::InvalidCredentials))?;
             return None;
@@ -223,8 +228,7 @@ impl Connection {
         Some(true)
     }
 
-    fn send_hello(&mut self, id: u32, state: &Mutex<State>) -> Option<()> {
-        let features = state.lock().ok()?.features;
+    fn send_hello(&mut self, id: u32, features: Option<u64>) -> Option<()> {
         let hello = features.map(|features| Hello {
             server: "fake/1".into(),
             features,
@@ -326,11 +330,16 @@ fn handle(request: Request, state: &mut State) -> Response {
         Request::Auth { .. }
         | Request::MtlsAuth
         | Request::TokenAuth { .. }
+        | Request::ResumeSession { .. }
         | Request::Hello { .. }
         | Request::Subscribe(_)
         | Request::StreamAck(_)
         | Request::ListSegments { .. }
         | Request::Explain(_)
+        | Request::SetPermissions { .. }
+        | Request::ChangeOwnPassword { .. }
+        | Request::ImportUser { .. }
+        | Request::DescribeUsers { .. }
         | Request::ResetGroup(_)
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }

@@ -12,9 +12,9 @@ use views::{Source, wire_name};
 use wire::request::NodeChange;
 use wire::{Reason, Request};
 
-use super::params::{Empty, NodePath};
+use super::params::NodePath;
 use super::source::{ask, node_names};
-use super::{ApiError, Caller, Json, Path, Query, Shared};
+use super::{ApiError, Caller, Json, Path, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -46,7 +46,6 @@ struct ChangeOptions {
 async fn drain_node(
     caller: Caller,
     Path(NodePath { node }): Path<NodePath>,
-    _: Query<Empty>,
     Json(body): Json<ChangeOptions>,
 ) -> Result<Json<NodeChanged>, ApiError> {
     change_node(caller, &node, NodeChange::Drain, body.dry_run).await
@@ -62,7 +61,6 @@ async fn drain_node(
 async fn undrain_node(
     caller: Caller,
     Path(NodePath { node }): Path<NodePath>,
-    _: Query<Empty>,
     Json(body): Json<ChangeOptions>,
 ) -> Result<Json<NodeChanged>, ApiError> {
     change_node(caller, &node, NodeChange::Undrain, body.dry_run).await
@@ -89,7 +87,6 @@ struct RemoveNode {
 async fn remove_node(
     caller: Caller,
     Path(NodePath { node }): Path<NodePath>,
-    _: Query<Empty>,
     Json(body): Json<RemoveNode>,
 ) -> Result<Json<NodeChanged>, ApiError> {
     let change = if body.force { NodeChange::ForceRemove } else { NodeChange::Remove };
@@ -131,7 +128,6 @@ struct Reshard {
 )]
 async fn reshard(
     mut caller: Caller,
-    _: Query<Empty>,
     Json(Reshard { to, dry_run }): Json<Reshard>,
 ) -> Result<Json<ReshardPlan>, ApiError> {
     Ok(Json(ReshardPlan::from(&ask!(caller, Request::Reshard { to, dry_run }, Resharding)?)))
@@ -147,7 +143,6 @@ async fn reshard(
 )]
 async fn rebalance(
     mut caller: Caller,
-    _: Query<Empty>,
     Json(ChangeOptions { dry_run }): Json<ChangeOptions>,
 ) -> Result<Json<RebalancePlan>, ApiError> {
     let names = node_names(&mut caller).await?;
@@ -166,7 +161,6 @@ async fn rebalance(
 async fn enable_flag(
     mut caller: Caller,
     Path(flag): Path<String>,
-    _: Query<Empty>,
     Json(ChangeOptions { dry_run }): Json<ChangeOptions>,
 ) -> Result<Json<FlagEnabled>, ApiError> {
     let result = ask!(caller, Request::EnableFlag { flag: wire_name(&flag), dry_run }, FlagEnabled)?;

@@ -12,7 +12,6 @@ use wire::request::Subject;
 use wire::response::GroupLag;
 use wire::{Payload, Reason, Request};
 
-use super::params::Empty;
 use super::source::{ask, node_names};
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
@@ -125,7 +124,6 @@ struct ResetGroup {
 async fn reset_group(
     mut caller: Caller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
-    _: Query<Empty>,
     Json(body): Json<ResetGroup>,
 ) -> Result<Json<GroupReset>, ApiError> {
     let ResetGroup { to, time_ms, source_group, force, dry_run } = body;
@@ -182,7 +180,6 @@ async fn delete_group(
     mut caller: Caller,
     Path(GroupPath { topic, group }): Path<GroupPath>,
     Query(DeleteGroup { force }): Query<DeleteGroup>,
-    _: Option<Json<Empty>>,
 ) -> Result<Json<GroupDeleted>, ApiError> {
     let name = name_of(&group);
     caller.request(Request::DeleteGroup { topic: wire_name(&topic), group: wire_name(&name), force }).await?;

@@ -15,6 +15,8 @@ mod records;
 pub(super) mod session;
 mod source;
 mod topics;
+pub(super) mod undeclared;
+mod user_transfer;
 pub(super) mod users;
 
 use axum::Router;
@@ -32,6 +34,7 @@ fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::with_openapi(openapi::base())
         .merge(session::routes())
         .merge(users::routes())
+        .merge(user_transfer::routes())
         .merge(policies::routes())
         .merge(rate_limits::routes())
         .merge(changes::routes())

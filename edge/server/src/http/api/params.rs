@@ -54,9 +54,3 @@ pub(super) struct NodePath {
     /// The node's name or id.
     pub(super) node: String,
 }
-
-/// A query string or body that must be empty. Routes that change something take it, so that a misplaced
-/// `dry_run` is refused instead of ignored.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Empty {}

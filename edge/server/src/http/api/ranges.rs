@@ -15,7 +15,7 @@ use wire::request::Depth;
 use wire::response::{RangeInfo, RangeState};
 use wire::{Payload, Reason, Request};
 
-use super::params::{Empty, Paging, TopicPath};
+use super::params::{Paging, TopicPath};
 use super::source::{ask, node_names};
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
@@ -100,7 +100,6 @@ struct SplitRange {
 async fn split_range(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-    _: Query<Empty>,
     Json(body): Json<SplitRange>,
 ) -> Result<Json<RangeSplit>, ApiError> {
     let range = match (body.range, body.key) {
@@ -144,7 +143,6 @@ struct MergeRanges {
 async fn merge_ranges(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-    _: Query<Empty>,
     Json(MergeRanges { a, b }): Json<MergeRanges>,
 ) -> Result<Json<RangesMerged>, ApiError> {
     let child = ask!(caller, Request::MergeRanges { topic: wire_name(&topic), a, b }, Merged)?;
@@ -220,7 +218,6 @@ async fn list_segments(
 async fn verify_segment(
     mut caller: Caller,
     Path((topic, range, segment)): Path<(String, u64, u64)>,
-    _: Query<Empty>,
 ) -> Result<Json<Segment>, ApiError> {
     let names = node_names(&mut caller).await?;
     // A listing starts at the next segment if this one does not exist, and that one must not be read.

@@ -50,8 +50,8 @@ async fn get_rate_limits(caller: Caller) -> Json<RateLimits> {
 
 pub(in crate::http) fn report(Shared { auth, config, .. }: &Shared) -> RateLimits {
     let blocked = [
-        ("auth", top_blocked(auth.login_limiter.as_ref())),
-        ("dashboard_auth", top_blocked(auth.http_login_limiter.as_ref())),
+        ("auth", top_blocked(auth.login_limiter.as_deref())),
+        ("dashboard_auth", top_blocked(auth.http_login_limiter.as_deref())),
         ("publish", top_blocked(auth.produce_limiter.as_ref())),
         // These actions are not limited, but existing readers expect the keys.
         ("subscribe", Vec::new()),

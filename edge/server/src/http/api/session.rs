@@ -1,4 +1,4 @@
-//! Login, logout and the identity of the current session.
+//! Login, logout, and the current user's identity and password.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,12 +12,16 @@ use utoipa_axum::routes;
 use views::access::User;
 use wire::Reason;
 
-use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, Shared, Success};
+use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, RecordCaller, Shared, Success};
 use crate::http::auth::Visitor;
 use crate::tcp::translate;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
-    OpenApiRouter::new().routes(routes!(log_in)).routes(routes!(log_out)).routes(routes!(me))
+    OpenApiRouter::new()
+        .routes(routes!(log_in))
+        .routes(routes!(log_out))
+        .routes(routes!(me))
+        .routes(routes!(change_own_password))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -77,4 +81,33 @@ async fn me(caller: Caller) -> Result<Json<Me>, ApiError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let expires_at = caller.visitor.expires_at()?.map(|at| (now + (at - Instant::now())).as_secs());
     Ok(Json(Me { user: translate::with_role(caller.user).into(), expires_at }))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct OwnPassword {
+    #[schema(format = Password)]
+    current_password: String,
+    #[schema(format = Password, min_length = 1)]
+    new_password: String,
+}
+
+/// Change your own password
+///
+/// Needs no role. A wrong current password counts as a failed login. Success ends all of your sessions.
+#[utoipa::path(put, path = "/api/v1/me/password", tag = "session", request_body = OwnPassword,
+    responses((status = 200, description = "Changed", body = Acknowledged)))]
+async fn change_own_password(
+    RecordCaller(mut caller): RecordCaller,
+    Json(body): Json<OwnPassword>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    let [current_password, new_password] = [body.current_password, body.new_password].map(views::wire_name);
+    match caller.request(wire::Request::ChangeOwnPassword { current_password, new_password }).await {
+        Err(mut error) if error.is(Reason::InvalidCredentials) => {
+            // A 401 would tell the client that its session has ended.
+            error.status = StatusCode::FORBIDDEN;
+            Err(error.with_message("The current password is wrong."))
+        }
+        result => result.map(|_| ACKNOWLEDGED),
+    }
 }

@@ -9,7 +9,7 @@ use views::topic::{Topic, TopicCreated, TopicDeleted, TopicSealed};
 use views::{Page, wire_name};
 use wire::{Reason, Request};
 
-use super::params::{Empty, Paging, Prefix, TopicPath};
+use super::params::{Paging, Prefix, TopicPath};
 use super::source::ask;
 use super::{ApiError, Caller, Json, Path, Query, Shared};
 
@@ -67,7 +67,6 @@ struct CreateTopic {
 )]
 async fn create_topic(
     mut caller: Caller,
-    _: Query<Empty>,
     Json(body): Json<CreateTopic>,
 ) -> Result<(StatusCode, Json<TopicCreated>), ApiError> {
     let CreateTopic { topic, keyspace_bits, if_not_exists } = body;
@@ -106,8 +105,6 @@ async fn describe_topic(
 async fn seal_topic(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-    _: Query<Empty>,
-    _: Option<Json<Empty>>,
 ) -> Result<Json<TopicSealed>, ApiError> {
     caller.request(Request::SealTopic { topic: wire_name(&topic) }).await?;
     Ok(Json(TopicSealed { topic, sealed: true }))
@@ -124,8 +121,6 @@ async fn seal_topic(
 async fn delete_topic(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-    _: Query<Empty>,
-    _: Option<Json<Empty>>,
 ) -> Result<Json<TopicDeleted>, ApiError> {
     caller.request(Request::DeleteTopic { topic: wire_name(&topic) }).await?;
     Ok(Json(TopicDeleted { topic, deleted: true }))

@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::access::{AclEntry, AclOperation, Lockout, Permission, Role, User};
+use views::access::{AclEntry, AclOperation, Lockout, Permission, Role, User, acl_warning};
+use views::wire_name;
 use wire::request::Acl;
 use wire::{Payload, Reason, Request};
 
 use super::name_paging::NamePaging;
-use super::{ACKNOWLEDGED, Acknowledged, Admin, ApiError, Json, Path, Shared, Success};
+use super::{ACKNOWLEDGED, Acknowledged, Admin, ApiError, Caller, Json, Path, Shared, Success};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -21,6 +22,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(delete_user))
         .routes(routes!(set_password))
         .routes(routes!(set_role))
+        .routes(routes!(set_permissions))
         .routes(routes!(unlock_user))
         .routes(routes!(list_acls, grant_acl, revoke_acl))
         .routes(routes!(list_lockouts))
@@ -65,7 +67,7 @@ pub(in crate::http) struct NewUser {
     username: String,
     #[schema(format = Password, min_length = 1)]
     password: String,
-    /// Permissions on all topics. Defaults to `produce` and `consume`.
+    /// Permissions on all topics. Defaults to none.
     #[schema(value_type = Option<Vec<Permission>>)]
     permissions: Option<Vec<String>>,
     #[schema(value_type = Option<Role>)]
@@ -81,7 +83,7 @@ pub(in crate::http) async fn create_user(
 ) -> Result<(StatusCode, Json<Acknowledged>), ApiError> {
     // Setting the role is a second command, so it is validated before the first.
     serde_json::from_value::<Option<Role>>(user.role.clone().into()).map_err(|_| Reason::InvalidRole)?;
-    let permissions = user.permissions.unwrap_or_else(|| vec!["produce".to_owned(), "consume".to_owned()]);
+    let permissions = user.permissions.unwrap_or_default();
     let permissions = permissions.into_iter().map(|name| Some(name.into())).collect();
     let (username, password) = (Some(Bytes::from(user.username)), Some(user.password.into()));
     caller.request(Request::CreateUser { username: username.clone(), password, permissions }).await?;
@@ -129,6 +131,27 @@ pub(in crate::http) async fn set_password(
 ) -> Result<Json<Acknowledged>, ApiError> {
     let (username, new_password) = (Some(username.into()), Some(body.password.into()));
     caller.request(Request::ChangePassword { username, new_password }).await?;
+    Ok(ACKNOWLEDGED)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewPermissions {
+    #[schema(value_type = Vec<Permission>)]
+    permissions: Vec<String>,
+}
+
+/// Replace a user's permissions on all topics
+#[utoipa::path(put, path = "/api/v1/users/{username}/permissions", tag = "access",
+    params(("username" = String, Path)), request_body = NewPermissions,
+    responses((status = 200, description = "Changed", body = Acknowledged)))]
+async fn set_permissions(
+    Admin(mut caller): Admin,
+    Path(username): Path<String>,
+    Json(body): Json<NewPermissions>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    let permissions = body.permissions.into_iter().map(wire_name).collect();
+    caller.request(Request::SetPermissions { username: Some(username.into()), permissions }).await?;
     Ok(ACKNOWLEDGED)
 }
 
@@ -251,41 +274,57 @@ pub(in crate::http) async fn list_acls(
 pub(in crate::http) struct AclChange {
     #[schema(value_type = AclOperation)]
     operation: String,
-    /// A topic name, or a prefix followed by `*`.
+    /// A topic or group name, or a prefix followed by `*`.
     #[schema(example = "orders.*")]
     pattern: String,
 }
 
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct AclChanged {
+    s: Success,
+    /// Why the change does not affect what the user may do. Absent if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
 impl AclChange {
-    fn for_user(self, username: String) -> Acl {
-        let [username, operation, pattern] =
-            [username, self.operation, self.pattern].map(|text| Some(text.into()));
-        Acl { username, operation, pattern }
+    async fn apply(
+        self,
+        caller: &mut Caller,
+        user: &str,
+        request: fn(Acl) -> Request,
+    ) -> Result<Json<AclChanged>, ApiError> {
+        let [username, operation, pattern] = [user, &self.operation, &self.pattern].map(wire_name);
+        caller.request(request(Acl { username, operation, pattern })).await?;
+        // The change is made, so a failure of this lookup must not be reported as its outcome.
+        let warning = match caller.request(Request::DescribeUsers { from: wire_name(user), max: 1 }).await {
+            Ok(Payload::UserDetails(page)) => acl_warning(&page, user, &self.operation),
+            _ => None,
+        };
+        Ok(Json(AclChanged { s: Success::Ok, warning }))
     }
 }
 
-/// Allow a user to produce to or consume from matching topics
+/// Allow a user to produce to or consume from matching topics, or to use matching consumer groups
 #[utoipa::path(post, path = "/api/v1/users/{username}/acls", tag = "access",
     params(("username" = String, Path)), request_body = AclChange,
-    responses((status = 201, description = "Granted, even if the user is absent", body = Acknowledged)))]
+    responses((status = 201, description = "Granted, even if the user is absent", body = AclChanged)))]
 pub(in crate::http) async fn grant_acl(
     Admin(mut caller): Admin,
     Path(username): Path<String>,
     Json(acl): Json<AclChange>,
-) -> Result<(StatusCode, Json<Acknowledged>), ApiError> {
-    caller.request(Request::GrantAcl(acl.for_user(username))).await?;
-    Ok((StatusCode::CREATED, ACKNOWLEDGED))
+) -> Result<(StatusCode, Json<AclChanged>), ApiError> {
+    Ok((StatusCode::CREATED, acl.apply(&mut caller, &username, Request::GrantAcl).await?))
 }
 
 /// Remove an ACL entry
 #[utoipa::path(delete, path = "/api/v1/users/{username}/acls", tag = "access",
     params(("username" = String, Path)), request_body = AclChange,
-    responses((status = 200, description = "Removed, or already absent", body = Acknowledged)))]
+    responses((status = 200, description = "Removed, or already absent", body = AclChanged)))]
 pub(in crate::http) async fn revoke_acl(
     Admin(mut caller): Admin,
     Path(username): Path<String>,
     Json(acl): Json<AclChange>,
-) -> Result<Json<Acknowledged>, ApiError> {
-    caller.request(Request::RevokeAcl(acl.for_user(username))).await?;
-    Ok(ACKNOWLEDGED)
+) -> Result<Json<AclChanged>, ApiError> {
+    acl.apply(&mut caller, &username, Request::RevokeAcl).await
 }

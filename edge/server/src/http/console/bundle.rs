@@ -80,7 +80,11 @@ impl Bundle {
 
     /// Responds to a GET, or returns `None` if there is no such file.
     pub(super) fn respond(&self, path: &str, headers: &HeaderMap) -> Option<Response> {
-        let (name, file) = self.find(path)?;
+        let (name, file) = self.find(path).or_else(|| {
+            // Names in the address bar may contain dots, as in `/topics/pay.v1`.
+            let is_navigation = headers.get(header::ACCEPT)?.as_bytes().starts_with(b"text/html");
+            self.find("/").filter(|_| is_navigation && path.starts_with("/topics/"))
+        })?;
         if file.metadata.as_ref().is_some_and(|original| !self.is_unchanged(name, original)) {
             return None;
         }

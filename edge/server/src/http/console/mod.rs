@@ -44,7 +44,7 @@ pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::
         () = stopped(stop.clone()) => return,
     };
     let host = match ip.filter(|ip| !ip.is_unspecified()) {
-        None => "localhost".to_owned(),
+        None | Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST)) => "localhost".to_owned(),
         Some(IpAddr::V4(ip)) => ip.to_string(),
         Some(IpAddr::V6(ip)) => format!("[{ip}]"),
     };

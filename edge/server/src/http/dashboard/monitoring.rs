@@ -44,15 +44,19 @@ pub(super) async fn stream(State(shared): State<Shared>, visitor: Visitor) -> Re
     let caller = admit_reader(visitor).await?;
     let mut timer = tokio::time::interval(STREAM_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let user = caller.as_ref().map_or(crate::budget::ANONYMOUS, |caller| &caller.user.name).to_owned();
     let state = (shared.clone(), caller, timer);
-    shared.event_stream(futures_util::stream::unfold(state, |(shared, mut caller, mut timer)| async move {
-        timer.tick().await;
-        if let Some(caller) = &mut caller {
-            caller.recheck().await.ok()?;
-        }
-        let json = serde_json::to_string(&snapshot(&shared).await).ok()?;
-        Some((Event::default().data(json), (shared, caller, timer)))
-    }))
+    shared.event_stream(
+        &user,
+        futures_util::stream::unfold(state, |(shared, mut caller, mut timer)| async move {
+            timer.tick().await;
+            if let Some(caller) = &mut caller {
+                caller.recheck().await.ok()?;
+            }
+            let json = serde_json::to_string(&snapshot(&shared).await).ok()?;
+            Some((Event::default().data(json), (shared, caller, timer)))
+        }),
+    )
 }
 
 pub(super) async fn rate_limits(

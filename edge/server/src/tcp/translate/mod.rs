@@ -17,6 +17,8 @@ use types::limits;
 use wire::response::Hello;
 use wire::{ApiKey, Payload, Reason, Response, features};
 
+use crate::identity::PasswordChange;
+
 pub(super) use records::{fetch_response, validate_compressed};
 pub(crate) use users::{NewPassword, role_name, with_role};
 
@@ -27,6 +29,8 @@ pub(crate) enum Dispatch {
     Core(Request, FetchFormat),
     /// Check that the session is an administrator, hash the password, then send the change to the core.
     HashPassword(NewPassword, Bytes),
+    /// Verify the current password, hash the new one, then send the change to the core.
+    OwnPassword(PasswordChange),
     /// Respond with this error if the session is an administrator, and with the core's error otherwise.
     Refuse(Reason),
     /// Respond locally. Also carries the client's feature bits.
@@ -108,6 +112,14 @@ pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Resul
             );
             Ok(Dispatch::Hello(hello(frame_bytes_max), features))
         }
+        R::SetPermissions { username, permissions } => Ok(users::set_permissions(username, &permissions)),
+        R::ChangeOwnPassword { current_password, new_password } => {
+            Ok(Dispatch::OwnPassword(PasswordChange::new(current_password, new_password)))
+        }
+        R::ImportUser { username, password_hash, role, permissions } => {
+            Ok(users::import(username, password_hash, role, &permissions))
+        }
+        R::DescribeUsers { from, max } => Ok(users::describe(from, max)),
         R::SetRole { username, role } => Ok(users::set_role(username, role)),
         R::DefinePolicy { name, json } => Ok(policies::define(name, &json)),
         R::DeletePolicy { name, force } => Ok(policies::delete(name, force)),
@@ -131,7 +143,9 @@ pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Resul
         }
         R::Explain(subject) => Ok(cluster(ClusterRequest::Explain(subject))),
         // Already rejected by API key in `request`.
-        R::Auth { .. } | R::MtlsAuth | R::TokenAuth { .. } | R::StreamAck(_) => Err(Reason::UnknownApiKey),
+        R::Auth { .. } | R::MtlsAuth | R::TokenAuth { .. } | R::ResumeSession { .. } | R::StreamAck(_) => {
+            Err(Reason::UnknownApiKey)
+        }
     }
 }
 
@@ -183,6 +197,8 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::LOSS_REPORTING
             | features::CLUSTER_ID
             | features::KEEPALIVE
+            | features::ACCESS_CONTROL
+            | features::LOGIN_RETRY
             | features::STORAGE_FULL
             | features::BROKER_DISCOVERY,
         cluster_id: None,
@@ -214,6 +230,7 @@ pub(crate) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
         Reply::Users(users) => users::users(users),
         Reply::UsersAndRoles(users) => users::users_and_roles(users),
         Reply::UserPage(users, more) => users::user_page(users, more),
+        Reply::UserDetails { users, next, acl_strict } => users::details(users, next, acl_strict),
         Reply::Policy(policy) => policies::policy(*policy),
         Reply::Policies(policies) => policies::policies(policies),
         Reply::Unlocked(addresses) => Payload::Unlocked(addresses),
@@ -264,14 +281,14 @@ mod tests {
             assert_eq!(translate(topic_operation, b"garbage").unwrap_err(), Reason::MalformedRequest);
         }
         for admin_operation in
-            [8, 9, 10, 14, 15, 16, 32, 34, 35, 36, 37, 51, 52, 53, 54, 55, 56, 57, 58, 64, 66]
+            [8, 9, 10, 14, 15, 16, 32, 34, 35, 36, 37, 51, 52, 53, 54, 55, 56, 57, 58, 64, 66, 74, 76, 77]
         {
             assert!(matches!(
                 translate(admin_operation, b"garbage"),
                 Ok(Dispatch::Refuse(Reason::MalformedRequest))
             ));
         }
-        for unknown in [0, 6, 12, 13, 17, 39, 63, 74, 65535] {
+        for unknown in [0, 6, 12, 13, 17, 39, 63, 99, 65535] {
             assert_eq!(translate(unknown, b"garbage").unwrap_err(), Reason::UnknownApiKey, "{unknown}");
         }
         for list in [11, 33] {
@@ -345,6 +362,9 @@ mod tests {
         let Ok(Dispatch::Hello(hello, _)) = translate(31, &payload(&hello)) else {
             panic!("expected a local response")
         };
-        assert_eq!((hello.frame_bytes_max, hello.features), (1024, 0b100_0011_1111_1111_0111_1111_1111));
+        assert_eq!(
+            (hello.frame_bytes_max, hello.features),
+            (1024, 0b1100_0100_0011_1111_1111_0111_1111_1111)
+        );
     }
 }

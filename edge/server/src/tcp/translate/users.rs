@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use broker::{AclGrant, FetchFormat, Permissions, Request, Role, UserInfo, UserRequest};
 use bytes::Bytes;
+use types::WallTime;
 use wire::request::Acl;
-use wire::response::{Grant, User, UserPage, UserV2};
+use wire::response::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 use wire::{ApiKey, Payload, Reason, Str};
 
 use super::Dispatch;
@@ -19,14 +20,21 @@ pub(crate) enum NewPassword {
     Create { username: Bytes, permissions: Permissions },
     /// Changes an existing user's password.
     Change { username: Bytes },
+    /// Changes the password of the session's user, who has proved the current one.
+    Own { username: Bytes },
 }
 
 impl NewPassword {
+    pub(crate) fn username(&self) -> &[u8] {
+        let (Self::Create { username, .. } | Self::Change { username } | Self::Own { username }) = self;
+        username
+    }
+
     /// Describes the change for the audit log.
     pub(crate) fn audit_change(&self) -> Change {
         match self {
             Self::Create { username, permissions } => Change::user_created(username, *permissions),
-            Self::Change { username } => Change::password_changed(username),
+            Self::Change { username } | Self::Own { username } => Change::password_changed(username),
         }
     }
 
@@ -35,6 +43,7 @@ impl NewPassword {
         Request::Users(match self {
             Self::Create { username, permissions } => UserRequest::Create { username, hash, permissions },
             Self::Change { username } => UserRequest::ChangePassword { username, hash },
+            Self::Own { .. } => UserRequest::ChangeOwnPassword { hash },
         })
     }
 }
@@ -50,6 +59,9 @@ pub(super) fn requires_admin(key: ApiKey) -> bool {
         | ApiKey::RevokeAcl
         | ApiKey::ListAcls
         | ApiKey::SetRole
+        | ApiKey::SetPermissions
+        | ApiKey::ImportUser
+        | ApiKey::DescribeUsers
         | ApiKey::ListUsersV2
         | ApiKey::DefinePolicy
         | ApiKey::DeletePolicy
@@ -77,7 +89,9 @@ pub(super) fn requires_admin(key: ApiKey) -> bool {
         | ApiKey::LeaveGroup
         | ApiKey::MtlsAuth
         | ApiKey::TokenAuth
+        | ApiKey::ResumeSession
         | ApiKey::Hello
+        | ApiKey::ChangeOwnPassword
         | ApiKey::ListTopics
         | ApiKey::DescribeTopic
         | ApiKey::SealTopic
@@ -116,6 +130,32 @@ pub(super) fn create(username: Str, password: Str, permissions: &[Str]) -> Dispa
 
 pub(super) fn change_password(username: Str, password: Str) -> Dispatch {
     with_password(NewPassword::Change { username: username.unwrap_or_default() }, password)
+}
+
+pub(super) fn set_permissions(username: Str, permissions: &[Str]) -> Dispatch {
+    let Some(permissions) = parse_permissions(permissions) else {
+        return Dispatch::Refuse(Reason::InvalidPermissions);
+    };
+    to_core(UserRequest::SetPermissions { username: username.unwrap_or_default(), permissions })
+}
+
+pub(super) fn import(username: Str, hash: Str, role: Str, permissions: &[Str]) -> Dispatch {
+    let Some(permissions) = parse_permissions(permissions) else {
+        return Dispatch::Refuse(Reason::InvalidPermissions);
+    };
+    let Some(hash) = hash.as_deref().and_then(crate::identity::importable_hash) else {
+        return Dispatch::Refuse(Reason::InvalidPassword);
+    };
+    to_core(UserRequest::Import {
+        username: username.unwrap_or_default(),
+        hash: hash.into(),
+        permissions,
+        role,
+    })
+}
+
+pub(super) fn describe(from: Str, max: u32) -> Dispatch {
+    to_core(UserRequest::Describe { from: from.unwrap_or_default(), max })
 }
 
 pub(super) fn delete(username: Str) -> Dispatch {
@@ -208,6 +248,24 @@ pub(super) fn users_and_roles(users: Vec<UserInfo>) -> Payload {
 
 pub(super) fn user_page(users: Vec<UserInfo>, more: bool) -> Payload {
     Payload::UserPage(UserPage { users: users.into_iter().map(with_role).collect(), more })
+}
+
+pub(super) fn details(
+    users: Vec<(UserInfo, WallTime, WallTime)>,
+    next: Option<Arc<str>>,
+    acl_strict: bool,
+) -> Payload {
+    let details = |(user, WallTime(created_at), WallTime(updated_at))| UserDetails {
+        user: with_role(user),
+        created_at,
+        updated_at,
+    };
+    let next = next.map(|name| Bytes::copy_from_slice(name.as_bytes()));
+    Payload::UserDetails(UserDetailsPage {
+        users: users.into_iter().map(details).collect(),
+        next,
+        acl_strict,
+    })
 }
 
 pub(crate) fn role_name(role: Role) -> &'static str {

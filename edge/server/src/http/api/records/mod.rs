@@ -11,7 +11,9 @@ mod query;
 mod tail;
 mod topic;
 
+use axum::Extension;
 use axum::http::StatusCode;
+use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -23,6 +25,7 @@ use wire::{Effect, Payload, Reason};
 use self::page::RecordPage;
 use self::query::{Read, RecordQuery};
 use super::{ApiError, Caller, Json, Path, Query, RecordCaller, Shared};
+use crate::http::budget::ConnectionBudget;
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
     OpenApiRouter::new()
@@ -107,11 +110,12 @@ fn with_outcome(error: ApiError) -> ApiError {
     responses((status = 200, description = "A page of records.", body = RecordPage)),
 )]
 async fn read_records(
+    Extension(connection): Extension<ConnectionBudget>,
     RecordCaller(caller): RecordCaller,
     Path(topic): Path<String>,
     Query(query): Query<RecordQuery>,
-) -> Result<Json<RecordPage>, ApiError> {
-    Read::try_from(query)?.run(caller, topic).await.map(Json)
+) -> Result<Response, ApiError> {
+    Read::try_from(query)?.run(caller, topic).await.map(|page| page.respond(&connection))
 }
 
 /// Read records, with the parameters in the body
@@ -126,11 +130,12 @@ async fn read_records(
     responses((status = 200, description = "A page of records.", body = RecordPage)),
 )]
 async fn search_records(
+    Extension(connection): Extension<ConnectionBudget>,
     RecordCaller(caller): RecordCaller,
     Path(topic): Path<String>,
     Json(query): Json<RecordQuery>,
-) -> Result<Json<RecordPage>, ApiError> {
-    Read::try_from(query)?.run(caller, topic).await.map(Json)
+) -> Result<Response, ApiError> {
+    Read::try_from(query)?.run(caller, topic).await.map(|page| page.respond(&connection))
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -156,6 +161,10 @@ async fn commit_cursor(
     Path(topic): Path<String>,
     Json(body): Json<CommitCursor>,
 ) -> Result<StatusCode, ApiError> {
+    // The client protocol allows an empty name, but no URL could refer to that group.
+    if body.group.is_empty() {
+        return Err(Reason::InvalidGroup.into());
+    }
     let [topic, group, cursor] = [topic, body.group, body.cursor].map(|text| Some(text.into()));
     caller.request(wire::Request::Commit(Commit { topic, group, cursor })).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
 use broker::Fetched;
+use broker::budget::Charge;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use serde::Serialize;
@@ -12,6 +15,8 @@ use types::record::Record;
 use utoipa::ToSchema;
 use views::record::JsonRecord;
 use wire::Reason;
+
+use crate::http::budget::ConnectionBudget;
 
 /// A page ends once its records have this size.
 pub(super) const PAGE_BYTES: usize = 4 * 1024 * 1024;
@@ -37,6 +42,18 @@ pub(super) struct RecordPage {
     pub(super) lost: u64,
     /// Whether this page passed over a loss of unknown size, which `lost` does not count.
     pub(super) lost_unknown: bool,
+    /// Counts the finished page against its user's share of the reply pool.
+    #[serde(skip)]
+    pub(super) memory: Charge,
+}
+
+impl RecordPage {
+    /// A JSON response that stays charged until it is sent.
+    pub(super) fn respond(self, connection: &ConnectionBudget) -> Response {
+        let body = serde_json::to_vec(&self).expect("strings, numbers and lists always serialize");
+        let body = connection.track(body.into(), self.memory.account());
+        ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+    }
 }
 
 /// A decoded record. It shares the buffer of its batch.
@@ -145,6 +162,10 @@ impl<'a> PageBuilder<'a> {
     /// Counts a fetch that the read has accepted, and the gaps in it.
     pub(super) fn count(&mut self, fetched: &Fetched, records: &[Stored]) {
         self.has_progress = true;
+        if let Some(account) = fetched.memory.account() {
+            // Nothing is charged yet, or the next fetch could wait for this page's own memory.
+            self.page.memory = account.take(0);
+        }
         self.page.scanned_records += records.len() as u64;
         self.page.scanned_bytes +=
             records.iter().map(|stored| stored.record.encoded_len() as u64).sum::<u64>();
@@ -160,7 +181,8 @@ impl<'a> PageBuilder<'a> {
         self.page.records.push(record.json);
     }
 
-    pub(super) fn finish(self, cursor: &[u8], more: bool) -> RecordPage {
+    pub(super) fn finish(mut self, cursor: &[u8], more: bool) -> RecordPage {
+        self.page.memory.resize(self.bytes);
         RecordPage { cursor: String::from_utf8_lossy(cursor).into_owned(), more, ..self.page }
     }
 }

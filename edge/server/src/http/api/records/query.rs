@@ -130,6 +130,9 @@ fn parse_time(text: &str) -> Option<u64> {
 impl Read {
     pub(super) async fn run(self, caller: Caller, topic: String) -> Result<RecordPage, ApiError> {
         let mut topic = Topic::open(caller, topic).await?;
+        // A long poll ends with its first match, so it collects nothing.
+        let collects = self.wait.is_zero() || self.order != RecordOrder::Log;
+        let _memory = if collects { Some(topic.reserve_page().await) } else { None };
         if self.order != RecordOrder::Log {
             return self.run_in_time_order(&mut topic).await;
         }

@@ -3,12 +3,16 @@
 //! The next poll starts only when the connection asks for another event. A slow client therefore falls behind
 //! in the log, and nothing queues up for it.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Extension;
+use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::response::sse::Event;
-use futures_util::{StreamExt as _, stream};
+use broker::budget::{Account, Charge};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
@@ -16,6 +20,7 @@ use super::in_log_order::{self, Start};
 use super::query::{Read, RecordQuery};
 use super::topic::Topic;
 use super::{ApiError, Path, Query, RecordCaller};
+use crate::http::budget::ConnectionBudget;
 
 /// The length of one poll, and so the longest that an idle tail outlives its session or ACL.
 const POLL_TIME: Duration = Duration::from_secs(2);
@@ -57,6 +62,7 @@ pub(super) struct TailQuery {
     responses((status = 200, description = "An event stream.", content_type = "text/event-stream", body = String)),
 )]
 pub(super) async fn tail_records(
+    Extension(connection): Extension<ConnectionBudget>,
     RecordCaller(caller): RecordCaller,
     Path(topic): Path<String>,
     Query(query): Query<TailQuery>,
@@ -75,14 +81,19 @@ pub(super) async fn tail_records(
         limit,
         ..RecordQuery::default()
     })?;
-    let shared = caller.shared.clone();
+    let (shared, user) = (caller.shared.clone(), caller.user.name.clone());
     let mut topic = Topic::open(caller, topic).await?;
     let start = read.start_in_log_order(&mut topic).await?;
-    let mut tail = Tail { topic, read, start, must_report: true };
+    let _first_page = topic.reserve_page().await;
+    let account = Arc::<OnceLock<Account>>::default();
+    let mut tail =
+        Tail { topic, read, start, must_report: true, account: account.clone(), queued: Charge::default() };
     // Read once before the response starts, so that a bad cursor gets an error status.
     let first = tail.poll(Duration::ZERO).await?;
     let rest = stream::unfold(Some(tail), |tail| async move { Some(tail?.next_event().await) });
-    shared.event_stream(stream::iter(first).chain(rest))
+    let response = shared.event_stream(&user, stream::iter(first).chain(rest))?;
+    let track = move |bytes| connection.track(bytes, account.get());
+    Ok(response.map(|body| Body::from_stream(body.into_data_stream().map_ok(track))))
 }
 
 struct Tail {
@@ -91,6 +102,10 @@ struct Tail {
     start: Start,
     /// Whether to send the next page even if nothing happened: at the start, and after a stall.
     must_report: bool,
+    /// The user's share of the reply pool, known from the first record on.
+    account: Arc<OnceLock<Account>>,
+    /// Pays for the last event until the connection takes it.
+    queued: Charge,
 }
 
 impl Tail {
@@ -113,11 +128,16 @@ impl Tail {
     }
 
     async fn poll(&mut self, wait: Duration) -> Result<Option<Event>, ApiError> {
+        self.queued.resize(0);
         let page = in_log_order::read(&mut self.topic, self.start.clone(), self.read.page(wait)).await;
         // Check after the wait, so that no record produced after a revocation is sent.
         self.topic.caller.recheck().await?;
         self.topic.check_access().await?;
-        let page = page?;
+        let mut page = page?;
+        self.queued = std::mem::take(&mut page.memory);
+        if let Some(account) = self.queued.account() {
+            self.account.get_or_init(|| account.clone());
+        }
         let previous = self.start.cursor.replace(page.cursor.clone().into());
         let is_news = std::mem::take(&mut self.must_report) || previous != self.start.cursor;
         Ok(is_news.then(|| json_event("records", &page).id(&page.cursor)))

@@ -38,6 +38,11 @@ impl Topic {
         Ok(topic)
     }
 
+    /// Waits for the memory in which a page is collected over several fetches.
+    pub(super) async fn reserve_page(&mut self) -> broker::budget::Charge {
+        self.caller.budget.http_pages.take(super::page::PAGE_BYTES + Scan::BYTES_MAX).await
+    }
+
     /// Fails like [`open`](Self::open). A seek to the beginning reads nothing and asks no other node.
     pub(super) async fn check_access(&mut self) -> Result<(), ApiError> {
         self.seek(EARLIEST).await.map(drop)

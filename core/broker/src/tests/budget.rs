@@ -1,0 +1,93 @@
+//! Fair shares of reply memory, consumers and topics, and the consume quota.
+
+use super::*;
+use crate::api::event::Subscribe;
+
+const MIB: usize = 1024 * 1024;
+const GREEDY: Permissions = Permissions { admin: false, produce: true, consume: true };
+
+/// Sends a request on a new connection. Its reply stays in `replies`, as for a client that does not read.
+fn send_greedy(broker: &mut TestBroker, request: Request) -> RequestId {
+    broker.last_request += 1;
+    let id = RequestId { connection: ConnectionId(100 + broker.last_request), number: 0 };
+    broker.step(Event::Request { id, session: broker.session(&user_with(GREEDY)), request });
+    id
+}
+
+fn stream() -> Request {
+    let consumer = Membership { member: None, ..member("g", "") };
+    Request::Subscribe(Subscribe { consumer, window: 0, max: 1 })
+}
+
+#[test]
+fn polls_and_streams_that_wake_together_stay_within_their_share() {
+    let mut broker = TestBroker::with(|config| config.budget.reply_bytes = 8 * MIB);
+    broker.call(create("t"));
+    for _ in 0..10 {
+        send_greedy(&mut broker, Request::Fetch(Fetch { wait_ms: 1000, max: 1, ..fetch("t") }));
+        send_greedy(&mut broker, stream());
+    }
+    broker.replies.clear();
+    // Each reply has only the small record, but keeps the whole batch alive.
+    broker.call(produce("t", &["small", &"x".repeat(MIB - 1000)]));
+    for _ in 0..5 {
+        broker.advance(Duration::from_millis(50));
+        assert_eq!(broker.replies.len() + broker.pushes.len(), 4);
+        assert_eq!(broker.fetch_page(fetch("t")).values.len(), 2, "another user does not wait");
+        broker.replies.clear();
+        broker.pushes.clear();
+    }
+    let usage = broker.node.gauges().reads.replies;
+    assert_eq!((usage.used, usage.waiting), (0, 0));
+}
+
+#[test]
+fn consume_quota_delays_only_its_user() {
+    let mut broker = TestBroker::with(|config| {
+        config.budget.consume_rates.by_user.insert(user_with(GREEDY).into(), 10_000);
+    });
+    broker.call(create("t"));
+    broker.call(produce("t", &[&"x".repeat(20_000)]));
+    let ids = [(); 4].map(|()| send_greedy(&mut broker, Request::Fetch(fetch("t"))));
+    broker.run_to_idle();
+    broker.step(Event::Disconnected(ids[1].connection));
+    for next in [ids[0], ids[2], ids[3]] {
+        assert_eq!(broker.replies.drain(..).map(|(id, _)| id).collect::<Vec<_>>(), [next]);
+        assert_eq!(broker.fetch_page(fetch("t")).values.len(), 1);
+        broker.advance(Duration::from_secs(2));
+    }
+}
+
+#[test]
+fn streams_and_members_leave_slots_for_other_users() {
+    let mut broker = TestBroker::with(|config| config.budget.consumers = 16);
+    broker.call(create("t"));
+    let join = |member: u32| {
+        Request::Fetch(Fetch { group: name("m"), member: Some(member.to_string().into()), ..fetch("t") })
+    };
+    for request in (0..7).flat_map(|member| [join(member), stream()]).chain([join(0)]) {
+        assert_ne!(broker.call_as(GREEDY, request), failed(Reason::Overloaded));
+    }
+    for request in [join(7), stream()] {
+        assert_eq!(broker.call_as(GREEDY, request), failed(Reason::Overloaded));
+    }
+    assert_eq!(broker.call(stream()), Reply::Subscribed);
+    broker.advance(Duration::from_secs(90));
+    assert!(matches!(broker.call_as(GREEDY, join(7)), Reply::Fetched(_)), "the members expired");
+}
+
+#[test]
+fn the_last_topics_are_rationed() {
+    let mut broker = TestBroker::with(|config| config.budget.topics = 80);
+    let mut create = |user, number: u32| {
+        broker.call_as(
+            user,
+            Request::CreateTopic { topic: Some(format!("t{number}").into()), keyspace_bits: 0 },
+        )
+    };
+    assert_eq!((0..100).filter(|number| create(GREEDY, *number) == Reply::Created).count(), 60 + 16);
+    let other = Permissions { consume: false, ..GREEDY };
+    assert_eq!((100..110).filter(|number| create(other, *number) == Reply::Created).count(), 4);
+    assert_eq!(create(other, 110), failed(Reason::TooManyTopics));
+    assert_eq!(create(other, 0), failed(Reason::AlreadyExists));
+}

@@ -1,0 +1,58 @@
+//! The rule for names that clients choose, and safe display of text that does not follow it.
+//!
+//! The broker applies the rule before it stores a new name. State machines and decoders accept more, because
+//! they must still read the names that earlier versions stored.
+
+/// Whether `byte` is one of `A-Z a-z 0-9 . _ - @ : / +`. None needs quoting in a shell, a log field or a
+/// metric label, and they suffice for e-mail addresses and SPIFFE ids.
+#[must_use]
+pub fn is_allowed_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-@:/+".contains(byte)
+}
+
+/// Whether `name` has 1 to `bytes_max` allowed bytes. `.` and `..` are invalid, because URL paths drop them.
+#[must_use]
+pub fn is_valid(name: &[u8], bytes_max: usize) -> bool {
+    (1..=bytes_max).contains(&name.len()) && name != b"." && name != b".." && name.iter().all(is_allowed_byte)
+}
+
+/// Whether printing `c` could start a line, control a terminal, or hide or reorder text.
+#[must_use]
+pub fn needs_escaping(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+/// Decodes untrusted bytes for display. Unsafe characters and invalid UTF-8 become escapes such as `\n`.
+#[must_use]
+pub fn escape(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if needs_escaping(c) { text.extend(c.escape_default()) } else { text.push(c) }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_need_no_quoting() {
+        for good in ["a", "ann+ci@example.com", "spiffe://prod/a_b-1", "..."] {
+            assert!(is_valid(good.as_bytes(), 20), "{good}");
+        }
+        for bad in ["", ".", "..", "a b", "a\n", "a\"", "a*", "a=b", "\x1b[2J", "\u{430}", &"x".repeat(21)] {
+            assert!(!is_valid(bad.as_bytes(), 20), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn escaping_keeps_only_harmless_text() {
+        assert_eq!(escape("é \n\x1b\u{9b}\u{202e}".as_bytes()), r"é \n\u{1b}\u{9b}\u{202e}");
+        assert_eq!(escape(b"a\xff"), r"a\xff");
+    }
+}

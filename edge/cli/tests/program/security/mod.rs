@@ -1,0 +1,8 @@
+//! Authentication, authorization, TLS and resource limits, on real processes.
+mod access;
+mod audit;
+mod authentication;
+mod budget;
+mod logins;
+mod settings;
+mod tls;

@@ -1,0 +1,62 @@
+//! Divides `MALACHI_MEMORY_LIMIT` among the pools, caches and tables.
+//!
+//! The shares leave a reserve for the broker's own work: Raft, repair, disk buffers and the allocator. Most
+//! stop growing at a size beyond which more memory brings no more speed.
+
+use types::limits;
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+
+/// The memory that the process may use, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryLimit(pub(crate) usize);
+
+impl MemoryLimit {
+    /// One password hash alone takes half of this.
+    pub(crate) const BYTES_MIN: usize = 128 * MIB;
+
+    /// The default. A cgroup also counts socket buffers and the page cache, so those get a quarter.
+    pub(crate) fn share_of(available_bytes: usize) -> Self {
+        Self((available_bytes / 4 * 3).max(Self::BYTES_MIN))
+    }
+
+    pub(crate) fn password_hashing_bytes(self) -> usize {
+        self.0 / 4
+    }
+
+    /// Requests, from their first byte to their reply.
+    pub(crate) fn request_bytes(self) -> usize {
+        self.0 / 8
+    }
+
+    /// Pages that HTTP reads are collecting.
+    pub(crate) fn http_page_bytes(self) -> usize {
+        self.0 / 16
+    }
+
+    /// The send queue to one peer. It mostly refers to batches that another share has paid for.
+    pub(crate) fn peer_queue_bytes(self) -> usize {
+        self.0 / 4
+    }
+
+    /// An eighth of the limit, at about 32 KiB each.
+    pub(crate) fn connections(self) -> usize {
+        self.0 / (256 * KIB)
+    }
+
+    /// Sizes the core's pools, caches and tables.
+    pub(crate) fn apply_to(self, node: &mut broker::Config) {
+        node.position_bytes_max = self.0 / 16;
+        node.store.tail_cache_bytes = limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32);
+        let budget = &mut node.budget;
+        budget.reply_bytes = (self.0 / 8).min(512 * MIB);
+        budget.read_cache_bytes = budget.read_cache_bytes.min(self.0 / 64);
+        budget.replica_bytes = budget.replica_bytes.min(self.request_bytes());
+        budget.topics = self.0 / (32 * KIB);
+        budget.consumers = budget.consumers.min(self.0 / (64 * KIB));
+        budget.producer_requests = budget.producer_requests.min(self.0 / (2 * KIB));
+        // Streams and connections have fair shares, and each waits for one thing, so this table cannot fill.
+        node.long_polls_max = node.long_polls_max.max(budget.consumers + self.connections());
+    }
+}

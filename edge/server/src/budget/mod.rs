@@ -1,0 +1,164 @@
+//! Each user's share of the resources that the server owns, on the client port and over HTTP alike.
+//!
+//! `broker::budget` has the rules. The core applies them to replies, consumers and the consume quota.
+
+pub(crate) mod cgroup;
+mod memory;
+mod share;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use broker::budget::{Account, Pool, Quotas};
+use types::limits;
+
+pub(crate) use self::memory::MemoryLimit;
+pub(crate) use self::share::Share;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::metrics::BudgetSeries;
+
+/// The account of HTTP clients that have not logged in. No user has this name.
+pub(crate) const ANONYMOUS: &str = "";
+/// Maximum open event streams, over both HTTP ports.
+const EVENT_STREAMS_MAX: usize = 64;
+/// Larger requests have a share and a queue of their own, so that ordinary ones never wait behind them.
+const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
+
+/// While others wait for its memory, a reply must be read within this time, plus its size at this rate.
+const SEND_GRACE: Duration = Duration::from_secs(2);
+const SEND_BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
+const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The node's pools and produce quotas.
+#[derive(Debug)]
+pub(crate) struct Budgets {
+    state: Mutex<State>,
+    /// The size of the request pool.
+    pub(crate) request_bytes: usize,
+    send_timeout: Duration,
+    clock: Clock,
+    series: BudgetSeries,
+}
+
+#[derive(Debug)]
+struct State {
+    requests: Pool,
+    http_pages: Pool,
+    connections: Pool,
+    event_streams: Pool,
+    produce_quotas: Quotas,
+    users: HashMap<Box<str>, Weak<UserBudget>>,
+}
+
+impl Budgets {
+    pub(crate) fn new(config: &Config, series: BudgetSeries) -> Arc<Self> {
+        let request_bytes = config.memory.request_bytes().min(config.connections.receive_bytes_max);
+        series.limit.set(config.memory.0 as i64);
+        series.request_limit.set(request_bytes as i64);
+        let state = Mutex::new(State {
+            requests: Pool::new(request_bytes),
+            http_pages: Pool::new(config.memory.http_page_bytes()),
+            connections: Pool::new(config.connections.total_max.unwrap_or(usize::MAX)),
+            event_streams: Pool::new(EVENT_STREAMS_MAX),
+            produce_quotas: Quotas::new(config.produce_rates.clone()),
+            users: HashMap::new(),
+        });
+        let send_timeout = config.connections.send_timeout;
+        Arc::new(Self { state, request_bytes, send_timeout, clock: Clock::new(), series })
+    }
+
+    /// The budget that all connections of the user share.
+    pub(crate) fn of_user(self: &Arc<Self>, name: &str) -> Arc<UserBudget> {
+        let mut state = self.lock();
+        if let Some(user) = state.users.get(name).and_then(Weak::upgrade) {
+            return user;
+        }
+        if state.users.len() == state.users.capacity() {
+            state.users.retain(|_, user| user.strong_count() > 0);
+        }
+        let user = Arc::new(UserBudget {
+            node: self.clone(),
+            name: name.into(),
+            requests: ["ordinary", "large"]
+                .map(|size| Share::new(state.requests.account(&format!("{size} {name}")))),
+            http_pages: Share::new(state.http_pages.account(name)),
+            connections: state.connections.account(name),
+            event_streams: state.event_streams.account(name),
+            quota_turn: state.produce_quotas.rate(name).map(|_| tokio::sync::Mutex::default()),
+        });
+        state.users.insert(name.into(), Arc::downgrade(&user));
+        user
+    }
+
+    /// Call before the metrics are rendered.
+    pub(crate) fn update_gauges(&self) {
+        let requests = self.lock().requests.usage();
+        self.series.request_bytes.set(requests.used as i64);
+        self.series.requests_waiting.set(requests.waiting as i64);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One user's shares and produce quota.
+#[derive(Debug)]
+pub(crate) struct UserBudget {
+    pub(crate) node: Arc<Budgets>,
+    name: Box<str>,
+    requests: [Share; 2],
+    pub(crate) http_pages: Share,
+    pub(crate) connections: Account,
+    pub(crate) event_streams: Account,
+    /// Makes throttled connections take turns. `None` without a quota.
+    quota_turn: Option<tokio::sync::Mutex<()>>,
+}
+
+impl UserBudget {
+    /// The share that pays for a request of this size.
+    pub(crate) fn requests(&self, bytes: usize) -> &Share {
+        &self.requests[usize::from(bytes > ORDINARY_REQUEST_BYTES_MAX)]
+    }
+
+    pub(crate) fn has_produce_quota(&self) -> bool {
+        self.quota_turn.is_some()
+    }
+
+    /// Waits until the quota allows a produce, and counts its `bytes`. A cancelled call counts nothing.
+    pub(crate) async fn throttle_produce(&self, bytes: usize) {
+        let Some(turn) = &self.quota_turn else { return };
+        let _turn = turn.lock().await;
+        let delay = self.node.lock().produce_quotas.delay(&self.name, self.node.clock.now());
+        if !delay.is_zero() {
+            self.node.series.produces_throttled.inc();
+            tokio::time::sleep(delay).await;
+        }
+        self.node.lock().produce_quotas.record(&self.name, bytes, self.node.clock.now());
+    }
+
+    /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody waits
+    /// for the reply memory in `account`.
+    pub(crate) async fn slow_reader(&self, client: IpAddr, bytes: usize, account: Option<&Account>) {
+        let blocks_others = async {
+            tokio::time::sleep(
+                SEND_GRACE + Duration::from_secs_f64(bytes as f64 / SEND_BYTES_PER_SECOND_MIN),
+            )
+            .await;
+            while !account.is_some_and(Account::is_contended) {
+                tokio::time::sleep(CONTENTION_CHECK_INTERVAL).await;
+            }
+        };
+        let _elapsed = tokio::time::timeout(self.node.send_timeout, blocks_others).await;
+        self.report_cut(client, "slow_reader", bytes);
+    }
+
+    /// Logs and counts a connection that is closed for holding `bytes` too long.
+    pub(crate) fn report_cut(&self, client: IpAddr, reason: &'static str, bytes: usize) {
+        self.node.series.cut.with_label_values(&[reason]).inc();
+        tracing::warn!(%client, user = &*self.name, reason, bytes, "slow client disconnected");
+    }
+}

@@ -1,0 +1,210 @@
+//! Tests that hold for every declared setting, and tests of names and sources.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+
+use super::setting::{Effect, Setting, ValueType};
+use super::*;
+
+/// Reads `variables`, named without the prefix, and a file. The environment is `dev` unless they set it.
+fn sources(variables: &[(&str, &str)], file: &str) -> Sources {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("settings.toml");
+    let dev = if file.contains("config_env") { "" } else { "config_env = 'dev'\n" };
+    std::fs::write(&path, format!("{dev}{file}")).unwrap();
+    let variables = variables.iter().map(|(name, text)| (format!("MALACHI_{name}"), (*text).to_owned()));
+    Sources::read(variables, Some(&path))
+}
+
+/// The warnings, or the problems.
+fn outcome(variables: &[(&str, &str)], file: &str) -> Result<String, String> {
+    match load_from(sources(variables, file)) {
+        Ok(loaded) => Ok(loaded.warnings.join("\n")),
+        Err(problems) => {
+            Err(problems.iter().map(|problem| format!("{problem}\n")).collect::<Vec<_>>().concat())
+        }
+    }
+}
+
+/// Inputs, each with its canonical form, or with `None` if it must be refused.
+fn cases(setting: &Setting) -> Vec<(String, Option<String>)> {
+    let table = |valid: &[(&str, &str)], invalid: &[&str]| -> Vec<(String, Option<String>)> {
+        let valid = valid.iter().map(|(text, value)| ((*text).to_owned(), Some((*value).to_owned())));
+        valid.chain(invalid.iter().chain(&["a\u{fffd}"]).map(|text| ((*text).to_owned(), None))).collect()
+    };
+    let numbers = |min: u64, max: u64, spelled: &[(&str, i128)], foreign: &str| {
+        let (min, max) = (i128::from(min), i128::from(max));
+        let bounds = [min - 1, min, max, max + 1].map(|number| (number.to_string(), number));
+        let spelled =
+            spelled.iter().chain(&[(" 10_000\n", 10_000)]).map(|(text, n)| ((*text).to_owned(), *n));
+        let mut cases = table(&[], &["", "10x", "1.5", "10,000", "0x10", "1 0", foreign]);
+        cases.extend(
+            spelled.chain(bounds).map(|(text, n)| (text, (min..=max).contains(&n).then(|| n.to_string()))),
+        );
+        cases
+    };
+    match setting.value_type {
+        ValueType::Port => numbers(1, 65_535, &[], "tcp://10.0.0.1:80"),
+        ValueType::Integer(min, max) => numbers(min, max, &[], "5m"),
+        ValueType::Millis(min, max) => numbers(min, max, &[("5m", 300_000), ("20ms", 20)], "5MB"),
+        ValueType::Seconds(min, max) => numbers(min, max, &[("5m", 300)], "1500ms"),
+        ValueType::Bytes(min, max) => numbers(min, max, &[("1GiB", 1 << 30), ("2MB", 2_000_000)], "5s"),
+        ValueType::Mebibytes(min, max) => numbers(min, max, &[("1GiB", 1024)], "5s"),
+        ValueType::Bool => table(
+            &[
+                ("1", "true"),
+                ("Yes", "true"),
+                ("on ", "true"),
+                ("0", "false"),
+                ("no", "false"),
+                ("FALSE", "false"),
+            ],
+            &["", "2", "ture"],
+        ),
+        ValueType::Choice(choices) => table(&[(&choices[0].to_uppercase(), choices[0])], &["other"]),
+        ValueType::Text if setting.effect != Effect::Active => table(&[("x", "x")], &[]),
+        ValueType::Text if setting.secret => table(&[(" x ", " x ")], &["", " "]),
+        ValueType::Text => table(&[(" x ", "x")], if setting.default.is_some() { &[""] } else { &[] }),
+        ValueType::List => table(&[(" a,, b ,", "a,b"), ("", "")], &[]),
+        ValueType::Networks => table(
+            &[("10.0.0.0/8, ::1", "10.0.0.0/8,::1")],
+            &["10.0.0.0/33", "10.0.0.1/3", "10.0.0/8", "::1,proxy", "::ffff:10.0.0.0/104"],
+        ),
+        ValueType::Pairs => table(&[("a=1, b=2", "a=1,b=2")], &["a=1,b", "a=", "=1", "a=1,a=2", "a=1 b=2"]),
+    }
+}
+
+#[test]
+fn every_value_is_understood_or_refused_with_its_name_and_origin() {
+    let settings = list::all().filter(|setting| setting.name != "CONFIG_FILE");
+    let table: Vec<_> = settings.map(|setting| (setting, cases(setting))).collect();
+    let rounds = table.iter().map(|(_, cases)| cases.len()).max().unwrap();
+    // Each round sets all settings at once, so no problem may hide another.
+    for (round, uses_alias) in (0..rounds).flat_map(|round| [(round, false), (round, true)]) {
+        let inputs = table.iter().map(|(setting, cases)| {
+            let (text, expected) = &cases[round % cases.len()];
+            (setting.alias.filter(|_| uses_alias).unwrap_or(setting.name), text.as_str(), expected)
+        });
+        let variables: Vec<_> = inputs.clone().map(|(name, text, _)| (name, text)).collect();
+        let file: Vec<_> =
+            variables.iter().map(|(name, text)| format!("{} = {text:?}", name.to_lowercase())).collect();
+        for (origin, sources) in
+            [("the environment", sources(&variables, "")), ("settings.toml", sources(&[], &file.join("\n")))]
+        {
+            let (_, values) = evaluate(&sources);
+            let lines: Vec<String> = values.problems.iter().map(ToString::to_string).collect();
+            for (name, text, expected) in inputs.clone() {
+                let resolved = values.get(name);
+                assert_eq!(
+                    &resolved.display_value().and(resolved.value.to_text()),
+                    expected,
+                    "{name}={text:?}"
+                );
+                let shown = if resolved.setting.secret { "***".to_owned() } else { format!("{text:?}") };
+                let start = format!("MALACHI_{name}: {shown} from ");
+                let is_refused = lines.iter().any(|line| line.starts_with(&start) && line.contains(origin));
+                assert!(expected.is_some() || is_refused, "{start}{origin}");
+            }
+        }
+    }
+}
+
+#[test]
+fn declarations_are_consistent() {
+    let mut names: BTreeSet<&str> = list::CLIENT_VARIABLES.iter().copied().collect();
+    for setting in list::all() {
+        let Setting { name, value_type, .. } = setting;
+        assert!(setting.names().all(|name| names.insert(name)), "{name} is declared twice");
+        assert!(setting.needs.is_none_or(|needed| list::find(needed).is_some()), "{name}");
+        let has_word = |words: &[&str]| name.split('_').any(|word| words.contains(&word));
+        let has_unit = has_word(&["MS", "SEC", "BYTES", "SIZE", "MB"]);
+        assert!(!(has_unit && matches!(value_type, ValueType::Integer(..))), "{name} must accept units");
+        let is_credential = *value_type == ValueType::Text && has_word(&["PASS", "SECRET"]);
+        assert!(setting.secret || !is_credential, "{name} must be secret");
+    }
+}
+
+#[test]
+fn two_names_must_agree_within_a_source_and_the_environment_overrides_the_file() {
+    let (new, old) = ("IDLE_TIMEOUT_MS", "TCP_RECV_TIMEOUT");
+    assert_eq!(outcome(&[(new, "1m"), (old, "60000")], ""), Ok(String::new()));
+    for conflict in
+        [outcome(&[(new, "1m"), (old, "1")], ""), outcome(&[], "idle_timeout_ms = 2\ntcp_recv_timeout = 1")]
+    {
+        let line = conflict.unwrap_err();
+        assert!(line.contains(new) && line.contains(old), "{line}");
+    }
+    assert_eq!(Values::resolve(&sources(&[(old, "1")], "idle_timeout_ms = 2")).number(new), 1);
+    assert!(outcome(&[(new, "1")], "idle_timeout_ms = 'soon'").unwrap_err().contains("soon"));
+}
+
+#[test]
+fn file_accepts_native_toml_types() {
+    let file =
+        "acl_strict = true\nmax_total_conn = 1_000\nseed_nodes = ['a', 'b']\n[node_attributes]\nrack = 1";
+    let values = Values::resolve(&sources(&[], file));
+    let names = ["ACL_STRICT", "MAX_TOTAL_CONN", "SEED_NODES", "NODE_ATTRIBUTES"];
+    assert_eq!(
+        names.map(|name| values.get(name).display_value().unwrap()),
+        ["true", "1000", "a,b", "rack=1"]
+    );
+}
+
+#[test]
+fn file_mistakes_get_one_line_without_secrets() {
+    for (file, part) in [
+        ("tcp_prot = 1", "tcp_prot is not a setting; did you mean tcp_port?"),
+        ("MALACHI_TCP_PORT = 1", "did you mean tcp_port?"),
+        ("config_file = 'x'", "in the file itself"),
+        ("tcp_port = { a = 1 }", "tcp_port is a TOML table"),
+        ("max_total_conn = 10.000", "not an integer"),
+        ("tcp_port = 1\ntcp_port = 2", "line 3: duplicate"),
+        ("lockout_duration_ms = 5m", "line 2: lockout_duration_ms"),
+        ("tls_versions = ['a,b']", "commas"),
+        ("[node_attributes]\nacl_strict = 1", "move it above"),
+        ("admin_pass = 1_000", "in quotes"),
+        ("admin_pass = s3cret", "admin_pass"),
+        ("traces_endpoint = 'grpc://me:s3cret@localhost'", "***"),
+        ("dashboard_cors_origins = 'example.com'", "list of origins"),
+        ("log_data_dir = '/dev/null/log'", "not a directory"),
+        (&"#".repeat(1 << 20), "has more than"),
+    ] {
+        let line = outcome(&[("CONFIG_ENV", "dev")], file).unwrap_err();
+        assert!(line.contains(part) && line.contains("settings.toml"), "{line}");
+        assert!(line.lines().count() == 1 && !line.contains("s3cret"), "{line}");
+    }
+    let missing = Sources::read(std::iter::empty(), Some(Path::new("no/such.toml"))).problems;
+    assert!(missing[0].to_string().starts_with("no/such.toml: cannot be read"), "{missing:?}");
+}
+
+#[test]
+fn misspelt_variable_gets_the_nearest_primary_name() {
+    for (typo, meant) in [
+        ("TCP_PROT", "TCP_PORT"),
+        ("acl_strict", "ACL_STRICT"),
+        ("STRICT_ACL", "ACL_STRICT"),
+        ("ADMIN_PASSWORD", "ADMIN_PASS"),
+        ("LOG_NODE", "SEED_NODES"),
+        ("HOTS", "HOST"),
+    ] {
+        let line = format!("MALACHI_{typo} is not a setting; did you mean MALACHI_{meant}?");
+        assert_eq!(outcome(&[(typo, "1")], "").unwrap(), line);
+        assert!(outcome(&[(typo, "1")], "tcp_port = 0").unwrap_err().contains(&line));
+    }
+}
+
+#[test]
+fn setting_without_effect_is_reported_with_the_cause() {
+    for (file, cause) in [
+        ("auto_rebalance_interval_ms = '5s'", "MALACHI_AUTO_REBALANCE is false"),
+        ("traces_sample_one_in = 5", "MALACHI_TRACES_ENDPOINT is not set"),
+        ("tls_certfile = 'cert.pem'", "plaintext"),
+        ("config_env = 'Production'\nrequire_tls = 'no'\nenable_tls = 1", "MALACHI_REQUIRE_TLS decides"),
+        ("disable_default_users = true\napp_pass = 'x'", "MALACHI_DISABLE_DEFAULT_USERS is true"),
+        ("atom_warning_threshold = 0.7", "Erlang"),
+    ] {
+        let warnings = outcome(&[], file).unwrap();
+        assert!(warnings.contains("settings.toml has no effect") && warnings.contains(cause), "{warnings}");
+    }
+    assert_eq!(outcome(&[], "auto_rebalance = true\nauto_rebalance_interval_ms = '5s'"), Ok(String::new()));
+}

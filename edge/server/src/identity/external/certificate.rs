@@ -1,0 +1,71 @@
+//! Reads the user name from a client certificate whose chain the TLS layer has verified.
+
+use x509_parser::extensions::GeneralName;
+
+/// The part of a certificate that names the user: the subject's common name, or a subject alternative name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NameField {
+    CommonName,
+    Uri,
+    Dns,
+    Email,
+}
+
+impl NameField {
+    /// Returns the first name of this kind, or the reason for the audit log.
+    pub(super) fn read(self, der: &[u8]) -> Result<String, &'static str> {
+        const MALFORMED: &str = "malformed_certificate";
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|_| MALFORMED)?;
+        // A resumed TLS session or a kept HTTP connection can outlive the certificate.
+        if !certificate.validity().is_valid() {
+            return Err("certificate_expired");
+        }
+        let name = if self == Self::CommonName {
+            certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok())
+        } else {
+            let extension = certificate.subject_alternative_name().map_err(|_| MALFORMED)?;
+            let mut names = extension.into_iter().flat_map(|extension| &extension.value.general_names);
+            names.find_map(|name| match (self, name) {
+                (Self::Uri, GeneralName::URI(name))
+                | (Self::Dns, GeneralName::DNSName(name))
+                | (Self::Email, GeneralName::RFC822Name(name)) => Some(*name),
+                _ => None,
+            })
+        };
+        name.filter(|name| !name.is_empty()).map(str::to_owned).ok_or("no_identity")
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+
+    use super::*;
+
+    fn read(field: NameField, params: &CertificateParams) -> Result<String, &'static str> {
+        field.read(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+    }
+
+    #[test]
+    fn the_first_name_of_the_configured_kind_is_the_user() {
+        let mut params = CertificateParams::new(["one.test".to_owned(), "two.test".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, "alice");
+        assert_eq!(read(NameField::Uri, &params), Err("no_identity"));
+        params.subject_alt_names.push(SanType::URI("spiffe://test/a".try_into().unwrap()));
+        params.subject_alt_names.push(SanType::Rfc822Name("a@test".try_into().unwrap()));
+        let fields = [NameField::CommonName, NameField::Dns, NameField::Uri, NameField::Email];
+        let names = fields.map(|field| read(field, &params).unwrap());
+        assert_eq!(names, ["alice", "one.test", "spiffe://test/a", "a@test"]);
+    }
+
+    #[test]
+    fn unusable_certificates_name_nobody() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "");
+        assert_eq!(read(NameField::CommonName, &params), Err("no_identity"));
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        assert_eq!(read(NameField::CommonName, &params), Err("certificate_expired"));
+        assert_eq!(NameField::CommonName.read(b"junk"), Err("malformed_certificate"));
+    }
+}

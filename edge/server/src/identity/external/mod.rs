@@ -1,0 +1,111 @@
+//! Login by client certificate or by JSON Web Token (JWT).
+//!
+//! Both prove only a user name. The user must exist, and the permissions come from the user record. Failures
+//! count against the per-address limit, but never towards a lockout.
+
+mod certificate;
+mod jwt;
+mod key;
+mod provider;
+mod settings;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use broker::{Login, Session};
+use bytes::Bytes;
+use tokio::time::Instant;
+use wire::Reason;
+
+use self::certificate::NameField;
+use self::jwt::TokenVerifier;
+use super::login::{LoginError, LoginLimit, request};
+use crate::core_client::CoreClient;
+
+/// What a client presented instead of a password.
+#[derive(Clone)]
+pub(crate) enum Proof {
+    /// The DER certificate that the TLS layer verified, if the client sent one.
+    Certificate(Option<Bytes>),
+    Jwt(Bytes),
+}
+
+impl Proof {
+    /// The `action` of this login's audit events.
+    pub(crate) fn audit_action(&self) -> &'static str {
+        match self {
+            Self::Certificate(_) => "mtls_authenticate",
+            Self::Jwt(_) => "token_authenticate",
+        }
+    }
+}
+
+/// A successful login.
+pub(crate) struct Verified {
+    pub(crate) session: Session,
+    /// When the JWT expires. Everything that the login opened must end then.
+    pub(crate) expires_at: Option<Instant>,
+}
+
+/// The configured mechanisms. One that cannot be used holds the error for its clients. Clones share the keys.
+#[derive(Clone, Debug)]
+pub(crate) struct ExternalLogin {
+    certificates: Result<NameField, Reason>,
+    tokens: Result<Arc<TokenVerifier>, Reason>,
+    /// Why `tokens` is `oidc_misconfigured`.
+    token_problem: Option<String>,
+}
+
+impl ExternalLogin {
+    pub(crate) fn is_jwt_enabled(&self) -> bool {
+        !matches!(self.tokens, Err(Reason::OidcAuthDisabled))
+    }
+
+    /// Reports unusable token settings, or else keeps the provider's keys current until it is dropped.
+    pub(crate) async fn run(self) {
+        if let Some(problem) = &self.token_problem {
+            tracing::error!(problem, "token login is misconfigured");
+        }
+        if let Ok(tokens) = &self.tokens {
+            tokens.refresh_periodically().await;
+        }
+    }
+
+    /// Authenticates `proof`. The order of the checks is part of the protocol.
+    pub(crate) async fn log_in(
+        &self,
+        core_client: &mut CoreClient,
+        client: IpAddr,
+        limit: LoginLimit<'_>,
+        proof: &Proof,
+    ) -> Result<Verified, LoginError> {
+        let login = async {
+            let (name, expires_at) = match proof {
+                Proof::Certificate(der) => {
+                    let field = self.certificates?;
+                    limit.check(client)?;
+                    let der = der.as_ref().ok_or(Reason::NoPeerCertificate)?;
+                    (field.read(der).map_err(LoginError::invalid)?, None)
+                }
+                Proof::Jwt(jwt) => {
+                    if self.is_jwt_enabled() {
+                        limit.check(client)?;
+                    }
+                    let (name, lifetime) = self.tokens.clone()?.verify(jwt).await?;
+                    (name, Some(Instant::now() + lifetime))
+                }
+            };
+            match request(core_client, Login::Proven { username: name.into() }).await {
+                Ok(broker::Reply::Authenticated(session)) => Ok(Verified { session, expires_at }),
+                Ok(_) => Err(Reason::InternalError.into()),
+                Err(Reason::InvalidCredentials) => Err(LoginError::invalid("unknown_identity")),
+                Err(reason) => Err(reason.into()),
+            }
+        };
+        login.await.inspect_err(|error| {
+            if matches!(error.reason, Reason::InvalidCredentials | Reason::NoPeerCertificate) {
+                limit.record_failure(client);
+            }
+        })
+    }
+}
