@@ -9,12 +9,16 @@ make screenshots    Capture every page of the console in both themes, into conso
 make verify         make test, plus rustdoc and hours of simulation: SEEDS=n
 make fix            Apply clippy's fixes and format the code
 make dist           Build a stripped binary and a separate symbols file
+make check-deploy   Run the image and the Helm chart (needs root, Podman and Kubernetes binaries): BINARY=path
 make sim            Simulate every world, for about ten minutes: FROM=n
                     Or select a run: WORLD=name SEED=n SEEDS=n MUTANT=name SCENARIO=name
 make mutants        Report how many seeds the simulator needs to detect each injected bug
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n RECORD=1
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n RECORD=1
+make drill-config   Roll out a good setting and several bad ones under load: SEED=n RECORD=1
+make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n RECORD=1
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n RECORD=1
+make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
 make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
 make audit          Check the dependencies' licences and security advisories (needs cargo-deny)
 make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler): ONLY=name SECONDS_EACH=n
@@ -32,6 +36,8 @@ make bench          Run a benchmark:
                       NAME=replication    throughput with three replicas: SECONDS_EACH=n
                       NAME=slow-follower  one follower with a slow disk (needs strace): SLOW_MS=n ROUNDS=n
                       NAME=failover       producer pause when a primary is killed: ROUNDS=n
+                      NAME=rolling-restart  worst delivery delay while each node restarts: ROUNDS=n
+                      NAME=backup         backup and restore, against copying the files: MIB=n
                       NAME=metadata       metadata throughput: SECONDS_EACH=n VNODES=n
                       NAME=console        console pages at scale, and their cost: ROUNDS=n SECONDS_EACH=n SCALE=divisor
 endef
@@ -41,8 +47,9 @@ NAME = storage
 SEEDS ?= 12000
 export SEEDS
 
-.PHONY: help run check test test-console screenshots verify fix dist sim mutants
+.PHONY: help run check check-deploy test test-console screenshots verify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
+.PHONY: drill-restore drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -50,8 +57,13 @@ help:
 run check test test-console screenshots verify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
-proptest audit drill-overload:
+proptest audit drill-overload drill-restore drill-config drill-upgrade:
 	@$(CARGO) xtask $@
+
+BINARY = target/dist/package/malachi
+
+check-deploy:
+	@unshare --net --mount python3 -B deploy/check/main.py $(BINARY)
 
 # The benchmarks open thousands of connections.
 bench:

@@ -22,6 +22,13 @@ test("a node is drained after a dry run, and cannot be removed before that", asy
   await expect(row).not.toContainText("Draining");
 });
 
+test("the upgrade page shows the floor and checks a node", async ({ page }) => {
+  await page.goto("/cluster/upgrade");
+  await expect(page.getByText("No earlier release can run")).toBeVisible();
+  await button(page.getByRole("row", { name: "n2@127.0.0.1" }), "Can it stop?").click();
+  await expect(page.getByText(/It can(not)? be stopped now/)).toBeVisible();
+});
+
 test("the metadata is resharded after a dry run", async ({ page, cluster }) => {
   await page.goto("/cluster/vnodes");
   await button(page, "Reshard").click();

@@ -33,9 +33,8 @@ fn broker_world(mutant: broker::mutants::Mutant) -> Option<WorldKind> {
         SkipUncounted | TrustWallClock | StayInFuture => Some(WorldKind::Loss),
         JoinSubBatches => Some(WorldKind::Groups),
         RemoveFirst | ExpireUnresolved | SweepWithoutGrace => Some(WorldKind::Maintenance),
-        CountRebuilding | KeepFailing | CountQuarantined | RecreateSealed | SweepCached | UnfenceEarly => {
-            None
-        }
+        CountRebuilding | KeepFailing | CountQuarantined | RepairOnExcluded | RecreateSealed
+        | SweepCached | UnfenceEarly => None,
     }
 }
 

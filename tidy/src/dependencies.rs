@@ -42,7 +42,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "views", "server", "client"],
+        "cli" => vec!["types", "views", "server", "client", "backup"],
+        "backup" => vec!["types", "wire", "storage", "metadata", "client"],
         "sim" => core().chain(["client"]).collect(),
         "bench" | "fuzz" => core().chain(["server", "client"]).collect(),
         // Reuses the machine description from `bench`.

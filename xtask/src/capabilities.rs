@@ -7,10 +7,12 @@ const PROBES: &[(&str, &str)] = &[
     ("faketime", FAKETIME),
     ("haproxy", "haproxy -v"),
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
+    ("minio", "minio --version"),
     ("netns", NETNS),
     ("node", NODE),
     ("prometheus", "prometheus --version; promtool --version"),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
+    ("two-releases", r#": "${DRILL_OLD_BINARY:?run make drill-upgrade}""#),
 ];
 
 /// Vite needs `require` for ES modules, which Node.js has from 20.19 and 22.12.

@@ -8,6 +8,7 @@ mod console;
 mod fuzz;
 mod shell;
 mod test;
+mod upgrade_drill;
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
@@ -38,6 +39,9 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["drill-chaos"] => test::drill("process_and_network_faults"),
         ["drill-storage"] => test::drill("storage_faults"),
         ["drill-overload"] => test::drill_overload(),
+        ["drill-config"] => test::drill("configuration_changes"),
+        ["drill-upgrade"] => upgrade_drill::build_and_run(),
+        ["drill-restore"] => test::drill("backup_and_restore"),
         ["drill-disks"] => test::drill("power_cuts_and_disk_failures"),
         ["fuzz"] => fuzz::targets(),
         ["proptest"] => proptest(),

@@ -42,8 +42,17 @@ pub(crate) fn all() -> Result {
 
 /// Runs one drill at full length. It fails if the machine lacks the privileges.
 pub(crate) fn drill(faults: &str) -> Result {
+    drill_with(faults, &[])
+}
+
+pub(crate) fn drill_with(faults: &str, environment: &[(&str, &str)]) -> Result {
     let name = format!("drills::nothing_acknowledged_is_lost_under_{faults}");
-    run_ignored(cargo(TESTS).envs(variable("SEED").map(|seed| ("DRILL_SEED", seed))), &[&name])
+    run_ignored(
+        cargo(TESTS)
+            .envs(environment.iter().copied())
+            .envs(variable("SEED").map(|seed| ("DRILL_SEED", seed))),
+        &[&name],
+    )
 }
 
 /// Runs the overload drill, by default for five minutes.

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use client::{Client, Error};
+use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) const NODES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -142,6 +143,16 @@ impl Cluster {
     pub(crate) fn kill_one(&mut self, node: usize) {
         let child = &mut self.children[node];
         child.kill().and_then(|()| child.wait()).expect("failed to kill the broker");
+    }
+
+    /// Stops one node with SIGTERM and waits for it to exit.
+    pub(crate) async fn stop_one(&mut self, node: usize) {
+        let (child, started) = (&mut self.children[node], Instant::now());
+        kill_process(Pid::from_child(child), Signal::TERM).expect("failed to signal the broker");
+        while child.try_wait().expect("failed to wait for the broker").is_none() {
+            assert!(started.elapsed() < START_TIMEOUT, "the broker did not exit");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// Restarts a killed node without waiting for it.

@@ -4,6 +4,7 @@
 //! `malachi loadtest`, and `disk` measures raw device baselines. Written records are read back, and a
 //! benchmark fails if any are missing.
 
+mod backup;
 mod baseline;
 mod broker;
 mod cluster;
@@ -19,6 +20,7 @@ mod paced;
 mod probe;
 mod replication;
 mod restart;
+mod rolling_restart;
 mod scale;
 mod speed;
 
@@ -46,8 +48,10 @@ enum Benchmark {
     Replication,
     SlowFollower,
     Failover,
+    RollingRestart,
     Groups,
     Metadata,
+    Backup,
     Console,
 }
 
@@ -67,6 +71,8 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::Replication => replication::run(&program, false).await,
         Benchmark::SlowFollower => replication::run(&program, true).await,
         Benchmark::Failover => failover::run(&program).await,
+        Benchmark::RollingRestart => rolling_restart::run(&program).await,
+        Benchmark::Backup => backup::run(&program).await,
         Benchmark::Groups => groups::run(&program).await,
         Benchmark::Console => console::run(&program).await,
         Benchmark::Metadata => metadata::run(&program).await,

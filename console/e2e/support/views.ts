@@ -27,6 +27,7 @@ export const VIEWS: Record<string, View> = {
   "cluster-drain": { path: "/cluster", click: "Drain" },
   "cluster-vnodes": { path: "/cluster/vnodes" },
   "cluster-reshard": { path: "/cluster/vnodes", click: "Reshard" },
+  "cluster-upgrade": { path: "/cluster/upgrade" },
   "cluster-flags": { path: "/cluster/flags" },
   "cluster-settings": { path: "/cluster/settings" },
   "access-users": { path: "/access" },

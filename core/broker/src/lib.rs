@@ -42,15 +42,17 @@ pub mod test_hooks;
 mod tests;
 pub mod write;
 
-pub use ::metadata::cluster::{LockoutRules, Policy, Setting};
+pub use ::metadata::cluster::{Constraints, LockoutRules, Policy, Setting};
+pub use ::metadata::machine::Version as MachineVersion;
 pub use ::metadata::vnode::TopicState;
 pub use ::placement::place::Policy as PlacementPolicy;
 pub use admin::inspect::RangeOutline;
 pub use api::action::{
-    Action, Actions, Credentials, EffectiveSetting, Fetched, GroupInfo, LogEvent, MemberInfo, RangeInfo,
-    RangeState, RecordSlice, RegistrationConflict, Reply, SealCause, SettingSource, StopReason, TopicPolicy,
-    TopicSummary, UserInfo,
+    Action, Actions, Credentials, EffectiveSetting, Fetched, GroupInfo, ListedPolicy, LogEvent, MemberInfo,
+    RangeInfo, RangeState, RecordSlice, RegistrationConflict, Reply, SealCause, SettingSource, StopReason,
+    TopicPolicy, TopicSummary, UserInfo,
 };
+pub use api::build::Build;
 pub use api::config::{
     BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
 };
@@ -62,8 +64,8 @@ pub use api::event::{
 pub use api::stats::{ClusterGauges, Gauges, QuorumStats, TopicStats};
 pub use api::trace::TraceEvent;
 pub use auth::{LockedUser, Operation, Permissions, Role, Session};
-pub use control::FLAGS;
 pub use groups::lag::{GroupLags, LaggingGroup};
+pub use metadata::placement_rules::DomainViolations;
 pub use node::Node;
 pub use node::health::HealthLogEvent;
 pub use node::join_check::JoinCheck;
@@ -72,7 +74,6 @@ pub use read::scan::{Layout, RangeLayout, Scan};
 pub use replica::disk_health::StorageFailures;
 pub use write::idempotence::DedupStats;
 pub use write::produce::Requester;
-pub use write::replica_placement::DomainViolations;
 
 /// Whether any core crate contains the deliberate bugs that test the simulator.
 pub const HAS_MUTANTS: bool = cfg!(feature = "mutants")

@@ -121,6 +121,8 @@ pub enum Mutant {
     DeleteBeforeCommit,
     /// Never spreads replicas across more failure domains.
     NeverSpread,
+    /// Repairs onto nodes that a hard constraint excludes. Only its dedicated scenario detects this.
+    RepairOnExcluded,
     /// Counts a quarantined replica when sealing. Only its dedicated scenario detects this.
     CountQuarantined,
     /// Recreates a sealed segment's replica for a stale primary. Only its dedicated scenario detects this.
@@ -181,7 +183,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 79] = [
+    pub const ALL: [Self; 80] = [
         Self::AckEarly,
         Self::ReadUncommitted,
         Self::ResumeSegment,
@@ -233,6 +235,7 @@ impl Mutant {
         Self::TrimBelowSeal,
         Self::DeleteBeforeCommit,
         Self::NeverSpread,
+        Self::RepairOnExcluded,
         Self::CountQuarantined,
         Self::RecreateSealed,
         Self::AckSealedDuplicate,

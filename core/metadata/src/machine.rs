@@ -17,8 +17,11 @@ use xxhash_rust::xxh64::xxh64;
 pub struct Version(pub u16);
 
 impl Version {
-    /// The highest version this build supports. Versions start at 1.
-    pub const BUILD: Self = Self(1);
+    /// The version of an empty state. It must never change, because existing logs are replayed from there.
+    pub const FIRST: Self = Self(1);
+    /// The highest version this build supports. Version 2 added consumer group ACLs, policy extensions,
+    /// two-phase policy deletion and topic tombstones.
+    pub const BUILD: Self = Self(2);
 }
 
 /// A command as stored in the Raft log.

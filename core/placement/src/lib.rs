@@ -11,3 +11,4 @@ pub mod rank;
 pub mod rebalance;
 pub mod repair;
 pub mod reshard;
+pub mod rules;

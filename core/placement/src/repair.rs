@@ -42,28 +42,6 @@ pub fn repaired_set(
     set
 }
 
-/// Moves one replica so that the set covers one more domain, or returns `None` if no move does.
-///
-/// Removes the lowest-ranked node of the most represented domain and appends the highest-ranked live node of
-/// an unused one. Repeated calls converge on the maximum coverage.
-#[must_use]
-pub fn improve_spread(
-    item: Item,
-    current: &[NodeId],
-    alive: &BTreeSet<NodeId>,
-    domains: &Domains,
-) -> Option<Vec<NodeId>> {
-    let domain_load =
-        |node: &NodeId| current.iter().filter(|other| domains.of(**other) == domains.of(*node)).count();
-    let max_load = current.iter().map(domain_load).max().filter(|max_load| *max_load > 1)?;
-    let crowded: Vec<NodeId> = current.iter().copied().filter(|node| domain_load(node) == max_load).collect();
-    let in_unused_domain: Vec<NodeId> = alive.iter().copied().filter(|node| domain_load(node) == 0).collect();
-    let added = *rank(item, &in_unused_domain).first()?;
-    let removed = *rank(item, &crowded).last()?;
-    let kept = current.iter().copied().filter(|node| *node != removed);
-    Some(kept.chain([added]).collect())
-}
-
 /// The segments with fewer than `min(rf, alive)` distinct live replicas, in id order.
 #[must_use]
 pub fn under_replicated<'a>(

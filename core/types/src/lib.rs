@@ -17,6 +17,7 @@ pub mod producer;
 pub mod quorum;
 pub mod record;
 pub mod ring;
+pub mod selector;
 pub mod time;
 
 pub use compression::Compression;

@@ -130,11 +130,17 @@ pub enum ApiKey {
     ImportUser = 76,
     /// Lists one page of users with their creation and modification times.
     DescribeUsers = 77,
+    /// Returns each node's release, and how far the cluster can be rolled back.
+    UpgradeStatus = 78,
+    /// Raises the machine version permanently.
+    FinalizeUpgrade = 79,
+    /// Performs one step of a backup or a restore.
+    Backup = 85,
 }
 
 impl ApiKey {
     /// All operations, sorted by number.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 66] = [
         Self::Auth,
         Self::CreateTopic,
         Self::Produce,
@@ -198,6 +204,9 @@ impl ApiKey {
         Self::ChangeOwnPassword,
         Self::ImportUser,
         Self::DescribeUsers,
+        Self::UpgradeStatus,
+        Self::FinalizeUpgrade,
+        Self::Backup,
     ];
 
     /// The number on the wire.
@@ -280,6 +289,9 @@ impl ApiKey {
             Self::ChangeOwnPassword => "change_own_password",
             Self::ImportUser => "import_user",
             Self::DescribeUsers => "describe_users",
+            Self::Backup => "backup",
+            Self::UpgradeStatus => "upgrade_status",
+            Self::FinalizeUpgrade => "finalize_upgrade",
         }
     }
 
@@ -303,7 +315,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=77);
+        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([85]);
         assert_eq!(actual, expected.collect::<Vec<_>>());
     }
 }

@@ -60,6 +60,8 @@ pub const ACCESS_CONTROL: u64 = 1 << 31;
 pub const EARLY_HELLO: u64 = 1 << 34;
 /// The broker is not in production mode. Set only in the response to an [`EARLY_HELLO`].
 pub const DEVELOPMENT: u64 = 1 << 35;
+/// Rolling upgrades: `upgrade_status` and `finalize_upgrade`.
+pub const UPGRADES: u64 = 1 << 36;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.
 pub const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);

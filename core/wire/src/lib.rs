@@ -10,6 +10,7 @@
 //! - Records pass through as shared slices. They are validated once on arrival and never re-encoded.
 
 pub mod api_key;
+pub mod backup;
 pub mod features;
 pub mod frame;
 pub mod reason;

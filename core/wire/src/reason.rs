@@ -77,9 +77,9 @@ reasons! {
     /// The consumer group has active members.
     GroupActive = "group_active" =>
         "Stop the consumers shown by `malachi group describe TOPIC GROUP`, or use `--force`.",
-    /// Too few failure domains, such as racks, are available for a new segment's replicas.
+    /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
     InsufficientDomains = "insufficient_domains" =>
-        "Restore the missing nodes (see `malachi cluster status`), or lower `MALACHI_MIN_DOMAINS`.",
+        "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",
     /// The broker failed unexpectedly.
     InternalError = "internal_error" =>
         "Retry. If it fails again, report a bug and include the broker's log.",
@@ -111,7 +111,7 @@ reasons! {
     /// The storage policy has an invalid name or setting.
     InvalidPolicy = "invalid_policy" =>
         "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
-         only with `--unread-max-age-ms`.",
+         only with `--unread-max-age-ms`. Keep `--min-domains` within the replication factor.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
     InvalidRole = "invalid_role" => "Assign an allowed role with `malachi user role USER ROLE`.",
     /// The topic name is invalid.
@@ -258,8 +258,9 @@ reasons! {
     Unroutable = "unroutable" => "Produce to another topic. Sealing is permanent.",
     /// The broker does not support a requested feature, or the response would exceed the frame limit.
     Unsupported = "unsupported" => "Upgrade the broker, or request less data.",
-    /// The operation needs a version that not all nodes run yet.
-    UpgradePending = "upgrade_pending" => "Finish the rolling upgrade, then retry.",
+    /// The operation needs a newer machine version, and the rolling upgrade is not finished.
+    UpgradePending = "upgrade_pending" =>
+        "Resolve what `malachi upgrade check` reports, run `malachi upgrade finalize`, then retry.",
     /// The user already exists.
     UserExists = "user_exists" => "Choose another name, or change the password with `malachi user passwd`.",
     /// The user does not exist.

@@ -141,9 +141,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::GroupLag => Request::GroupLag { topic: a, group: b, from_range: x, max: n },
         ApiKey::UnlockUser => Request::UnlockUser { username: a, address: b },
         ApiKey::ListUsersPage => Request::ListUsersPage { after: a, max: n },
-        ApiKey::ClusterStatus => {
-            Request::ClusterStatus { after: a.map(|_| NodeId(u128::from(x) << 64 | u128::from(y))), max: n }
-        }
+        ApiKey::ClusterStatus => Request::ClusterStatus { after: a.map(|_| NodeId(x.into())), max: n },
         ApiKey::ChangeNode => Request::ChangeNode {
             node: NodeId(x.into()),
             change: NodeChange::ALL[n as usize % NodeChange::ALL.len()],
@@ -152,7 +150,10 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::DescribeRing => Request::DescribeRing { from_token: n, max: m },
         ApiKey::Reshard => Request::Reshard { to: n, dry_run: m % 2 == 0 },
         ApiKey::Rebalance => Request::Rebalance { dry_run: m % 2 == 0 },
+        ApiKey::Backup => Request::Backup(wire::backup::Request::Export { topic: a.unwrap_or_default() }),
         ApiKey::ListFlags => Request::ListFlags,
+        ApiKey::UpgradeStatus => Request::UpgradeStatus { stop: a.map(|_| NodeId(x.into())) },
+        ApiKey::FinalizeUpgrade => Request::FinalizeUpgrade,
         ApiKey::EnableFlag => Request::EnableFlag { flag: a, dry_run: m % 2 == 0 },
         ApiKey::ListSegments => Request::ListSegments {
             topic: a,

@@ -70,6 +70,7 @@ Warnings and errors from parsing the command line remain text.
 |---|---|
 | 0 | Success, or Ctrl-C in `consume`, `subscribe` or `produce --continuous` |
 | 1 | Any error below, invalid arguments or configuration, or an interrupted `produce` |
+| 2, 3 | `malachi doctor`: a check failed (2), or could not be made (3) |
 | 78 | `malachi server` refuses to start on the data directory or cluster that it found |
 
 ## Broker errors

@@ -36,6 +36,7 @@ Quick start, with a broker running (`malachi server`):
 /// A durable, replicated log broker.
 #[derive(Debug, Parser)]
 #[command(name = "malachi", version, propagate_version = true, after_help = QUICK_START)]
+#[cfg_attr(feature = "canary", command(version = server::Build::CANARY.release))]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -49,10 +49,11 @@ pub use types::record::{Header, Record};
 pub use types::{ControlPlaneId as ClusterId, NodeId, VnodeId};
 pub use wire::request::{Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject};
 pub use wire::response::{
-    BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo, GroupLag,
-    GroupNames, Hello, MemberInfo, NodeChanged, NodeHealth, NodeState, Page, RaftGroupStatus, RaftMemberInfo,
-    RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Resharding,
-    RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary, User,
-    UserDetails, UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
+    BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, FormatFlag, Grant,
+    GroupInfo, GroupLag, GroupNames, Hello, MemberInfo, NodeBuild, NodeChanged, NodeHealth, NodeState, Page,
+    RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState, Rebalancing,
+    ReplicaHealth, ReplicaInfo, Resharding, RingPage, RingStep, SegmentInfo, SegmentPage, TopicInfo,
+    TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, User, UserDetails,
+    UserDetailsPage, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
 pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};

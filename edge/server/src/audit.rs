@@ -54,11 +54,15 @@ pub(crate) enum Kind {
     RingResharded,
     VnodesRebalanced,
     FlagEnabled,
+    UpgradeFinalized,
+    PasswordHashesExported,
+    TopicExported,
+    TopicRestored,
     ConfigValidationFailed,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 35] = [
+    pub(crate) const ALL: [Self; 39] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -93,6 +97,10 @@ impl Kind {
         Self::RingResharded,
         Self::VnodesRebalanced,
         Self::FlagEnabled,
+        Self::UpgradeFinalized,
+        Self::PasswordHashesExported,
+        Self::TopicExported,
+        Self::TopicRestored,
         Self::ConfigValidationFailed,
     ];
 
@@ -133,6 +141,10 @@ impl Kind {
             Self::RingResharded => "ring_resharded",
             Self::VnodesRebalanced => "vnodes_rebalanced",
             Self::FlagEnabled => "flag_enabled",
+            Self::UpgradeFinalized => "upgrade_finalized",
+            Self::PasswordHashesExported => "password_hashes_exported",
+            Self::TopicExported => "topic_exported",
+            Self::TopicRestored => "topic_restored",
             Self::ConfigValidationFailed => "config_validation_failed",
         }
     }
@@ -156,6 +168,7 @@ impl Change {
             Request::Admin(admin) => Self::from_admin(admin),
             Request::Users(users) => Self::from_users(users),
             Request::Cluster(request) => Self::from_cluster(request),
+            Request::Backup(step) => Self::from_backup(step),
             Request::Policies(request) => Self::from_policies(request),
             Request::Produce(_)
             | Request::NewProducer { .. }
@@ -168,6 +181,16 @@ impl Change {
             | Request::AckStream { .. }
             | Request::CloseStream { .. }
             | Request::StreamAck(_) => None,
+        }
+    }
+
+    fn from_backup(step: &wire::backup::Request) -> Option<Self> {
+        use wire::backup::Request as Step;
+        match step {
+            Step::PasswordHashes => Some(Self::new(Kind::PasswordHashesExported, b"")),
+            Step::Export { topic } => Some(Self::new(Kind::TopicExported, topic)),
+            Step::Publish { topic, .. } => Some(Self::new(Kind::TopicRestored, topic)),
+            Step::Topics | Step::Read { .. } | Step::Place { .. } | Step::Stage { .. } => None,
         }
     }
 
@@ -277,7 +300,9 @@ impl Change {
             ClusterRequest::EnableFlag { flag, dry_run: false } => {
                 Some(Self::new(Kind::FlagEnabled, flag.as_deref().unwrap_or_default()))
             }
+            ClusterRequest::FinalizeUpgrade => Some(Self::new(Kind::UpgradeFinalized, b"")),
             ClusterRequest::Status { .. }
+            | ClusterRequest::UpgradeStatus { .. }
             | ClusterRequest::ListFlags
             | ClusterRequest::Rebalance { dry_run: true }
             | ClusterRequest::EnableFlag { dry_run: true, .. }

@@ -12,6 +12,7 @@
 mod audit;
 mod boot;
 mod budget;
+mod checkup;
 mod clock;
 mod cluster;
 pub mod config;
@@ -36,8 +37,8 @@ mod telemetry;
 mod tls;
 mod traces;
 
+pub use broker::Build;
 pub use http::EmbeddedFiles;
-pub use identity::generate_password;
 pub use run::{Options, run};
 pub use tls::survive_sighup;
 

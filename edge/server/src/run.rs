@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use crate::audit;
 use crate::boot::{self, ClusterIdentity, DataDirs, FatalError};
 use crate::budget::Budgets;
+use crate::checkup::Checkup;
 use crate::clock::Clock;
 use crate::cluster::{self, Cluster, FatalReceiver, Identity, PeerRouter, Sockets};
 use crate::config::{self, Config};
@@ -46,6 +47,8 @@ pub struct Options {
     pub config_file: Option<PathBuf>,
     /// The web console. If it is empty and `MALACHI_CONSOLE_DIR` is unset, only the API is served.
     pub console: http::EmbeddedFiles,
+    /// The release that the node runs as. Only the upgrade drill changes the default.
+    pub build: broker::Build,
 }
 
 /// Runs the server until it receives SIGTERM or SIGINT, and returns the exit status.
@@ -95,7 +98,7 @@ fn start(options: &Options) -> Result<(), FatalError> {
     for warning in warnings {
         tracing::warn!(detail = warning, "configuration");
     }
-    let result = runtime.block_on(serve(Arc::new(config), options.console));
+    let result = runtime.block_on(serve(Arc::new(config), options));
     // The grace period is over: do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
@@ -112,7 +115,7 @@ fn config_error(options: &Options, problems: &[config::ConfigError]) -> FatalErr
     FatalError::General(lines.join("\n"))
 }
 
-async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), FatalError> {
+async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError> {
     let stop = ShutdownSignal::install()?;
     let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
     let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
@@ -125,12 +128,14 @@ async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), 
     let http_tls = open_tls(config.http.tls.clone())?;
     let metrics = Arc::new(Metrics::new(config.metrics));
     metrics.set_tls_enabled(tls.is_some());
-    for listener in tls.iter().chain(&http_tls).chain(config.peer_tls.iter().map(|peer| &peer.0)) {
+    let peer_tls = config.peer_tls.iter().map(|peer| &peer.0);
+    let certificates: Vec<_> = tls.iter().chain(&http_tls).chain(peer_tls).cloned().collect();
+    for listener in &certificates {
         tls::watch(listener.clone(), metrics.certificates.clone()).map_err(signal_error)?;
     }
     let budgets = Budgets::new(&config, metrics.budget.clone());
     let queues = Queues::new();
-    let data_dirs = boot::open(&config, &queues)?;
+    let data_dirs = boot::open(&config, options.build, &queues)?;
     let ready = Readiness::new(&data_dirs.disks.health());
     let (stop_clients, draining) = watch::channel(false);
     let shared = http::Shared {
@@ -147,13 +152,14 @@ async fn serve(config: Arc<Config>, console: http::EmbeddedFiles) -> Result<(), 
     let cluster_id = shared.cluster_id.clone();
     let (dashboard_stop, dashboard_stopped) = watch::channel(false);
     let dashboard = listen(dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
-    let dashboard = http::start(dashboard, console, shared, dashboard_stopped)
+    let dashboard = http::start(dashboard, options.console, shared, dashboard_stopped)
         .await
         .map_err(|error| FatalError::General(format!("cannot start the HTTP thread: {error}")))?;
     let key_refresher = tokio::spawn(auth.external.clone().run());
     let sweeper = tokio::spawn(sweep(auth.clone(), config.identity.sweep_interval));
     let sampler = tokio::spawn(history::record(metrics.clone(), queues.weak()));
-    let clients = ClientPort { socket: client, budgets, cluster_id, auth, metrics, tls, stop_clients };
+    let clients =
+        ClientPort { socket: client, budgets, cluster_id, auth, metrics, tls, certificates, stop_clients };
     let result = serve_node(&config, queues, data_dirs, sockets, clients, &ready, stop).await;
     sweeper.abort();
     key_refresher.abort();
@@ -208,12 +214,17 @@ async fn serve_node(
         serve_clients(config, clients, running, cluster_identity, ready, &mut stop, &mut fatal_rx).await;
     if let Some(joined) = joined {
         joined.leave().await;
+        tokio::time::sleep(ABSENCE_MIN.min(config.shutdown_grace)).await;
     }
     if let Some(closed) = served.closed {
         join_core(closed).await;
     }
     served.result
 }
+
+/// How long a stopping node stays away, so that its peers fail its segments over. They take a quicker return
+/// for a broken connection, and writes would then wait for this node's whole recovery.
+const ABSENCE_MIN: Duration = Duration::from_millis(300);
 
 /// Periodically evicts idle rate-limit buckets and expired sessions.
 async fn sweep(auth: Arc<Auth>, interval: Duration) {
@@ -233,6 +244,8 @@ struct ClientPort {
     auth: Arc<Auth>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
+    /// Those of every listener, for `malachi doctor`.
+    certificates: Vec<Arc<Tls>>,
     /// Also ends the streams and long polls of the HTTP ports.
     stop_clients: watch::Sender<bool>,
 }
@@ -270,7 +283,13 @@ async fn serve_clients(
     };
     match recovered {
         Ok(State::Stopped(stop)) => return early_exit(Err(stop_error(config, &stop))),
-        Ok(State::Recovering | State::Serving | State::ReadyToExit | State::Suspended) => {}
+        // Only the HTTP ports stay open, to report the cause.
+        Ok(State::Suspended) => {
+            ready.set_phase(Phase::Suspended);
+            stop.recv().await;
+            return early_exit(Ok(()));
+        }
+        Ok(State::Recovering | State::Serving | State::ReadyToExit) => {}
         Err(error) => return early_exit(Err(error)),
     }
     if let Err(error) = mark_initialized(config, cluster_identity).await {
@@ -299,6 +318,7 @@ async fn serve_clients(
         metrics,
         budgets,
         decompress_permits,
+        large_decompress_permit: tokio::sync::Semaphore::new(1),
         tls,
         readiness: ready.clone(),
     };
@@ -414,6 +434,8 @@ fn start_core(
     };
     node.directories =
         [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());
+    (node.build, node.format) = (data_dirs.build, data_dirs.format);
+    node.machine_version_pin = config.cluster.machine_version_pin;
     node.vnode_replicas = config.cluster.vnode_replicas;
     node.segment_replicas = config.cluster.segment_replicas;
     node.placement = config.cluster.placement.clone();
@@ -459,6 +481,8 @@ fn start_core(
         incarnation = data_dirs.incarnations.first.0,
         log_dir = %config.storage.log_dir.display(),
         raft_dir = %config.storage.raft_dir.display(),
+        release = data_dirs.build.release,
+        format = data_dirs.format,
         descriptors,
         memory_limit_bytes = config.memory.0,
         "starting"
@@ -473,6 +497,8 @@ fn start_core(
         .transpose()
         .map_err(|error| FatalError::General(format!("cannot export traces: {error}")))?;
     let deps = DriverDeps {
+        markers: data_dirs.markers,
+        checkup: Checkup::new(id, config, descriptors, clients.certificates.clone(), auth.clone()),
         traces: exporter.map(|exporter| Traces::new(exporter, &mut node)),
         raft_dir: Some(config.storage.raft_dir.clone()),
         clock,
@@ -496,7 +522,8 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
     match stop {
         StopReason::Unreadable { .. } => FatalError::General(stop.to_string()),
         StopReason::Damaged { .. } => FatalError::UnsafeData(format!(
-            "{stop} ({raft_dir}); restore the directory from a backup, {RECOVER_HINT}"
+            "{stop} ({raft_dir}); replace the node, run `malachi restore` on a new cluster, \
+             {RECOVER_HINT}"
         )),
         StopReason::Orphans { .. } => FatalError::UnsafeData(format!(
             "{stop}: {log_dir} holds records that are unknown to {raft_dir}; restore the matching Raft \
@@ -510,6 +537,7 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
         StopReason::UnknownFlag { .. } => {
             FatalError::UnsafeData(format!("{stop}; upgrade to a release that supports it"))
         }
+        StopReason::FormatNotRaised { .. } => FatalError::UnsafeData(stop.to_string()),
         StopReason::NewerFormat { .. } => {
             FatalError::UnsafeData(format!("{stop}; run the release that wrote it or a newer one"))
         }
@@ -561,7 +589,7 @@ mod tests {
         for (stop, parts) in [
             (flag, ["later", "old", "upgrade to a release that supports it"]),
             (StopReason::Orphans { replicas: 3 }, ["3", "/nowhere", "restore the matching Raft directory"]),
-            (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "restore the directory"]),
+            (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "malachi restore"]),
         ] {
             let error = describe_stop(dir, dir, &stop);
             let line = error.to_string();

@@ -9,6 +9,7 @@ use wire::response::{self, ClusterNode, ClusterStatus, Rebalancing, Resharding};
 use crate::cluster::NodeNames;
 use crate::lossy;
 use crate::ring::RingStep;
+use crate::upgrade::FloorChange;
 
 /// What a new node needs in order to join, besides a name, an address and the cluster's secret or certificate.
 #[derive(Debug, Serialize, ToSchema)]
@@ -201,11 +202,29 @@ pub struct FlagEnabled {
     pub refusal: Option<String>,
     /// Names of the nodes that are down or do not support the flag.
     pub unsupported_by: Vec<String>,
+    /// The on-disk format that the flag raises the nodes to, if it changes any.
+    #[schema(required)]
+    pub format: Option<u16>,
+    /// Null if the broker is too old to report it.
+    #[schema(required)]
+    pub rollback_floor: Option<FloorChange>,
 }
 
 impl FlagEnabled {
-    pub fn new(flag: &str, dry_run: bool, result: &response::FlagEnabled) -> Self {
+    /// `before` must have been read before the flag was enabled.
+    pub fn new(
+        flag: &str,
+        dry_run: bool,
+        result: &response::FlagEnabled,
+        before: Option<&response::UpgradeStatus>,
+    ) -> Self {
+        let raise = before.and_then(|status| status.flags.iter().find(|listed| listed.name == flag));
         Self {
+            format: raise.map(|raise| raise.format),
+            rollback_floor: before.map(|status| FloorChange {
+                before: lossy(&status.floor),
+                after: lossy(raise.map_or(&status.floor, |raise| &raise.floor)),
+            }),
             flag: flag.to_owned(),
             dry_run,
             refusal: result.refusal.as_deref().map(lossy),

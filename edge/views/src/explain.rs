@@ -44,6 +44,7 @@ pub struct Explanation {
 
 impl Explanation {
     pub fn new(explanation: &response::Explanation, names: &NodeNames) -> Self {
+        let facts = explanation.facts.iter().filter(|(name, _)| name != crate::checkup::FACT);
         Self {
             verdict: explanation.verdict.into(),
             cause: lossy(&explanation.cause),
@@ -51,7 +52,7 @@ impl Explanation {
             duration_ms: explanation.since_ms,
             next: lossy(&explanation.next),
             reported_by: names.name_of(explanation.reported_by),
-            facts: explanation.facts.iter().map(|(name, text)| (lossy(name), lossy(text))).collect(),
+            facts: facts.map(|(name, text)| (lossy(name), lossy(text))).collect(),
             segment: explanation.segment.as_ref().map(|info| Segment::new(info, names)),
         }
     }

@@ -35,6 +35,7 @@ macro_rules! wire_enum {
 
 pub mod access;
 pub mod change;
+pub mod checkup;
 pub mod cluster;
 pub mod explain;
 pub mod group;
@@ -49,6 +50,7 @@ pub mod segment;
 pub mod setting;
 mod source;
 pub mod topic;
+pub mod upgrade;
 pub mod user_transfer;
 
 pub use page::Page;

@@ -14,6 +14,9 @@ pub struct Policies {
 pub struct Policy {
     pub name: String,
     pub settings: PolicySettings,
+    /// What needs attention, such as a constraint that no node satisfies. Absent if nothing does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// An absent setting inherits the cluster default, and null turns the setting off.
@@ -41,6 +44,33 @@ pub struct PolicySettings {
     /// Whether ranges split and merge automatically.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub auto_split: Option<Option<bool>>,
+    /// A topic's oldest sealed segments are deleted while all its ranges together are larger than this.
+    #[serde(rename = "retention.max_topic_bytes")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_topic_bytes: Option<Option<u64>>,
+    /// Replicas of each segment, from 1 to 16. It cannot be turned off.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<Option<u8>>,
+    /// A label selector, such as `disk=ssd,zone in (a,b),!spot`. Only matching nodes receive replicas.
+    #[serde(rename = "placement.require")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub require: Option<Option<String>>,
+    /// A label selector. Nodes that match more of its terms are used first.
+    #[serde(rename = "placement.prefer")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub prefer: Option<Option<String>>,
+    /// The number of values of `spread_by` that a segment should span.
+    #[serde(rename = "placement.min_domains")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub min_domains: Option<Option<u8>>,
+    /// The largest difference between a segment's replica counts in any two domains.
+    #[serde(rename = "placement.max_skew")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_skew: Option<Option<u8>>,
+    /// Whether writes are refused while the two domain rules cannot be met.
+    #[serde(rename = "placement.strict_domains")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub strict_domains: Option<Option<bool>>,
 }
 
 /// Keeps null distinct from an absent key.
@@ -54,9 +84,12 @@ pub struct TopicPolicy {
     /// The name of the bound policy, if any.
     #[schema(required)]
     pub policy: Option<String>,
-    /// False if the bound policy was deleted.
+    /// False if the bound policy has no definition.
     pub defined: bool,
     pub settings: EffectivePolicy,
+    /// What needs attention, such as a constraint that no node satisfies. Absent if nothing does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The value and source of each setting in `PolicySettings`.
@@ -72,6 +105,19 @@ pub struct EffectivePolicy {
     pub unread_max_age_ms: EffectiveNumber,
     pub spread_by: EffectiveText,
     pub auto_split: EffectiveSwitch,
+    #[serde(rename = "retention.max_topic_bytes")]
+    pub max_topic_bytes: EffectiveNumber,
+    pub replication_factor: EffectiveNumber,
+    #[serde(rename = "placement.require")]
+    pub require: EffectiveText,
+    #[serde(rename = "placement.prefer")]
+    pub prefer: EffectiveText,
+    #[serde(rename = "placement.min_domains")]
+    pub min_domains: EffectiveNumber,
+    #[serde(rename = "placement.max_skew")]
+    pub max_skew: EffectiveNumber,
+    #[serde(rename = "placement.strict_domains")]
+    pub strict_domains: EffectiveSwitch,
 }
 
 // A macro instead of a generic type, so that each schema has a plain name.
@@ -92,7 +138,7 @@ effective!(EffectiveNumber, u64);
 effective!(EffectiveText, String);
 effective!(EffectiveSwitch, bool);
 
-/// Where a value comes from. `undefined` is the fallback for a topic whose policy was deleted.
+/// Where a value comes from. `undefined` is the fallback for a topic whose policy has no definition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicySource {

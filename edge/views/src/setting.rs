@@ -38,6 +38,5 @@ pub enum SettingOrigin {
 #[serde(rename_all = "snake_case")]
 pub enum SettingEffect {
     Active,
-    NotImplemented,
     Ignored,
 }

@@ -212,7 +212,7 @@ impl World {
             Action::HandoffComplete => {
                 return Err(Violation::new("REPLY", "the node left without a shutdown request"));
             }
-            Action::Suspended => {
+            Action::Suspended | Action::RaiseFormat(_) => {
                 return Err(Violation::new("REPLY", "the node suspended service without an upgrade"));
             }
             Action::Stop(stop) => {

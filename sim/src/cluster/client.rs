@@ -412,6 +412,14 @@ impl World {
                 let active = ranges.iter().filter(|range| range.state == RangeState::Active);
                 self.clients.ranges.insert(topic.clone(), active.map(|range| range.range).collect());
             }
+            (Op::Administer(Change::CanaryCommand), Reply::FlagEnabled(_)) => {
+                let cluster = self.process(id).node.cluster_metadata().version();
+                crate::invariants::inv_48::not_ahead(
+                    "an accepted command",
+                    broker::Build::CANARY.version(),
+                    cluster,
+                )?;
+            }
             (Op::RaftStatus { .. }, reply) => self.check_status_report(id, &reply)?,
             (Op::Reshard(_), Reply::Resharding(_))
             | (Op::Administer(_), Reply::Done | Reply::Rebalancing(_) | Reply::FlagEnabled(_))

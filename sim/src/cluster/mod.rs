@@ -46,7 +46,7 @@ pub use crate::outcome::Failure;
 pub type Scenario = fn(u64, Options) -> Result<Summary, Failure>;
 
 /// The scenarios available through `--scenario`. Each also has its own test.
-pub const SCENARIOS: [(&str, Scenario); 15] = [
+pub const SCENARIOS: [(&str, Scenario); 16] = [
     ("partial-partition-leader", |seed, options| {
         scenarios::partial_partition(seed, false, options).map(|(_, summary)| summary)
     }),
@@ -65,6 +65,7 @@ pub const SCENARIOS: [(&str, Scenario); 15] = [
     ("lagging-and-corrupt-replicas", records::scenarios::lagging_and_corrupt_replicas),
     ("repair-on-full-volume", records::scenarios::repair_on_full_volume),
     ("stale-primary-of-empty-segment", records::scenarios::stale_primary_of_empty_segment),
+    ("changing-constraints", records::constraints::run),
     ("replica-of-unknown-topic", records::scenarios::replica_of_unknown_topic),
 ];
 

@@ -134,6 +134,7 @@ impl World {
             flags: self.upgrade.on_boot(id),
             incarnation: first_incarnation(node.boot_id),
         };
+        config.build = self.build_of(id);
         config.bootstrap = formation;
         config.vnode_replicas = setup.vnode_replicas;
         config.replace_after = setup.replace_after;
@@ -312,6 +313,7 @@ impl World {
             self.perform(id, action)?;
         }
         self.check_feature_flag(id)?;
+        self.check_machine_versions(id)?;
         self.check_node(id)?;
         self.check_loaded_groups(id)
     }
@@ -413,7 +415,9 @@ impl World {
                 self.log(|| format!("node {id} finished its graceful shutdown"));
                 self.schedule_in(1, SimEvent::FinishShutdown(process_id));
             }
-            Action::Suspended => {
+            // It joined late. `check_machine_versions` reports registered nodes that are left behind.
+            Action::Suspended if self.upgrade.runs_old_build(id) => self.process(id).needs_restart = true,
+            Action::Suspended | Action::RaiseFormat(_) => {
                 return Err(Violation::new("REPLY", "a node suspended service without an upgrade"));
             }
             Action::Push { stream, fetched } => return self.on_push(stream, &fetched),

@@ -35,6 +35,9 @@ pub(super) enum Change {
     Bind(String, usize, Option<String>),
     Rebalance,
     EnableFlag,
+    Finalize,
+    /// Proposes a command of the next machine version.
+    CanaryCommand,
 }
 
 impl Change {
@@ -52,6 +55,11 @@ impl Change {
                 name: name.as_deref().map(bytes),
             }),
             Self::Rebalance => Request::Cluster(ClusterRequest::Rebalance { dry_run: false }),
+            Self::Finalize => Request::Cluster(ClusterRequest::FinalizeUpgrade),
+            Self::CanaryCommand => Request::Cluster(ClusterRequest::EnableFlag {
+                flag: Some(bytes("canary-command")),
+                dry_run: false,
+            }),
             Self::EnableFlag => {
                 Request::Cluster(ClusterRequest::EnableFlag { flag: Some(bytes(FLAG)), dry_run: false })
             }
@@ -76,7 +84,7 @@ struct Binding {
 }
 
 /// The state and model of the admin workload.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Administrators {
     rng: Option<SmallRng>,
     policies: BTreeMap<String, PolicyHistory>,
@@ -118,14 +126,17 @@ impl Administrators {
                 );
                 Change::Define(name, policy)
             }
-            (_, name) => {
-                let bindings = self.bindings.entry(topic.clone()).or_default();
-                let replaces =
-                    (0..bindings.len()).filter(|index| bindings[*index].outcome == Outcome::Acked).collect();
-                bindings.push(Binding { name: name.clone(), outcome: Outcome::Unknown, replaces });
-                Change::Bind(topic.clone(), bindings.len() - 1, name)
-            }
+            (_, name) => self.bind(topic, name),
         })
+    }
+
+    /// Adds a request to bind or unbind a topic to the model, and returns it.
+    pub(super) fn bind(&mut self, topic: &str, name: Option<String>) -> Change {
+        let bindings = self.bindings.entry(topic.to_owned()).or_default();
+        let replaces =
+            (0..bindings.len()).filter(|index| bindings[*index].outcome == Outcome::Acked).collect();
+        bindings.push(Binding { name: name.clone(), outcome: Outcome::Unknown, replaces });
+        Change::Bind(topic.to_owned(), bindings.len() - 1, name)
     }
 
     pub(super) fn record_outcome(&mut self, change: &Change, recorded: Outcome) {
@@ -140,7 +151,7 @@ impl Administrators {
                 self.bindings.entry(topic.clone()).or_default()[*index].outcome = recorded
             }
             Change::EnableFlag => self.flag.record(recorded),
-            Change::Rebalance => {}
+            Change::Rebalance | Change::Finalize | Change::CanaryCommand => {}
         }
     }
 
@@ -154,7 +165,7 @@ impl Administrators {
         let is_valid = if is_enabled { self.flag.possibly_applied() } else { self.flag.acked == 0 };
         ensure(is_valid, "DURABILITY", || format!("feature flag enabled: {is_enabled}; {:?}", self.flag))?;
         for (name, history) in &self.policies {
-            let is_valid = match cluster.policy(name) {
+            let is_valid = match cluster.policy(name).filter(|_| cluster.is_policy_bindable(name)) {
                 Some(policy) => {
                     *policy == history.policy
                         && history.defined.possibly_applied()
@@ -202,6 +213,7 @@ impl World {
     pub(super) fn administer(&mut self, id: NodeId) -> Result<(), Violation> {
         let topics: Vec<String> = self.model.topics.keys().cloned().collect();
         let Some(change) = self.administrators.sample(&topics) else { return Ok(()) };
+        self.try_new_version(id)?;
         // Only the leader of the cluster Raft group accepts a rebalance.
         let leader = self.leader(CLUSTER_GROUP).map(|(leader, _)| leader);
         let target = leader.filter(|leader| {
@@ -220,6 +232,10 @@ impl World {
         let (leader, _) = self.leader(CLUSTER_GROUP)?;
         let cluster = self.nodes[&leader].process.as_ref()?.node.cluster_metadata();
         let policy = cluster.policy(state.topic(segment.range.topic)?.policy.as_ref()?.as_str())?;
+        // Constraints take priority over spreading.
+        if policy.has_constraints() {
+            return None;
+        }
         let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<BTreeSet<_>>().len();
         let (actual, possible) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
         (policy.spread_by == Setting::Value(Bytes::from_static(RACK.as_bytes())) && actual < possible)

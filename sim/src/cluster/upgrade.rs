@@ -1,13 +1,17 @@
-//! A rolling upgrade under faults. Nodes start on a build that lacks a feature flag and restart one at a time
-//! on a build that supports it. Meanwhile the admin workload tries to enable the flag prematurely.
+//! A rolling upgrade under faults. Nodes restart one at a time on the canary build, which adds a feature flag
+//! and a machine version, and one of them is rolled back once. Meanwhile the admin workload prematurely tries
+//! to enable the flag, to finalize, and to use the new version's command.
+//! Seeds that stay at machine version 1 upgrade only the flag.
 //!
 //! - The flag is never enabled while a registered node runs the old build (C-10), because that node would
 //!   have to stop.
-//! - The flag can be enabled once all nodes are upgraded and the cluster has healed.
+//! - Machine versions obey INV-48, and members on different builds keep equal states (INV-45).
+//! - Finalizing and the flag succeed once all nodes are upgraded and the cluster has healed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use broker::Build;
 use broker::test_hooks::CLUSTER_GROUP;
 use metadata::cluster::NodeState;
 use types::NodeId;
@@ -15,12 +19,15 @@ use types::NodeId;
 use super::client::Op;
 use super::policies::{Change, FLAG};
 use super::world::{SimEvent, World};
-use crate::invariants::{Violation, ensure};
+use crate::invariants::{Violation, ensure, inv_48};
 
 /// Tracks which build each node has.
 #[derive(Debug, Default)]
 pub(super) struct Upgrade {
     is_enabled: bool,
+    has_rolled_back: bool,
+    /// Whether any node has applied the new machine version.
+    is_finalized: bool,
     /// Nodes that would run the old build on their next boot.
     old_installed: BTreeSet<NodeId>,
     /// Nodes whose last boot ran the old build.
@@ -32,12 +39,13 @@ impl Upgrade {
     pub(super) fn new(seed: u64, nodes: Vec<NodeId>) -> Self {
         let is_enabled = seed % 9 == 8;
         let old_installed: BTreeSet<NodeId> = nodes.into_iter().filter(|_| is_enabled).collect();
-        Self { is_enabled, old_running: old_installed.clone(), old_installed }
+        Self { is_enabled, old_running: old_installed.clone(), old_installed, ..Self::default() }
     }
 
     /// Records a boot and returns the feature flags that the node's build supports.
     pub(super) fn on_boot(&mut self, id: NodeId) -> BTreeSet<Arc<str>> {
         if self.old_installed.contains(&id) {
+            self.old_running.insert(id);
             return BTreeSet::new();
         }
         self.old_running.remove(&id);
@@ -50,16 +58,86 @@ impl Upgrade {
 }
 
 impl World {
+    /// Whether the upgrade brings a machine version as well as the flag.
+    fn mixes_versions(&self) -> bool {
+        self.upgrade.is_enabled && self.build == Build::CURRENT
+    }
+
+    /// The build of the node's last boot.
+    pub(super) fn build_of(&self, id: NodeId) -> Build {
+        if self.mixes_versions() && !self.upgrade.runs_old_build(id) { Build::CANARY } else { self.build }
+    }
+
     /// Upgrades the next node once the previous one has restarted.
     pub(super) fn upgrade_next_node(&mut self) {
+        // Two registered old nodes keep a concurrent request from ending the rollback window.
+        let is_guarded = self.mixes_versions()
+            && self.nodes.values().filter_map(|node| node.process.as_ref()).any(|process| {
+                let nodes = process.node.cluster_metadata().nodes();
+                nodes
+                    .filter(|(id, node)| {
+                        node.state == NodeState::Active && self.upgrade.old_installed.contains(id)
+                    })
+                    .count()
+                    >= 2
+            });
         let upgrade = &mut self.upgrade;
         upgrade.old_running.retain(|id| self.nodes.contains_key(id));
         upgrade.old_installed.retain(|id| self.nodes.contains_key(id));
         let next = upgrade.old_running.difference(&upgrade.old_installed).next().copied();
-        if let Some(id) = next.or_else(|| upgrade.old_installed.pop_first()) {
+        let may_roll_back = next.is_none() && !upgrade.has_rolled_back;
+        let upgraded = self.nodes.keys().copied().find(|id| !upgrade.runs_old_build(*id));
+        if let Some(id) = upgraded.filter(|_| may_roll_back && is_guarded) {
+            upgrade.has_rolled_back = true;
+            upgrade.old_installed.insert(id);
+            self.log(|| format!("node {id} is rolled back"));
+            self.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
+        } else if let Some(id) = next.or_else(|| upgrade.old_installed.pop_first()) {
             self.log(|| format!("node {id} is upgraded"));
             self.schedule_in(1, SimEvent::StartShutdown((id, self.nodes[&id].boot_id)));
         }
+    }
+
+    /// Tries to finalize and to use the new version, if node `id` runs the new build.
+    pub(super) fn try_new_version(&mut self, id: NodeId) -> Result<(), Violation> {
+        if self.build_of(id) != Build::CANARY {
+            return Ok(());
+        }
+        self.request(id, Op::Administer(Change::CanaryCommand))?;
+        self.request(id, Op::Administer(Change::Finalize))
+    }
+
+    /// Checks INV-48 against one node's metadata.
+    pub(super) fn check_machine_versions(&mut self, id: NodeId) -> Result<(), Violation> {
+        let Some(process) =
+            self.nodes[&id].process.as_ref().filter(|_| self.mixes_versions() && !self.upgrade.is_finalized)
+        else {
+            return Ok(());
+        };
+        let (node, old) = (&process.node, Build::CURRENT.version());
+        let state = node.cluster_metadata();
+        if state.version() > old {
+            self.upgrade.is_finalized = true;
+            let members = state.nodes().filter(|(_, node)| node.state != NodeState::Joining);
+            return inv_48::supported_by_all(
+                state.version(),
+                members.map(|(id, _)| (id, self.build_of(id).version())),
+            );
+        }
+        let vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
+        vnodes.map(|vnode| vnode.version()).try_for_each(|version| inv_48::not_ahead("a vnode", version, old))
+    }
+
+    /// Whether every node has every Raft group at the new machine version.
+    fn runs_new_version(&self) -> bool {
+        let new = Build::CANARY.version();
+        self.nodes.values().filter_map(|node| node.process.as_ref()).all(|process| {
+            let state = process.node.cluster_metadata();
+            let mut vnodes = state.topology().into_iter().flat_map(|topology| topology.placements.keys());
+            state.version() == new
+                && vnodes
+                    .all(|id| process.node.vnode_metadata(*id).is_some_and(|vnode| vnode.version() == new))
+        })
     }
 
     /// Checks C-10 against one node's cluster metadata.
@@ -86,18 +164,21 @@ impl World {
         }
     }
 
-    /// Checks that the healed cluster can enable the feature flag.
+    /// Checks that the healed cluster can finalize and enable the feature flag.
     pub(super) fn enable_feature_flag(&mut self) -> Result<(), Violation> {
         let deadline = self.now + 40_000_000;
         while self.upgrade.is_enabled {
             let leader = self.leader(CLUSTER_GROUP).map(|(id, _)| id);
-            if leader.is_some_and(|id| self.process(id).node.cluster_metadata().is_enabled(FLAG)) {
+            if (!self.mixes_versions() || self.runs_new_version())
+                && leader.is_some_and(|id| self.process(id).node.cluster_metadata().is_enabled(FLAG))
+            {
                 self.summary.upgrades += 1;
                 break;
             }
             ensure(self.now < deadline, "LIVENESS", || {
-                "all nodes are upgraded, but the feature flag cannot be enabled".to_owned()
+                "all nodes are upgraded, but the flag or the machine version does not follow".to_owned()
             })?;
+            self.try_new_version(leader.unwrap_or(self.ids()[0]))?;
             self.request_and_wait(leader.unwrap_or(self.ids()[0]), Op::Administer(Change::EnableFlag))?;
         }
         Ok(())

@@ -6,6 +6,7 @@
 pub mod busy_loop;
 pub mod c_07;
 pub mod c_13;
+pub mod constraints;
 pub mod inv_01;
 pub mod inv_02;
 pub mod inv_03;

@@ -21,8 +21,7 @@ pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic
     let Some(policy) = cluster.policy(name.as_str()) else {
         return plain((config.retention.unresolved_age_ms_max, None));
     };
-    let Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, spread_by: _, auto_split: _ } =
-        policy;
+    let Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, .. } = policy;
     let mut limits = plain((resolve(age_ms_max, defaults.0), resolve(bytes_max, defaults.1)));
     if let Setting::Value(unread) = unread_age_ms_max {
         limits.age = Some(*unread);

@@ -107,6 +107,7 @@ impl World {
             unread_age_ms_max: setting([0, 5000, 40_000]),
             spread_by: Setting::Inherit,
             auto_split: Setting::Inherit,
+            ..Policy::default()
         };
         let read_is_set = matches!(policy.read_age_ms_max, Setting::Value(_));
         let policy = match policy.unread_age_ms_max {

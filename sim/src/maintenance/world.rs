@@ -488,6 +488,7 @@ fn millis(time: Duration) -> u64 {
 /// Picks settings under which rolls, retention, orphan collection and scrubbing run constantly.
 fn config(seed: u64, options: Options, rng: &mut SmallRng) -> broker::Config {
     let mut config = broker::Config::new(NodeId(u128::from(seed) + 1), 0);
+    config.build = crate::build_for_seed(seed);
     config.segment_bytes = [100, 300, 1000][rng.random_range(0..3)];
     config.prepare_segments = seed % 4 == 1;
     config.segment_age = rng.random_bool(0.3).then(|| Duration::from_secs(rng.random_range(1..8)));

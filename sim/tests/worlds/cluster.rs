@@ -22,6 +22,15 @@ fn invariants_hold_for_80_seeds() {
     assert!(total.probes > 300 && total.graceful_shutdowns > 15 && total.upgrades == 8, "{total:?}");
 }
 
+/// These seeds upgrade, roll back and finalize under faults, with two machine versions in one cluster.
+#[test]
+fn mixed_versions_stay_consistent() {
+    for seed in (503..600).step_by(9) {
+        let summary = world::run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
+        assert_eq!(summary.upgrades, 1, "seed {seed}");
+    }
+}
+
 /// Each of these seeds once exposed a bug.
 #[test]
 fn regression_seeds_pass() {

@@ -127,6 +127,27 @@ fn repair_moves_replica_off_a_full_volume() {
 }
 
 #[test]
+fn replicas_follow_changing_constraints() {
+    let mut total = Summary::default();
+    for seed in 0..6 {
+        let result = records::constraints::run(seed, Options::default());
+        total.add(result.unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    assert!(total.records_acknowledged > 500 && total.power_losses > 5 && total.partitions > 5, "{total:?}");
+}
+
+#[test]
+fn ignoring_constraints_is_detected() {
+    for (mutant, symptom) in [(Mutant::RepairOnExcluded, "excluded for"), (Mutant::NeverSpread, "belongs on")]
+    {
+        let options = Options { mutant: Some(mutant), ..Options::default() };
+        seeds::until_detected(mutant, 40, |seed| {
+            records::constraints::run(seed, options).is_err_and(|it| it.violation.detail.contains(symptom))
+        });
+    }
+}
+
+#[test]
 fn every_replication_mutant_is_detected() {
     // Each limit is several times the measured seed count.
     for (mutant, seeds) in [

@@ -5,6 +5,7 @@ import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, DataTable, Empty, Panel, Status } from "@/components";
 import { DryRun, useDryRun } from "./DryRun";
+import { RollbackFloor } from "./RollbackFloor";
 
 export function Flags() {
   const flags = useQuery({ queryKey: ["flags"], queryFn: () => unwrap(api.GET("/api/v1/flags")) });
@@ -65,7 +66,13 @@ function Enable({ flag, onClose }: { flag: string; onClose: () => void }) {
     >
       A flag cannot be turned off again. You lose the option to downgrade to a build that does not know it.
       <DryRun plan={plan}>
-        {({ unsupported_by }) => `Nodes down or without support: ${unsupported_by.join(", ") || "none"}.`}
+        {({ unsupported_by, format, rollback_floor }) => (
+          <>
+            {rollback_floor && <RollbackFloor {...rollback_floor} />}
+            <div>The on-disk format {format ? `rises to ${format}` : "does not change"}.</div>
+            <div>Nodes down or without support: {unsupported_by.join(", ") || "none"}.</div>
+          </>
+        )}
       </DryRun>
     </Confirm>
   );

@@ -1,4 +1,4 @@
-import { Group } from "@mantine/core";
+import { Group, Text } from "@mantine/core";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { useState } from "react";
@@ -31,6 +31,14 @@ function settingColumns({ settings }: Schema<"TopicPolicy">): ColumnDef<Setting>
 }
 
 /** The retention in effect for a topic, and the policies that it can use. */
+function Warnings({ warnings = [] }: { warnings?: string[] }) {
+  return warnings.map((warning) => (
+    <Text key={warning} component="div" size="sm">
+      <Status tone="warn">Warning</Status> {warning}
+    </Text>
+  ));
+}
+
 export function PolicyTab() {
   const { topic = "" } = useParams();
   const [dialog, setDialog] = useState<Dialog>();
@@ -62,7 +70,15 @@ export function PolicyTab() {
   const button = { size: "xs", variant: "default" } as const;
   const columns: ColumnDef<Policy>[] = [
     { header: "Policy", accessorKey: "name" },
-    { header: "Overrides", cell: ({ row }) => describeOverrides(row.original.settings) },
+    {
+      header: "Overrides",
+      cell: ({ row }) => (
+        <>
+          {describeOverrides(row.original.settings)}
+          <Warnings {...row.original} />
+        </>
+      ),
+    },
     {
       header: "Actions",
       meta: { numeric: true },
@@ -96,6 +112,7 @@ export function PolicyTab() {
   ];
   return (
     <>
+      <Warnings {...effective.data} />
       <Panel
         flush
         title="Retention in effect"

@@ -25,6 +25,8 @@ const SIZE: Kind = {
   units: { bytes: 1, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 },
 };
 const TEXT: Kind = { format: (text) => String(text ?? "Off"), initial: "zone", off: null };
+const SELECTOR: Kind = { ...TEXT, initial: "disk=ssd" };
+const count = (unit: string, initial: number): Kind => ({ ...TEXT, initial, units: { [unit]: 1 } });
 const SWITCH: Kind = { format: (on) => (on ? "On" : "Off"), initial: true, off: false };
 
 export const SETTINGS = [
@@ -41,6 +43,12 @@ export const SETTINGS = [
     ...SIZE,
   },
   {
+    key: "retention.max_topic_bytes",
+    label: "Maximum topic size",
+    effect: "Limits all ranges together",
+    ...SIZE,
+  },
+  {
     key: "retention.read_max_age_ms",
     label: "Age limit once read",
     effect: "For segments that every group has committed",
@@ -53,6 +61,42 @@ export const SETTINGS = [
     ...AGE,
   },
   { key: "spread_by", label: "Spread replicas by", effect: "A node attribute, such as zone", ...TEXT },
+  {
+    key: "replication_factor",
+    label: "Replication factor",
+    effect: "Replicas of each segment",
+    ...count("replicas", 3),
+  },
+  {
+    key: "placement.require",
+    label: "Required nodes",
+    effect: "Only nodes that match this selector get replicas",
+    ...SELECTOR,
+  },
+  {
+    key: "placement.prefer",
+    label: "Preferred nodes",
+    effect: "Nodes that match this selector are used first",
+    ...SELECTOR,
+  },
+  {
+    key: "placement.min_domains",
+    label: "Minimum domains",
+    effect: "Failure domains that each segment spans",
+    ...count("domains", 2),
+  },
+  {
+    key: "placement.max_skew",
+    label: "Maximum skew",
+    effect: "Largest difference between two domains",
+    ...count("replicas", 1),
+  },
+  {
+    key: "placement.strict_domains",
+    label: "Strict domains",
+    effect: "Refuses writes that break a domain rule",
+    ...SWITCH,
+  },
   {
     key: "auto_split",
     label: "Automatic splits",

@@ -1,5 +1,6 @@
 //! Handlers for administrative requests: topics, ranges, storage policies, routes and diagnostics.
 
+pub(crate) mod backup;
 pub(crate) mod explain;
 pub(crate) mod inspect;
 pub(crate) mod policies;

@@ -4,8 +4,8 @@
 //! topic binds only to an existing policy, and deleting a policy in use requires `force`.
 //!
 //! - In a cluster, requests wait for a read barrier, so they see changes acknowledged by other nodes.
-//! - The checks precede the proposal, so concurrent requests can still leave a topic bound to a deleted
-//!   policy. Such a topic retains all data, up to a dedicated fallback limit.
+//! - The checks precede the proposal, so a bind can race a delete. Deletion therefore only retires the policy,
+//!   which keeps applying to its topics (see `maintenance::policy_purge`).
 
 use bytes::Bytes;
 use metadata::cluster::{Command, Policy, PolicyName, Setting};
@@ -13,7 +13,7 @@ use metadata::vnode::Topic;
 use types::limits;
 use wire::Reason;
 
-use crate::api::action::{EffectiveSetting, Reply, SettingSource, TopicPolicy};
+use crate::api::action::{EffectiveSetting, ListedPolicy, Reply, SettingSource, TopicPolicy};
 use crate::api::event::{PolicyRequest, RequestId};
 use crate::auth::{Role, Session};
 use crate::metadata::MetadataError;
@@ -26,6 +26,8 @@ const LIST_BYTES: usize = 64;
 /// Upper bound on one encoded policy: a fixed part, plus a name and an attribute that escaping may double in
 /// size.
 const POLICY_BYTES: usize = 256 + 2 * 2 * limits::POLICY_NAME_BYTES_MAX;
+/// Upper bound on what constraints add to that.
+const CONSTRAINT_BYTES: usize = 256 + 2 * types::selector::SELECTOR_BYTES_MAX;
 
 fn required_role(request: &PolicyRequest) -> Role {
     match request {
@@ -82,8 +84,7 @@ impl Node {
                 Ok(None)
             }
             PolicyRequest::Delete { name, force } => {
-                let parsed = PolicyName::new(&name).map_err(|_| Reason::NoSuchPolicy)?;
-                self.ctx.meta.cluster().policy(parsed.as_str()).ok_or(Reason::NoSuchPolicy)?;
+                let parsed = self.bindable_policy(&name)?;
                 if !force && self.is_policy_bound(&parsed) {
                     return Err(Reason::PolicyInUse);
                 }
@@ -91,14 +92,16 @@ impl Node {
                 if !force && !self.ctx.meta.is_fully_loaded() {
                     return Err(Reason::Unavailable);
                 }
-                self.ctx.propose_cluster(&Command::DeletePolicy { name }, Continuation::Policy(id));
+                let retire = Command::RetirePolicy { name: name.clone() };
+                let can_retire = retire.version() <= self.ctx.meta.cluster().version();
+                let command = if can_retire { retire } else { Command::DeletePolicy { name } };
+                self.ctx.propose_cluster(&command, Continuation::Policy(id));
                 Ok(None)
             }
             PolicyRequest::Bind { topic, name } => {
                 let topic = topic.and_then(|name| self.topic(&name)).ok_or(Reason::NoSuchTopic)?;
                 if let Some(name) = &name {
-                    let name = PolicyName::new(name).map_err(|_| Reason::NoSuchPolicy)?;
-                    self.ctx.meta.cluster().policy(name.as_str()).ok_or(Reason::NoSuchPolicy)?;
+                    self.bindable_policy(name)?;
                 }
                 self.ctx.bind_policy(id, topic, name);
                 Ok(None)
@@ -119,54 +122,67 @@ impl Node {
 
     fn list_policies(&self) -> Result<Reply, Reason> {
         let cluster = self.ctx.meta.cluster();
-        let bytes = LIST_BYTES + cluster.policies().count() * POLICY_BYTES;
-        if bytes > self.ctx.config.frame_bytes_max {
-            return Err(Reason::Unsupported);
+        let (mut bytes, mut rows) = (LIST_BYTES, Vec::new());
+        for (name, policy) in cluster.policies().filter(|(name, _)| cluster.is_policy_bindable(name.as_str()))
+        {
+            let warnings = self.ctx.placement_warnings(policy);
+            bytes += POLICY_BYTES + usize::from(policy.is_extended()) * CONSTRAINT_BYTES;
+            bytes += warnings.iter().map(|warning| 2 * warning.len()).sum::<usize>();
+            if bytes > self.ctx.config.frame_bytes_max {
+                return Err(Reason::Unsupported);
+            }
+            rows.push(ListedPolicy { name: name.to_string(), policy: policy.clone(), warnings });
         }
-        let row = |(name, policy): (&PolicyName, &Policy)| (name.as_str().to_owned(), policy.clone());
-        Ok(Reply::Policies(cluster.policies().map(row).collect()))
+        Ok(Reply::Policies(rows))
+    }
+
+    fn bindable_policy(&self, name: &[u8]) -> Result<PolicyName, Reason> {
+        let name = PolicyName::new(name).ok();
+        name.filter(|name| self.ctx.meta.cluster().is_policy_bindable(name.as_str()))
+            .ok_or(Reason::NoSuchPolicy)
     }
 
     fn effective_policy(&self, topic: &Topic) -> TopicPolicy {
-        let defaults = &self.ctx.config.retention;
-        let spread_by = self.ctx.config.placement.spread_by.as_ref();
-        let spread_by = spread_by.map(|key| Bytes::copy_from_slice(key.as_bytes()));
-        let splits = self.ctx.config.auto_split.enabled;
-        let name = topic.policy.as_ref().map(|name| name.as_str().to_owned());
-        let policy = name.as_ref().and_then(|name| self.ctx.meta.cluster().policy(name));
-        let is_defined = policy.is_some();
-        if let (Some(name), None) = (&name, policy) {
-            // The policy does not exist. Only the fallback age limit applies, and placement uses the
-            // defaults.
-            let unlimited = || EffectiveSetting { value: None, source: SettingSource::Undefined };
-            let age_ms_max =
-                EffectiveSetting { value: defaults.unresolved_age_ms_max, source: SettingSource::Undefined };
-            return TopicPolicy {
-                name: Some(name.clone()),
-                is_defined,
-                age_ms_max,
-                bytes_max: unlimited(),
-                read_age_ms_max: unlimited(),
-                unread_age_ms_max: unlimited(),
-                spread_by: EffectiveSetting { value: spread_by, source: SettingSource::Default },
-                auto_split: EffectiveSetting { value: Some(splits), source: SettingSource::Default },
-            };
+        let (config, cluster) = (&self.ctx.config, self.ctx.meta.cluster());
+        let name = topic.policy.as_ref().map(ToString::to_string);
+        let definition = name.as_ref().and_then(|name| cluster.policy(name));
+        let policy = definition.unwrap_or(Policy::inherit());
+        let mut warnings = self.ctx.placement_warnings(policy);
+        if definition.is_some() && name.as_ref().is_some_and(|name| !cluster.is_policy_bindable(name)) {
+            warnings.push("the policy was deleted; its settings apply until the topic is unbound".to_owned());
         }
-        let policy = policy.cloned().unwrap_or_default();
-        // Auto split is always either on or off, never unset.
-        let auto_split = EffectiveSetting {
-            value: Some(policy.auto_split_enabled(splits)),
-            source: effective(policy.auto_split, None).source,
+        // If the policy does not exist, only the fallback age limit applies, and placement uses the defaults.
+        let is_undefined = name.is_some() && definition.is_none();
+        let limit = |setting: &Setting<u64>, default, fallback| match is_undefined {
+            true => EffectiveSetting { value: fallback, source: SettingSource::Undefined },
+            false => effective(setting, default),
         };
+        let count = |setting: &Setting<u8>, default| effective(&setting.map(|it| usize::from(*it)), default);
+        let switch = |setting: &Setting<bool>, default| {
+            let EffectiveSetting { value, source } = effective(setting, Some(default));
+            EffectiveSetting { value: value.or(Some(false)), source }
+        };
+        let (retention, placement) = (&config.retention, &policy.placement);
         TopicPolicy {
             name,
-            is_defined,
-            age_ms_max: effective(policy.age_ms_max, defaults.age_ms_max),
-            bytes_max: effective(policy.bytes_max, defaults.bytes_max),
-            read_age_ms_max: effective(policy.read_age_ms_max, None),
-            unread_age_ms_max: effective(policy.unread_age_ms_max, None),
-            spread_by: effective(policy.spread_by, spread_by),
-            auto_split,
+            is_defined: definition.is_some(),
+            age_ms_max: limit(&policy.age_ms_max, retention.age_ms_max, retention.unresolved_age_ms_max),
+            bytes_max: limit(&policy.bytes_max, retention.bytes_max, None),
+            topic_bytes_max: limit(&policy.topic_bytes_max, retention.topic_bytes_max, None),
+            read_age_ms_max: limit(&policy.read_age_ms_max, None, None),
+            unread_age_ms_max: limit(&policy.unread_age_ms_max, None, None),
+            spread_by: effective(
+                &policy.spread_by,
+                config.placement.spread_by.as_ref().map(|key| Bytes::from(key.to_string())),
+            ),
+            auto_split: switch(&policy.auto_split, config.auto_split.enabled),
+            replicas: count(&placement.replicas, Some(config.segment_replicas)),
+            require: effective(&placement.require.map(ToString::to_string), None),
+            prefer: effective(&placement.prefer.map(ToString::to_string), None),
+            min_domains: count(&placement.min_domains, config.placement.min_domains.map(|min| min.count)),
+            max_skew: count(&placement.max_skew, None),
+            strict_domains: switch(&placement.strict_domains, config.placement.is_strict()),
+            warnings,
         }
     }
 
@@ -176,12 +192,9 @@ impl Node {
     }
 }
 
-fn effective<T>(setting: Setting<T>, default: Option<T>) -> EffectiveSetting<T> {
-    match setting {
-        Setting::Inherit => EffectiveSetting { value: default, source: SettingSource::Default },
-        Setting::Off => EffectiveSetting { value: None, source: SettingSource::Policy },
-        Setting::Value(value) => EffectiveSetting { value: Some(value), source: SettingSource::Policy },
-    }
+fn effective<T: Clone>(setting: &Setting<T>, default: Option<T>) -> EffectiveSetting<T> {
+    let source = if let Setting::Inherit = setting { SettingSource::Default } else { SettingSource::Policy };
+    EffectiveSetting { value: setting.or(default), source }
 }
 
 fn reason(error: MetadataError) -> Reason {

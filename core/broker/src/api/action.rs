@@ -75,6 +75,8 @@ pub enum Action {
     HandoffComplete,
     /// The node refuses client requests until it restarts. A [`LogEvent`] gives the reason.
     Suspended,
+    /// Durably mark both data directories with this format before the next action, or stop the node.
+    RaiseFormat(u16),
     /// The node hit a fatal error. The process must exit without further writes.
     Stop(StopReason),
     /// Log an event for the operator.
@@ -162,7 +164,7 @@ pub enum Reply {
     /// A topic's effective storage policy.
     Policy(Box<TopicPolicy>),
     /// All storage policies, sorted by name.
-    Policies(Vec<(String, metadata::cluster::Policy)>),
+    Policies(Vec<ListedPolicy>),
     /// Cluster health and a page of nodes. Operator-facing replies like this one use the wire types directly.
     ClusterStatus(Box<wire::response::ClusterStatus>),
     /// What a node hosts, after a change of its membership state or a dry run.
@@ -177,6 +179,10 @@ pub enum Reply {
     Flags(wire::response::Flags),
     /// The result of enabling a feature flag.
     FlagEnabled(wire::response::FlagEnabled),
+    /// The result of a backup or restore step.
+    Backup(wire::backup::Response),
+    /// The progress of a rolling upgrade.
+    UpgradeStatus(Box<wire::response::UpgradeStatus>),
     /// A page of segments with their replicas.
     Segments(wire::response::SegmentPage),
     /// A diagnosis of why something is or is not making progress.
@@ -352,6 +358,26 @@ pub struct TopicPolicy {
     pub spread_by: EffectiveSetting<Bytes>,
     /// Whether ranges are split and merged automatically based on load.
     pub auto_split: EffectiveSetting<bool>,
+    /// The oldest sealed segments are deleted while the whole topic exceeds this size.
+    pub topic_bytes_max: EffectiveSetting<u64>,
+    /// This and the following settings are described at [`metadata::cluster::Constraints`].
+    pub replicas: EffectiveSetting<usize>,
+    pub require: EffectiveSetting<String>,
+    pub prefer: EffectiveSetting<String>,
+    pub min_domains: EffectiveSetting<usize>,
+    pub max_skew: EffectiveSetting<usize>,
+    pub strict_domains: EffectiveSetting<bool>,
+    /// What an operator should know, such as a constraint that no node satisfies.
+    pub warnings: Vec<String>,
+}
+
+/// A policy's definition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedPolicy {
+    pub name: String,
+    pub policy: metadata::cluster::Policy,
+    /// The placement rules that the cluster's nodes cannot meet.
+    pub warnings: Vec<String>,
 }
 
 /// The value of a setting after applying policy and defaults.
@@ -407,6 +433,9 @@ pub enum StopReason {
         /// The flags that this build supports.
         known: Vec<String>,
     },
+    /// The driver could not perform [`Action::RaiseFormat`].
+    #[error("cannot raise the on-disk format: {detail}")]
+    FormatNotRaised { detail: String },
     /// A newer build wrote the data directory.
     #[error("the {volume:?} directory is in a newer format: {detail}")]
     NewerFormat { volume: Volume, detail: String },

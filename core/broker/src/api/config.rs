@@ -35,6 +35,12 @@ pub struct Config {
     /// Seed for generated ids. Must be random and different for every process.
     pub seed: u128,
     pub identity: NodeIdentity,
+    /// The machine versions and formats that this node supports.
+    pub build: crate::Build,
+    /// The cluster is not created at, or finalized to, a higher machine version than this. At least 1.
+    pub machine_version_pin: Option<crate::MachineVersion>,
+    /// The format of the data directories.
+    pub format: u16,
     /// What to do on a first start, when there is no metadata.
     pub bootstrap: BootstrapMode,
     /// Number of members in each vnode's Raft group, capped by the number of nodes.
@@ -123,6 +129,13 @@ pub struct Placement {
     pub topology: BTreeMap<Box<str>, Box<str>>,
     /// How many Raft groups a node may host beyond its even share.
     pub max_skew: Option<usize>,
+    /// Vnode members are placed on matching nodes, unless too few of those are available.
+    pub vnode_require: Option<types::selector::Selector>,
+    /// Nodes that match more of these terms are used first for vnode members.
+    pub vnode_prefer: Option<types::selector::Selector>,
+    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those nodes,
+    /// and whenever their placement breaks a constraint or `max_skew`.
+    pub initial_nodes: Option<usize>,
 }
 
 /// Settings for automatic rebalancing of vnode members.
@@ -202,6 +215,9 @@ impl Config {
                 flags: BTreeSet::new(),
                 incarnation: Incarnation(1),
             },
+            build: crate::Build::CURRENT,
+            machine_version_pin: None,
+            format: crate::Build::CURRENT.format(),
             bootstrap: BootstrapMode::Create { vnodes: 1 },
             vnode_replicas: 3,
             replace_after: REPLACE_AFTER_DEFAULT,

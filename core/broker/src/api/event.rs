@@ -169,6 +169,8 @@ pub enum Request {
     Users(UserRequest),
     /// Manages nodes and the ring. Needs the admin permission or a role.
     Cluster(ClusterRequest),
+    /// One step of a backup or a restore. Needs the admin permission.
+    Backup(wire::backup::Request),
     /// Manages storage policies. Needs the admin permission or a role.
     Policies(PolicyRequest),
 }
@@ -191,6 +193,7 @@ impl Request {
             | Self::Admin(_)
             | Self::Users(_)
             | Self::Cluster(_)
+            | Self::Backup(_)
             | Self::Policies(_) => false,
         }
     }
@@ -506,6 +509,10 @@ pub enum ClusterRequest {
     Rebalance { dry_run: bool },
     /// Lists the cluster's feature flags.
     ListFlags,
+    /// Reports releases, versions and formats. With `stop`, also counts the segments that need that node.
+    UpgradeStatus { stop: Option<NodeId> },
+    /// Permanently raises the machine version to the highest one of any node's build.
+    FinalizeUpgrade,
     /// Enables a feature flag. This cannot be undone.
     EnableFlag { flag: wire::Str, dry_run: bool },
     /// Lists a topic's segments and their replicas, sorted by range and segment number.

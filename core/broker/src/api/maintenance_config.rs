@@ -14,6 +14,10 @@ pub struct RetentionConfig {
     pub age_ms_max: Option<u64>,
     /// A range's oldest sealed segments are deleted while it exceeds this size. `None` means no limit.
     pub bytes_max: Option<u64>,
+    /// The same for all ranges of a topic together.
+    pub topic_bytes_max: Option<u64>,
+    /// The same for all replicas on one node, except those of topics whose policy turns a size limit off.
+    pub node_bytes_max: Option<u64>,
     /// Fallback age limit for topics whose policy is undefined. With `None`, their data never expires.
     pub unresolved_age_ms_max: Option<u64>,
     /// Number of reader skips remembered to avoid double counting. At least 1.
@@ -234,6 +238,8 @@ impl Default for RetentionConfig {
             interval: Duration::from_secs(60),
             age_ms_max: None,
             bytes_max: None,
+            topic_bytes_max: None,
+            node_bytes_max: None,
             unresolved_age_ms_max: None,
             skips_max: 10_000,
             stop_at_loss: false,

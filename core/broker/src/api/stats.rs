@@ -70,6 +70,12 @@ pub struct QuorumStats {
 /// Peer connectivity and Raft health as seen by this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterGauges {
+    /// The machine version of the cluster Raft group, as far as this node has applied its log.
+    pub machine_version: u16,
+    /// The highest machine version that this build supports.
+    pub machine_version_max: u16,
+    /// Whether a Raft group has moved past that version.
+    pub left_behind: bool,
     /// Nodes registered in the cluster.
     pub nodes: usize,
     /// Connected peers.
@@ -96,13 +102,13 @@ pub struct ClusterGauges {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicStats {
     pub overview: TopicOverview,
-    /// Segments that span too few failure domains.
+    /// Segments that break a placement rule.
     pub domain_violations: usize,
 }
 
 impl Node {
     /// Describes at most `max` topics in id order, starting at `first`, and returns where the next page starts.
-    /// Segments are visited only if a minimum of failure domains is configured.
+    /// Segments are visited only if the topic has placement rules.
     #[must_use]
     pub fn topic_stats(&self, first: TopicId, max: usize) -> (Vec<TopicStats>, Option<TopicId>) {
         let ids = self.ctx.meta.topic_ids_from(first, max + 1);
@@ -111,6 +117,19 @@ impl Node {
             Some(TopicStats { overview, domain_violations: self.ctx.topic_domain_violations(*id) })
         });
         (stats.collect(), ids.get(max).copied())
+    }
+
+    /// The name, applied index and state hash of each Raft group that this node follows. Equal indexes must
+    /// have equal hashes on all nodes. Takes time linear in the size of the metadata.
+    #[must_use]
+    pub fn state_hashes(&self) -> Vec<(String, types::RaftIndex, u64)> {
+        let (meta, cluster) = (&self.ctx.meta, self.ctx.meta.cluster());
+        let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
+        let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id)));
+        vnodes
+            .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
+            .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
+            .collect()
     }
 
     /// What the segment store has flushed and found corrupt since startup. Takes constant time.

@@ -11,14 +11,12 @@ use wire::response::{Flag, FlagEnabled, Flags};
 use wire::{Reason, Str};
 
 use super::operator::take_page;
+use super::{advertised, canary};
 use crate::api::action::{Reply, StopReason};
 use crate::api::event::RequestId;
 use crate::node::Node;
 use crate::node::cluster_events;
 use crate::runtime::liveness::Health;
-
-/// Feature flags that this build supports. None has been needed yet.
-pub const FLAGS: &[&str] = &[];
 
 /// Size of a reply excluding its list, allowing for the longest reason string.
 const REPLY_OVERHEAD_BYTES: usize = 128;
@@ -60,8 +58,17 @@ impl Node {
     ) -> Result<Option<Reply>, Reason> {
         let flag = flag.clone().unwrap_or_default();
         let name = FlagName::new(&flag).map_err(|_| Reason::InvalidFlag)?;
+        if name.as_str().starts_with(advertised::PREFIX) {
+            return Err(Reason::InvalidFlag);
+        }
+        let is_canary = canary::is_trigger(&self.ctx, name.as_str());
+        if is_canary && !dry_run {
+            canary::send(&mut self.ctx, id);
+            return Ok(None);
+        }
         let is_enabled = self.ctx.meta.cluster().is_enabled(name.as_str());
-        let blocking = if is_enabled { Vec::new() } else { self.nodes_blocking_flag(name.as_str()) };
+        let blocking =
+            if is_enabled || is_canary { Vec::new() } else { self.nodes_blocking_flag(name.as_str()) };
         let refusal = (!blocking.is_empty()).then_some(Reason::FlagUnsupported);
         if dry_run {
             let refusal = refusal.map(|reason| Bytes::from_static(reason.as_str().as_bytes()));

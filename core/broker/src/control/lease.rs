@@ -164,8 +164,13 @@ impl Node {
         view: &NodeView,
     ) -> Vec<NodeId> {
         let rf = self.ctx.config.vnode_replicas.max(1);
-        let (item, domains) = (Item::Vnode(vnode), self.ctx.group_domains());
-        let repair = |view: &NodeView| members::repair_members(item, current, view, rf, domains.as_ref());
+        let (item, rules) = (Item::Vnode(vnode), self.ctx.vnode_rules());
+        let repair =
+            |view: &NodeView| members::repair_members(item, current, view, rf, rules.domains.as_ref());
+        let eligible = view.eligible.iter().copied().filter(|node| rules.allows(*node)).collect();
+        let allowed = NodeView { eligible, ..view.clone() };
+        // A quorum matters more than a constraint. Rebalancing corrects the placement later.
+        let view = if allowed.eligible.len() < rf { view } else { &allowed };
         let unconstrained = repair(view);
         let Some(max_skew) = self.ctx.config.placement.max_skew else { return unconstrained };
         let Some(topology) = self.ctx.meta.cluster().topology() else { return unconstrained };

@@ -8,7 +8,9 @@
 //!  register ─▶ node list ─▶ lease holder: placements ─▶ each group's leader: add, promote, remove
 //! ```
 
+mod advertised;
 pub mod bootstrap;
+mod canary;
 mod flags;
 mod lease;
 mod members;
@@ -17,6 +19,7 @@ mod rebalance;
 mod register_node;
 mod ring;
 mod shutdown;
+pub(crate) mod upgrade;
 
 use std::time::Duration;
 
@@ -28,7 +31,6 @@ use crate::api::config::Config;
 use crate::metadata::CLUSTER;
 use crate::node::Node;
 use crate::node::cluster_events;
-pub use flags::FLAGS;
 use lease::Lease;
 pub(crate) use members::{NodeView, cluster_group_size, is_lagging};
 pub(crate) use operator::{PendingNodeChange, take_page};
@@ -72,6 +74,7 @@ pub(crate) struct Control {
     lease: Lease,
     ring: RingChangeState,
     rebalance: Rebalance,
+    upgrader: upgrade::Upgrader,
     shutdown: ShutdownState,
     /// The peer list last sent to the driver.
     peers: Vec<(NodeId, String)>,
@@ -89,6 +92,7 @@ impl Control {
             lease: Lease::new(config.lease),
             ring: RingChangeState::default(),
             rebalance: Rebalance::default(),
+            upgrader: upgrade::Upgrader::default(),
             shutdown: ShutdownState::Running,
             peers: Vec::new(),
         }
@@ -117,7 +121,7 @@ impl Node {
         if self.control.shutdown != ShutdownState::Running {
             return self.transfer_all_leaderships();
         }
-        if !self.has_cluster_metadata() {
+        if !self.has_cluster_metadata() || self.ctx.meta.left_behind().is_some() {
             return;
         }
         if changed {
@@ -127,7 +131,10 @@ impl Node {
             if !self.check_flags_supported() {
                 return;
             }
+            upgrade::raise_format(&mut self.ctx);
         }
+        // Before registration, so that a new cluster has its version by the time it has a ring.
+        let is_upgrading = self.control.upgrader.tick(&mut self.ctx);
         self.register_local_node();
         self.report_registration_conflict();
         self.create_new_vnode_groups();
@@ -141,6 +148,10 @@ impl Node {
             self.tick_single_node_lease();
         }
         self.drive_ring_change();
+        if is_upgrading {
+            let soon = self.ctx.now.plus(RECONCILE_INTERVAL);
+            self.control.reconcile_at = Instant::earliest([self.control.reconcile_at, Some(soon)]);
+        }
     }
 
     /// Whether this node leads the cluster Raft group or has received its node list.

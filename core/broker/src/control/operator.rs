@@ -21,6 +21,7 @@ use wire::response::{
     RingStep, VnodeInfo,
 };
 
+use super::upgrade;
 use crate::admin::explain::PartialReply;
 use crate::api::action::Reply;
 use crate::api::event::{ClusterRequest, RequestId};
@@ -56,7 +57,9 @@ fn required_role(request: &ClusterRequest) -> Role {
         ClusterRequest::Status { .. }
         | ClusterRequest::Ring { .. }
         | ClusterRequest::ListFlags
+        | ClusterRequest::UpgradeStatus { .. }
         | ClusterRequest::Explain(_) => true,
+        ClusterRequest::FinalizeUpgrade => false,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         ClusterRequest::Segments { depth, .. } => *depth != wire::request::Depth::Verify,
         ClusterRequest::ChangeNode { dry_run, .. }
@@ -107,6 +110,11 @@ impl Node {
             ClusterRequest::Reshard { to, dry_run } => self.reshard(*to, *dry_run).map(Some),
             ClusterRequest::Rebalance { dry_run } => self.rebalance(*dry_run).map(Some),
             ClusterRequest::ListFlags => self.list_flags().map(Some),
+            ClusterRequest::UpgradeStatus { stop } => upgrade::report(&self.ctx, *stop).map(Some),
+            ClusterRequest::FinalizeUpgrade => {
+                upgrade::finalize(&mut self.ctx, id);
+                Ok(None)
+            }
             ClusterRequest::EnableFlag { flag, dry_run } => self.enable_flag(id, flag, *dry_run),
             ClusterRequest::Segments { topic, from, max, depth } => {
                 self.list_segments(id, topic.as_ref(), *from, *max, *depth)

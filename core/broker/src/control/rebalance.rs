@@ -9,11 +9,12 @@
 //!   node causes no moves.
 //! - A pending ring change finishes first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use placement::place::{self, Options};
 use placement::rank::Item;
 use placement::rebalance::{self, Change, Stabilization};
+use placement::rules::Rules;
 use types::{FenceToken, Instant, NodeId, VnodeId};
 use wire::Reason;
 use wire::response::{Rebalancing, VnodeMove};
@@ -40,19 +41,23 @@ impl Node {
     /// The moves from the current placement to the ideal one. Empty if no placement is possible.
     fn rebalance_plan(&self) -> Vec<(Change, Vec<NodeId>)> {
         let Some(topology) = self.ctx.meta.cluster().topology() else { return Vec::new() };
-        let eligible: Vec<NodeId> = self.node_view().eligible.into_iter().collect();
-        let rf = self.ctx.config.vnode_replicas.max(1);
+        let (rules, rf) = (self.ctx.vnode_rules(), self.ctx.config.vnode_replicas.max(1));
+        let candidates = self.node_view().eligible;
+        let eligible = best_nodes(&rules, &candidates, rf);
         let items: Vec<Item> = topology.ring.iter().map(|(vnode, _)| Item::Vnode(vnode)).collect();
-        let domains = self.ctx.group_domains();
-        let options = Options { spread: domains.as_ref(), min_domains: None };
+        let options = Options { spread: rules.domains.as_ref(), min_domains: None };
         let skew = self.ctx.config.placement.max_skew;
         let Ok(placed) = place::place_all(&items, &eligible, rf, options, skew) else { return Vec::new() };
-        let desired: Vec<(VnodeId, Vec<NodeId>)> = topology
-            .ring
-            .iter()
-            .map(|(vnode, _)| vnode)
-            .zip(placed.into_iter().map(|(_, nodes)| nodes))
-            .collect();
+        let meet_rules = |(item, mut nodes): (Item, Vec<NodeId>)| {
+            while rules.cost(&nodes).is_violation()
+                && let Some(better) = rules.improve(item, &nodes, &candidates)
+            {
+                nodes = better;
+            }
+            nodes
+        };
+        let desired: Vec<(VnodeId, Vec<NodeId>)> =
+            topology.ring.iter().map(|(vnode, _)| vnode).zip(placed.into_iter().map(meet_rules)).collect();
         let current: &BTreeMap<VnodeId, Vec<NodeId>> = &topology.placements;
         let plan = rebalance::plan(current, &desired, rf);
         let with_nodes = |change: Change| {
@@ -97,12 +102,43 @@ impl Node {
     /// The next vnode to move, with its new members. Call only while holding the lease.
     pub(super) fn next_rebalance_move(&mut self) -> Option<(VnodeId, Vec<NodeId>)> {
         self.tick_auto_rebalance();
+        self.control.rebalance.is_active |= self.are_vnodes_misplaced();
         if !self.control.rebalance.is_active || self.ctx.meta.cluster().topology()?.pending.is_some() {
             return None;
         }
         let next = self.rebalance_plan().into_iter().next();
         self.control.rebalance.is_active = next.is_some();
         next.map(|(change, nodes)| (change.vnode, nodes))
+    }
+
+    /// Whether vnodes should move without an operator's request: they break a rule, or a node of a new cluster
+    /// has none yet. Never while a node is unavailable.
+    fn are_vnodes_misplaced(&self) -> bool {
+        let (config, view) = (&self.ctx.config, self.node_view());
+        let Some((initial_nodes, ring)) =
+            config.placement.initial_nodes.zip(self.ctx.meta.cluster().topology())
+        else {
+            return false;
+        };
+        if view.eligible != view.members || !view.draining.is_empty() {
+            return false;
+        }
+        let (rules, rf) = (self.ctx.vnode_rules(), config.vnode_replicas.max(1));
+        let mut loads: BTreeMap<NodeId, usize> =
+            best_nodes(&rules, &view.eligible, rf).into_iter().map(|node| (node, 0)).collect();
+        for node in ring.placements.values().flatten() {
+            loads.entry(*node).and_modify(|load| *load += 1);
+        }
+        let most = loads.values().copied().max().unwrap_or(0);
+        let is_new = view.members.len() <= initial_nodes || self.ctx.meta.topic_count() == 0;
+        let can_improve = |(vnode, nodes): (&VnodeId, &Vec<NodeId>)| {
+            rules.cost(nodes).is_violation()
+                && rules.improve(Item::Vnode(*vnode), nodes, &view.eligible).is_some()
+        };
+        let cap = |skew| place::load_cap(ring.placements.len(), rf, loads.len(), skew);
+        (is_new && most > 1 && loads.values().any(|load| *load == 0))
+            || config.placement.max_skew.is_some_and(|skew| most > cap(skew))
+            || ring.placements.iter().any(can_improve)
     }
 
     fn tick_auto_rebalance(&mut self) {
@@ -126,4 +162,13 @@ impl Node {
             self.control.rebalance = Rebalance::default();
         }
     }
+}
+
+/// The `rf` nodes that best meet the constraints, and all that meet them equally well.
+fn best_nodes(rules: &Rules, nodes: &BTreeSet<NodeId>, rf: usize) -> Vec<NodeId> {
+    let mut best: Vec<NodeId> = nodes.iter().copied().collect();
+    best.sort_by_key(|node| rules.cost(&[*node]));
+    let worst = best.get(rf - 1).map(|node| rules.cost(&[*node]));
+    best.retain(|node| worst.is_none_or(|worst| rules.cost(&[*node]) <= worst));
+    best
 }

@@ -66,7 +66,9 @@ impl Node {
                 expected: state.nodes_revision(),
             }));
         };
-        if !entry_matches(entry, local) && local.incarnation >= entry.incarnation {
+        let flags = super::advertised::flags(&self.ctx.config);
+        let has_flags = entry.flags.iter().map(|flag| flag.as_str()).eq(flags.iter().map(String::as_str));
+        if !(has_flags && entry_matches(entry, local)) && local.incarnation >= entry.incarnation {
             let stale =
                 entry.attributes.iter().filter(|_| self.ctx.config.has_mutant(Mutant::KeepAttributes));
             let attributes = stale.chain(&local.attributes);
@@ -77,7 +79,7 @@ impl Node {
                 peer: bytes(&local.peer),
                 client: local.client.as_deref().map(bytes),
                 attributes: attributes.collect(),
-                flags: local.flags.iter().map(|flag| bytes(flag)).collect(),
+                flags: flags.iter().map(|flag| bytes(flag)).collect(),
             }));
         }
         let needs_ring = self.ctx.meta.leads(CLUSTER) && state.topology().is_none();
@@ -116,7 +118,6 @@ fn entry_matches(entry: &NodeEntry, local: &NodeIdentity) -> bool {
         && entry.state != NodeState::Joining
         && entry.peer.as_str() == &*local.peer
         && entry.client.as_ref().map(|client| client.as_str()) == local.client.as_deref()
-        && entry.flags.iter().map(|flag| flag.as_str()).eq(local.flags.iter().map(|flag| &**flag))
         && entry.attributes.iter().map(|(key, value)| (&**key, &**value)).eq(attributes())
 }
 

@@ -40,6 +40,7 @@ impl Node {
             led.into_iter().filter_map(|id| Some((id, self.leadership_successor(id)?))).collect();
         if successors.is_empty() {
             self.control.shutdown = ShutdownState::Done;
+            self.hand_over_members();
             self.ctx.out.push(Action::HandoffComplete);
         } else {
             self.control.reconcile_at = Some(self.ctx.now.plus(CHECK_INTERVAL));

@@ -277,7 +277,7 @@ impl Node {
     pub(crate) fn handle_forwarded_commit(&mut self, node: NodeId, call: CallId, commit: MemberCommit) {
         let MemberCommit { key, cursor } = commit;
         let topic = key.topic;
-        if !self.is_serving() || !self.is_coordinator(&key) || self.ctx.meta.owner_of(topic).is_none() {
+        if !self.can_coordinate() || !self.is_coordinator(&key) || self.ctx.meta.owner_of(topic).is_none() {
             let hint = self.ctx.meta.owner_of(topic).and_then(|vnode| self.ctx.meta.leader(vnode));
             let hint = hint.filter(|hint| *hint != self.ctx.config.node);
             return self.send_commit_reply(node, call, CommitReply::NotCoordinator { hint });

@@ -107,7 +107,8 @@ impl Node {
     /// Applies one heartbeat. Returns the member's status, or `None` if that depends on its assignment.
     fn apply_member_heartbeat(&mut self, node: NodeId, heartbeat: &MemberHeartbeat) -> Option<MemberStatus> {
         let MemberHeartbeat { key, member, idle_ms, leaving, .. } = heartbeat;
-        if !self.is_serving() || !self.is_coordinator(key) || self.ctx.meta.owner_of(key.topic).is_none() {
+        if !self.can_coordinate() || !self.is_coordinator(key) || self.ctx.meta.owner_of(key.topic).is_none()
+        {
             let hint = self.coordinator(key.topic).filter(|hint| *hint != self.ctx.config.node);
             return Some(MemberStatus::NotCoordinator { hint });
         }
@@ -245,7 +246,7 @@ impl Node {
 
     /// Replies to a peer with the group's members and commit rate.
     pub(crate) fn handle_members_query(&mut self, node: NodeId, call: CallId, key: &GroupKey) {
-        let reply = if self.is_serving() && self.is_coordinator(key) {
+        let reply = if self.can_coordinate() && self.is_coordinator(key) {
             let group = self.groups.groups.get(key);
             let ranges = group.map(|group| group.assignment.by_member()).unwrap_or_default();
             let describe = |(name, member): (&MemberName, &Member)| group::Member {

@@ -154,16 +154,28 @@ impl Node {
         }
     }
 
-    /// Handles the coordinator's notification that the assignment has changed.
-    pub(crate) fn on_assignment_notification(&mut self, notification: &AssignmentChanged) {
+    /// Handles the coordinator's notification that it is new, or that the assignment has changed.
+    pub(crate) fn on_assignment_notification(&mut self, from: NodeId, notification: &AssignmentChanged) {
+        if !self.is_coordinator(&notification.key) {
+            self.resign_coordination(&notification.key);
+        }
         // Members tend to join together, so wait briefly for further changes.
         let now = self.ctx.now;
         self.remote_members.on_assignment_changed(
             &notification.key,
+            from,
             notification.generation,
             now,
             now.plus(BATCH_DELAY),
         );
+    }
+
+    /// Reports all local members to their coordinators before this node exits, so that they keep their ranges
+    /// while they reconnect.
+    pub(crate) fn hand_over_members(&mut self) {
+        self.resign_lost_groups();
+        self.remote_members.expedite_all(self.ctx.now);
+        self.send_due_heartbeats();
     }
 
     /// Runs all due consumer group work, as coordinator and as proxy.
@@ -351,11 +363,13 @@ impl Node {
                     cached.expires_at = cached.expires_at.max(expires_at);
                 }
                 let has_waiters = !remote.waiters.is_empty();
-                if remote.assignment.is_some() && has_waiters {
+                let is_assigned = remote.assignment.is_some();
+                if is_assigned && has_waiters {
                     let waiters = self.remote_members.take_waiters(key, member);
                     self.resume_assignment_waiters(waiters);
                 }
-                next
+                // A coordinator that is deposed during its initial delay never sends a notification.
+                if is_assigned { next } else { next.min(now.plus(RETRY_BACKOFF)) }
             }
             Some(MemberStatus::Removed) if remote.leaving => {
                 let waiters = self.remote_members.take_waiters(key, member);
@@ -450,6 +464,8 @@ impl Node {
             self.on_member_heartbeat_reply(rpc_id, None);
         }
         self.fail_coordinator_requests_to(node);
+        // A coordinator may have gone, or a new one's announcement may have been lost.
+        self.remote_members.expedite_all(self.ctx.now.plus(BATCH_DELAY));
     }
 
     /// Drops the remote members of a deleted topic.

@@ -5,29 +5,31 @@
 //! records would be read twice in between. During the delay, members keep the previous coordinator's
 //! assignments, which do not overlap. Members without an assignment wait.
 //!
+//! That includes members that reconnect because their node is restarting, so the delay must be short. The
+//! coordinator therefore announces itself to its peers instead of waiting for their periodic heartbeats.
+//!
 //! Invariants:
-//! - The delay is a little over one heartbeat interval and far below the session timeout. By its end, every
-//!   reachable proxy has sent a heartbeat and no cached assignment has expired.
+//! - By the end of the delay, every responsive proxy has sent a heartbeat.
 //! - No range is assigned during the delay, so a commit under an old assignment cannot affect another member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use peer::Message;
+use peer::message::group::AssignmentChanged;
 use types::{Generation, Instant, MemberName, Term, VnodeId};
 
-use super::remote_members::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
+use super::remote_members::{HEARTBEAT_INTERVAL, RETRY_BACKOFF};
 use super::{Group, GroupKey, TooManyMembers};
+use crate::api::action::Action;
 use crate::groups::JoinResult;
 use crate::node::Node;
 
-/// One heartbeat interval, plus time for a proxy to discover the new coordinator.
-const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(3_500);
+/// Time for proxies to answer the announcement, with two retries.
+const INITIAL_REBALANCE_DELAY: Duration = RETRY_BACKOFF.saturating_mul(3);
+/// How long a new leader may be unaware of an existing group: one heartbeat interval, plus retries.
+const DISCOVERY_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_millis(500));
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-const _: () = assert!(
-    INITIAL_REBALANCE_DELAY.as_millis() > HEARTBEAT_INTERVAL.as_millis()
-        && INITIAL_REBALANCE_DELAY.as_millis() * 4 < SESSION_TIMEOUT.as_millis()
-);
 
 /// For each vnode led by this node, the term and when that leadership was first noticed.
 #[derive(Debug, Default)]
@@ -59,6 +61,10 @@ impl Node {
             .insert(key.clone(), Group { delay_until: Some(deadline), ..Group::new(generation) });
         self.groups.delayed.insert((deadline, key.clone()));
         self.groups.start_eviction_timer(self.ctx.now);
+        for (to, _) in self.ctx.meta.cluster().nodes().filter(|(node, _)| self.ctx.meta.is_connected(*node)) {
+            let message = Message::AssignmentChanged(AssignmentChanged { key: key.clone(), generation });
+            self.ctx.out.push(Action::Send { to, message });
+        }
         true
     }
 
@@ -72,7 +78,7 @@ impl Node {
         let Some(term) = self.ctx.meta.group(vnode).map(raft::Group::term) else { return false };
         let now = self.ctx.now;
         match self.groups.leader_terms.since.get(&vnode) {
-            Some((known_term, since)) if *known_term == term => now.since(*since) < INITIAL_REBALANCE_DELAY,
+            Some((known_term, since)) if *known_term == term => now.since(*since) < DISCOVERY_PERIOD,
             Some(_) | None => {
                 self.groups.leader_terms.since.insert(vnode, (term, now));
                 true
@@ -113,6 +119,10 @@ impl Node {
         }
         due.sort_unstable();
         for key in due {
+            if !self.is_coordinator(&key) {
+                self.resign_coordination(&key);
+                continue;
+            }
             let vnode = self.ctx.meta.state_for(key.topic);
             let Some(group) = self.groups.groups.get_mut(&key) else { continue };
             group.delay_until = None;

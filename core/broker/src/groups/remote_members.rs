@@ -64,7 +64,7 @@ pub(super) struct RemoteMember {
     /// arrived.
     pub(super) staged: Option<(RaftIndex, CachedAssignment, Instant)>,
     heartbeat_at: Option<Instant>,
-    /// The coordinator named by the last reply.
+    /// The coordinator according to the last reply or notification.
     pub(super) hint: Option<NodeId>,
     /// Whether the next heartbeat asks to leave the group.
     pub(super) leaving: bool,
@@ -203,6 +203,13 @@ impl RemoteMembers {
         }
     }
 
+    /// Brings every scheduled heartbeat forward to `at`.
+    pub(super) fn expedite_all(&mut self, at: Instant) {
+        for (_, key, member) in self.schedule.clone() {
+            self.expedite_heartbeat(&key, &member, at);
+        }
+    }
+
     /// Puts the member back in the schedule after `take_due` removed it.
     pub(super) fn schedule_heartbeat(&mut self, key: &GroupKey, member: &MemberName, at: Instant) {
         let Some(remote) = self.get_mut(key, member) else { return };
@@ -215,12 +222,14 @@ impl RemoteMembers {
     pub(super) fn on_assignment_changed(
         &mut self,
         key: &GroupKey,
+        coordinator: NodeId,
         generation: Generation,
         now: Instant,
         at: Instant,
     ) {
         let Some(group) = self.groups.get_mut(key) else { return };
         group.last_change = Some((now, generation));
+        group.members.values_mut().for_each(|remote| remote.hint = Some(coordinator));
         let members: Vec<MemberName> = group.members.keys().cloned().collect();
         for member in members {
             self.expedite_heartbeat(key, &member, at);

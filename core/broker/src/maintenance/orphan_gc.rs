@@ -9,7 +9,7 @@
 //!   registration is applied. No future entry can therefore reference an orphan.
 //! - A pass lists the replicas, runs a read barrier on every vnode, and only then compares. It deletes
 //!   nothing if a barrier fails, the ring changed, or topics are migrating.
-//! - While a vnode is unavailable, a pass covers only the topics that the other vnodes list and own.
+//! - While a vnode is unavailable, a pass covers only the topics that the other vnodes own or have deleted.
 //! - A replica is deleted only after a minimum number of consecutive passes and a minimum time as an orphan.
 //! - GC never runs on metadata that is corrupt, missing or of an unsupported version, because the node does
 //!   not serve.
@@ -225,14 +225,15 @@ impl Node {
         }
     }
 
-    /// Whether a vnode that passed the read barrier lists and owns `topic`.
+    /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
     fn has_confirmed_owner(&self, topic: TopicId) -> bool {
         let meta = &self.ctx.meta;
-        meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
-            !self.orphans.pass.unavailable.contains(&vnode)
-                && meta.vnode_for_name(&row.name) == vnode
-                && meta.is_authoritative_for(vnode, &row.name)
-        })
+        meta.has_tombstone(topic)
+            || meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
+                !self.orphans.pass.unavailable.contains(&vnode)
+                    && meta.vnode_for_name(&row.name) == vnode
+                    && meta.is_authoritative_for(vnode, &row.name)
+            })
     }
 
     /// Logs new orphans and removes those whose grace period has passed.
@@ -280,7 +281,9 @@ impl Node {
             OrphanPolicy::Delete => true,
             // This includes deleted topics that this process has seen in a snapshot or log entry.
             OrphanPolicy::Known => {
-                self.ctx.meta.owner_of(segment.range.topic).is_some() && self.is_below_range_start(segment)
+                let (meta, topic) = (&self.ctx.meta, segment.range.topic);
+                (meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
+                    && self.is_below_range_start(segment)
             }
             OrphanPolicy::Report | OrphanPolicy::Off => false,
         }

@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - Only the oldest sealed segments of a range expire, so the remaining log has no holes.
-//! - Every sweep starts with a read barrier. If that fails, the policies may be stale and nothing expires.
+//! - Every sweep starts with a read barrier. If the policies cannot be confirmed, only topics without a
+//!   policy expire.
 //! - An undefined policy does not mean "no policy". Its topics retain all data, up to a dedicated fallback
 //!   limit.
 //! - A policy may keep unconsumed segments longer, but only up to its own limit. A topic without consumer
@@ -20,6 +21,8 @@ use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::{Sealed, Segment, SegmentState, Topic};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
+use super::byte_budgets::{Budgets, Limits};
+use super::policy_purge::PolicyPurge;
 use crate::api::maintenance_config::{self, ExpiryRefusal, LogEvent};
 use crate::groups::lag::RetentionLimits;
 use crate::groups::progress;
@@ -33,6 +36,10 @@ const RANGES_PER_STEP: usize = 500;
 const GROUPS_PER_STEP: usize = 10_000;
 /// Limit on in-flight deletion proposals.
 const EXPIRING_MAX: usize = 256;
+/// A segment is sealed when it has used this fraction of its topic's age limit or size budget.
+const ROLL_DIVISOR: u64 = 4;
+/// The limit for consumed records is often zero, so it seals segments no more often than this.
+const READ_ROLL_MS_MIN: u64 = 60_000;
 /// Pause between two steps of a sweep.
 pub(crate) const STEP_PAUSE: Duration = Duration::from_millis(types::limits::SCAN_STEP_PAUSE_MS);
 
@@ -52,6 +59,10 @@ pub(crate) struct Retention {
     unresolved: BTreeSet<TopicId>,
     /// When a sweep first saw each segment that is dated in the future.
     future_since: BTreeMap<SegmentId, Instant>,
+    /// The sweep's read barrier leaves out the cluster Raft group, which did not answer.
+    without_policies: bool,
+    budgets: Budgets,
+    pub(super) policy_purge: PolicyPurge,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +71,11 @@ enum SweepState {
     Idle,
     AwaitingBarrier {
         since: Instant,
+    },
+    /// Adding up segment sizes for the budgets, resuming past `after`.
+    Measuring {
+        since: Instant,
+        after: Option<(VnodeId, SegmentId)>,
     },
     /// Scanning the ranges of the vnodes that this node leads, resuming past `after`.
     Scanning {
@@ -77,6 +93,7 @@ pub(crate) struct Bounds {
     /// Age limit for segments that every group has consumed. Never above `age_max`.
     read_age_max: Option<u64>,
     bytes_max: Option<u64>,
+    budgets: Limits,
     /// False if the topic is bound to an undefined policy.
     resolved: bool,
 }
@@ -85,43 +102,46 @@ pub(crate) struct Bounds {
 /// undefined.
 fn bounds(defaults: &maintenance_config::RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
     match topic.policy.as_ref().map(|name| cluster.policy(name.as_str())) {
-        None => policy_bounds(defaults, &Policy::default()),
+        None => policy_bounds(defaults, Policy::inherit()),
         Some(Some(policy)) => policy_bounds(defaults, policy),
         Some(None) => {
             let age_max = defaults.unresolved_age_ms_max;
-            Bounds { age_max, read_age_max: age_max, bytes_max: None, resolved: false }
+            Bounds { age_max, read_age_max: age_max, resolved: false, ..Bounds::NONE }
         }
     }
 }
 
 /// Applies a policy on top of the defaults.
 fn policy_bounds(defaults: &maintenance_config::RetentionConfig, policy: &Policy) -> Bounds {
-    let age_max = resolve_setting(&policy.age_ms_max, defaults.age_ms_max);
-    let (read, unread) =
-        (resolve_setting(&policy.read_age_ms_max, None), resolve_setting(&policy.unread_age_ms_max, None));
+    let age_max = policy.age_ms_max.or(defaults.age_ms_max);
+    let (read, unread) = (policy.read_age_ms_max.or(None), policy.unread_age_ms_max.or(None));
     Bounds {
         // The limit for unconsumed segments, if set, replaces the general one.
         age_max: unread.or(age_max),
         read_age_max: [read, unread, age_max].into_iter().flatten().min(),
-        bytes_max: resolve_setting(&policy.bytes_max, defaults.bytes_max),
+        bytes_max: policy.bytes_max.or(defaults.bytes_max),
+        budgets: Limits {
+            topic: policy.topic_bytes_max.or(defaults.topic_bytes_max),
+            node: defaults
+                .node_bytes_max
+                .filter(|_| ![&policy.bytes_max, &policy.topic_bytes_max].contains(&&Setting::Off)),
+        },
         resolved: true,
     }
 }
 
 impl Bounds {
-    const NONE: Self = Self { age_max: None, read_age_max: None, bytes_max: None, resolved: true };
+    const NONE: Self = Self {
+        age_max: None,
+        read_age_max: None,
+        bytes_max: None,
+        budgets: Limits { topic: None, node: None },
+        resolved: true,
+    };
 
     /// Whether consumer group progress affects what expires.
     fn depends_on_groups(&self) -> bool {
         self.age_max != self.read_age_max
-    }
-}
-
-fn resolve_setting(setting: &Setting<u64>, default: Option<u64>) -> Option<u64> {
-    match setting {
-        Setting::Inherit => default,
-        Setting::Off => None,
-        Setting::Value(bound) => Some(*bound),
     }
 }
 
@@ -178,17 +198,19 @@ impl Node {
         match self.retention.sweep {
             SweepState::Idle if due <= now => {
                 self.retention.due = Some(now.plus(interval));
-                let led: Vec<VnodeId> = self.led_vnodes().collect();
-                if !led.is_empty() {
-                    self.retention.sweep = SweepState::AwaitingBarrier { since: now };
-                    self.ctx
-                        .start_read_barrier(BarrierPurpose::Retention, std::iter::once(CLUSTER).chain(led));
-                }
+                self.start_retention_barrier(now, false);
+                self.start_policy_purge();
             }
             SweepState::Scanning { since, vnode, after } if self.retention.pause_until <= now => {
                 self.retention_step(since, vnode, after)
             }
-            SweepState::Idle | SweepState::AwaitingBarrier { .. } | SweepState::Scanning { .. } => {}
+            SweepState::Measuring { since, after } if self.retention.pause_until <= now => {
+                self.measure_budgets(since, after)
+            }
+            SweepState::Idle
+            | SweepState::Measuring { .. }
+            | SweepState::AwaitingBarrier { .. }
+            | SweepState::Scanning { .. } => {}
         }
     }
 
@@ -197,6 +219,7 @@ impl Node {
         match self.retention.sweep {
             SweepState::Idle => self.retention.due,
             SweepState::AwaitingBarrier { .. } => None,
+            SweepState::Measuring { .. } => Some(self.retention.pause_until),
             SweepState::Scanning { .. } if self.retention.expiring.len() >= EXPIRING_MAX => None,
             SweepState::Scanning { .. } if self.retention.pause_until > self.ctx.now => {
                 Some(self.retention.pause_until)
@@ -215,10 +238,53 @@ impl Node {
         self.retention.sweep = SweepState::Idle;
         self.retention.refused.clear();
         self.retention.future_since.retain(|segment, _| self.ctx.meta.contains_segment(*segment));
-        if !confirmed {
-            return self.ctx.log_maintenance(LogEvent::RetentionSkipped);
+        if confirmed {
+            self.retention.budgets = Budgets::default();
+            self.measure_budgets(since, None);
+        } else if !self.retention.without_policies {
+            self.ctx.log_maintenance(LogEvent::RetentionSkipped);
+            self.start_retention_barrier(since, true);
         }
-        if let Some(vnode) = self.led_vnodes().min() {
+    }
+
+    fn start_retention_barrier(&mut self, since: Instant, without_policies: bool) {
+        let led: Vec<VnodeId> = self.led_vnodes().collect();
+        if !led.is_empty() {
+            self.retention.sweep = SweepState::AwaitingBarrier { since };
+            self.retention.without_policies = without_policies;
+            let groups = led.into_iter().chain((!without_policies).then_some(CLUSTER));
+            self.ctx.start_read_barrier(BarrierPurpose::Retention, groups);
+        }
+    }
+
+    /// Whether the topic has a policy that this sweep could not confirm.
+    fn awaits_policy(&self, topic: &Topic) -> bool {
+        self.retention.without_policies && topic.policy.is_some()
+    }
+
+    /// Measures the next segments, and starts scanning when all are done.
+    fn measure_budgets(&mut self, since: Instant, mut after: Option<(VnodeId, SegmentId)>) {
+        let (meta, defaults) = (&self.ctx.meta, &self.ctx.config.retention);
+        let has_topic_budgets = defaults.topic_bytes_max.is_some()
+            || meta.cluster().policies().any(|(_, policy)| policy.topic_bytes_max.value().is_some());
+        // Leaving out a vnode whose state may be stale can only keep more.
+        let include = |vnode| match defaults.node_bytes_max {
+            Some(_) => meta.is_loaded(vnode) && !meta.lacks_quorum(vnode),
+            None => has_topic_budgets && meta.leads(vnode),
+        };
+        let mut left = self.ctx.config.scan_batch_max;
+        for (key @ (_, id), segment) in meta.segments_after(after, include).take(left) {
+            let topic = meta.state_for(id.range.topic).topic(id.range.topic);
+            if let Some(topic) = topic.filter(|topic| !self.awaits_policy(topic)) {
+                self.retention.budgets.measure(id, segment, bounds(defaults, meta.cluster(), topic).budgets);
+            }
+            (after, left) = (Some(key), left - 1);
+        }
+        self.retention.sweep = SweepState::Idle;
+        if left == 0 {
+            self.retention.sweep = SweepState::Measuring { since, after };
+            self.retention.pause_until = self.ctx.now.plus(STEP_PAUSE);
+        } else if let Some(vnode) = self.led_vnodes().min() {
             self.retention.sweep = SweepState::Scanning { since, vnode, after: None };
         }
     }
@@ -266,6 +332,7 @@ impl Node {
             _ if more => SweepState::Scanning { since, vnode, after: done },
             Some(vnode) => SweepState::Scanning { since, vnode, after: None },
             None => {
+                self.retention.budgets = Budgets::default();
                 self.ctx.log_maintenance(LogEvent::RetentionSwept { elapsed: self.ctx.now.since(since) });
                 SweepState::Idle
             }
@@ -283,6 +350,7 @@ impl Node {
         }
         if bounds == (Bounds { resolved: bounds.resolved, ..Bounds::NONE })
             || self.retention.refused.contains(&range)
+            || self.awaits_policy(topic)
         {
             return 0;
         }
@@ -306,6 +374,7 @@ impl Node {
             least_ages.get(&index).copied().unwrap_or_else(|| self.confirmed_age_ms(at)).unwrap_or(0)
         };
         let count = count_expired(segments.iter().map(|(_, segment)| *segment), bounds, read, age_ms);
+        let count = count.max(self.retention.budgets.count_evicted(&segments, bounds.budgets));
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.retention.expiring.contains_key(id)));
         row.map_or(0, |_| vnode.groups_of(range.topic).count())
@@ -326,7 +395,20 @@ impl Node {
         let entry = self.ctx.meta.state_for(topic).topic(topic);
         let bounds = entry.map(|entry| bounds(&self.ctx.config.retention, self.ctx.meta.cluster(), entry));
         let (age_max, bytes_max) = bounds.map_or((None, None), |bounds| (bounds.age_max, bounds.bytes_max));
-        RetentionLimits { age_max, bytes_max, segment_age: self.ctx.config.segment_age }
+        RetentionLimits { age_max, bytes_max }
+    }
+
+    /// The age and size at which an active segment must be sealed, so that retention can delete its records in
+    /// time. `None` if segments do not roll by age.
+    pub(crate) fn roll_limits(&self, topic: TopicId) -> Option<(Duration, u64)> {
+        let vnode = self.ctx.meta.state_for(topic);
+        let bounds = bounds(&self.ctx.config.retention, self.ctx.meta.cluster(), vnode.topic(topic)?);
+        let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
+        let age = Duration::from_millis(
+            share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)),
+        );
+        let bytes = share(bounds.budgets.topic) / vnode.leaf_count_of(topic).max(1) as u64;
+        Some((self.ctx.config.segment_age?.min(age), bytes))
     }
 
     fn log_unresolved_policy(&mut self, id: TopicId) {
@@ -408,7 +490,7 @@ mod tests {
 
     fn count(rows: &[(u64, u64)], age_max: Option<u64>, bytes_max: Option<u64>, now: u64) -> usize {
         let segments = segments(rows, true);
-        let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, resolved: true };
+        let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, ..Bounds::NONE };
         count_expired(segments.iter(), bounds, Offset::ZERO, |_, at| u64::saturating_sub(now, at.0))
     }
 
@@ -451,7 +533,7 @@ mod tests {
             })
             .collect();
         let expired = |read: u64, bytes_max, now| {
-            let bounds = Bounds { age_max: Some(600), read_age_max: Some(50), bytes_max, resolved: true };
+            let bounds = Bounds { age_max: Some(600), read_age_max: Some(50), bytes_max, ..Bounds::NONE };
             count_expired(segments.iter(), bounds, Offset(read), |_, at| u64::saturating_sub(now, at.0))
         };
         assert_eq!([0, 1, 2, 3, u64::MAX].map(|read| expired(read, None, 400)), [0, 1, 2, 3, 3]);
@@ -501,7 +583,7 @@ mod tests {
             let segments = segments(&rows, active);
             let count_with = |age_max, bytes_max, now| {
                 let read_age_max = [read.1, age_max].into_iter().flatten().min();
-                let bounds = Bounds { age_max, read_age_max, bytes_max, resolved: true };
+                let bounds = Bounds { age_max, read_age_max, bytes_max, ..Bounds::NONE };
                 count_expired(segments.iter(), bounds, Offset(read.0), |_, at| u64::saturating_sub(now, at.0))
             };
             let expired = count_with(age, bytes, now);

@@ -4,7 +4,6 @@
 //! reported to the node as an external change.
 
 use bytes::Bytes;
-use metadata::machine::Version;
 use metadata::vnode::{Command, Reply};
 use peer::message::{ProposeRefusal, ProposeReply};
 use raft::{Entry, ProposalId};
@@ -23,10 +22,10 @@ impl Metadata {
         let (index, (origin, command)) = (entry.index, decode_entry(&entry.data));
         let is_stale = self.has_stale_term(origin, entry.term);
         if group == CLUSTER {
-            let applied = self.cluster.apply(index, Some(&command));
+            let applied = self.cluster.apply(self.supported, index, Some(&command));
             self.on_cluster_entry_applied(origin, applied);
         } else if let Some(shard) = self.shards.get_mut(&group) {
-            let applied = shard.state_machine.apply(index, (!is_stale).then_some(&command));
+            let applied = shard.state_machine.apply(self.supported, index, (!is_stale).then_some(&command));
             self.leader_history.record((group, &entry), origin, &applied.reply);
             self.on_vnode_entry_applied(group, origin, &command, applied);
         }
@@ -55,12 +54,14 @@ impl Metadata {
         let (index, (origin, command)) = (entry.index, decode_entry(&entry.data));
         let is_stale = self.has_stale_term(origin, entry.term);
         if group == CLUSTER {
-            if let Some(applied) = self.cluster.apply_observed(index, Some(&command)) {
+            if let Some(applied) = self.cluster.apply_observed(self.supported, index, Some(&command)) {
                 self.on_cluster_entry_applied(origin, applied);
             }
         } else {
             let state_machine = &mut self.shards.entry(group).or_default().state_machine;
-            if let Some(applied) = state_machine.apply_observed(index, (!is_stale).then_some(&command)) {
+            if let Some(applied) =
+                state_machine.apply_observed(self.supported, index, (!is_stale).then_some(&command))
+            {
                 self.on_vnode_entry_applied(group, origin, &command, applied);
             }
         }
@@ -82,7 +83,8 @@ impl Metadata {
         let continuation = origin.and_then(|origin| self.cluster_proposals.remove_if_local(origin));
         self.stop_forwarding(CLUSTER, origin);
         use metadata::cluster::Reply as R;
-        self.cluster_changed |= matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled);
+        self.cluster_changed |=
+            matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::Upgraded(_));
         self.events.extend(cluster_events::events_from_outcome(Outcome::Applied { reply, continuation }));
         self.report_unsupported_version(CLUSTER, unsupported_version);
     }
@@ -177,10 +179,6 @@ impl Metadata {
         if !self.reply_to_proposer(id, reply) {
             self.on_proposal_failed(group, id, ProposalFailure::NotCommitted);
         }
-    }
-
-    fn report_unsupported_version(&mut self, group: VnodeId, version: Option<Version>) {
-        self.events.extend(version.map(|version| MetadataEvent::UnsupportedVersion { group, version }));
     }
 }
 

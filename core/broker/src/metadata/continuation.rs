@@ -46,6 +46,8 @@ pub(super) enum Continuation {
     },
     /// Registers the successor of a nearly full segment.
     Prepare,
+    /// Raises the vnode's machine version. The control loop watches the state, and repeats it if necessary.
+    Upgrade,
     Seal {
         range: RangeId,
     },

@@ -25,6 +25,7 @@ mod lost_quorum;
 mod observer;
 mod origin;
 mod pending_proposals;
+pub(crate) mod placement_rules;
 mod proposals;
 mod read_barrier;
 pub mod recovery;
@@ -102,6 +103,10 @@ struct Shard {
 #[derive(Debug)]
 pub(crate) struct Metadata {
     host: Host,
+    /// The highest machine version that this build applies.
+    supported: crate::MachineVersion,
+    /// The first higher version that a group was seen to run at.
+    left_behind: Option<crate::MachineVersion>,
     cluster: StateMachine<Cluster>,
     shards: BTreeMap<VnodeId, Shard>,
     /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
@@ -177,6 +182,8 @@ impl Metadata {
         };
         Self {
             host: Host::new(host),
+            supported: config.build.version(),
+            left_behind: None,
             cluster: StateMachine::default(),
             shards: BTreeMap::new(),
             topics: BTreeMap::new(),
@@ -436,7 +443,7 @@ impl Metadata {
 
     fn on_group_loaded(&mut self, group: VnodeId, state: Option<Bytes>, is_blank: bool) {
         if let Err(error) = self.load_state(group, state) {
-            return self.events.push(MetadataEvent::Stop(error.into()));
+            return self.on_restore_failed(group, error);
         }
         let is_first = is_blank && self.host.is_sole_initial_member(group);
         if self.bootstrap != BootstrapState::Started && is_first {
@@ -471,18 +478,18 @@ impl Metadata {
     ) -> Result<(), state_machine::RestoreError> {
         if group == CLUSTER {
             self.on_cluster_state_replaced();
-            return self.cluster.restore(state);
+            return self.cluster.restore(self.supported, state);
         }
         let state_machine = &mut self.shards.entry(group).or_default().state_machine;
         let before = state_machine.state().clone();
-        state_machine.restore(state)?;
+        state_machine.restore(self.supported, state)?;
         self.on_snapshot_installed(group, &before);
         Ok(())
     }
 
     fn restore(&mut self, group: VnodeId, state: Bytes) {
         if let Err(error) = self.load_state(group, Some(state)) {
-            self.events.push(MetadataEvent::Stop(error.into()));
+            self.on_restore_failed(group, error);
         }
         self.resolve_skipped_proposals(group);
         self.advanced_groups.insert(group);
@@ -491,15 +498,17 @@ impl Metadata {
     fn restore_observed(&mut self, group: VnodeId, index: RaftIndex, state: Bytes) {
         let result = if group == CLUSTER {
             self.on_cluster_state_replaced();
-            self.cluster.restore_observed(state)
+            self.cluster.restore_observed(self.supported, state)
         } else {
             let state_machine = &mut self.shards.entry(group).or_default().state_machine;
             let before = state_machine.state().clone();
-            let result = state_machine.restore_observed(state);
+            let result = state_machine.restore_observed(self.supported, state);
             self.on_snapshot_installed(group, &before);
             result
         };
-        if let Err(error) = result {
+        if let Err(state_machine::RestoreError::NewerVersion(version)) = result {
+            self.report_unsupported_version(group, Some(version));
+        } else if let Err(error) = result {
             let detail =
                 format!("cannot load a peer's snapshot of {} at index {index}: {error:?}", group_name(group));
             self.events.push(MetadataEvent::Failed { detail });

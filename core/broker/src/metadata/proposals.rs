@@ -46,6 +46,10 @@ impl Context {
         self.meta.drain_events(&mut self.out);
     }
 
+    pub(crate) fn upgrade_vnode(&mut self, vnode: VnodeId, to: crate::MachineVersion) {
+        self.propose_to(vnode, &Command::Upgrade { to }, Continuation::Upgrade);
+    }
+
     pub(crate) fn propose_ring_step(&mut self, vnode: VnodeId, command: &Command, fence: FenceToken) {
         self.propose_to(vnode, command, Continuation::RingStep { fence });
     }
@@ -152,6 +156,12 @@ impl Context {
         self.propose_to(self.meta.vnode_for_name(&name), &command, Continuation::CreateTopic { id, name });
     }
 
+    pub(crate) fn restore_topic(&mut self, id: RequestId, export: metadata::vnode::Export) {
+        let name = export.topic().1.name.clone();
+        let command = Command::RestoreTopic(Box::new(export));
+        self.propose_to(self.meta.vnode_for_name(&name), &command, Continuation::CreateTopic { id, name });
+    }
+
     pub(crate) fn seal_topic(&mut self, id: RequestId, topic: TopicId) {
         self.propose(topic, &Command::SealTopic { topic }, Continuation::SealTopic { id, topic });
     }
@@ -206,11 +216,11 @@ impl Context {
             segment: SegmentId { range: id, seq: range.next_segment_seq },
             base: range.sealed_end,
         };
-        let Ok(replicas) = self.choose_replicas(registered.segment) else {
+        let Some(replicas) = self.choose_replicas(registered.segment) else {
             let result = Err(MetadataError::InsufficientDomains);
             return self.meta.events.push(MetadataEvent::SegmentRegistered { range: id, result });
         };
-        if replicas.len() < self.replicas_min() {
+        if replicas.len() < self.replicas_min(self.replication_factor(id.topic)) {
             let result = Err(MetadataError::Unavailable);
             return self.meta.events.push(MetadataEvent::SegmentRegistered { range: id, result });
         }

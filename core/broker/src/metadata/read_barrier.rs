@@ -36,6 +36,8 @@ pub(crate) enum BarrierPurpose {
     Retention,
     /// Local replicas are about to be compared with the metadata.
     OrphanGc,
+    /// Deleted policies are about to be checked for remaining bindings.
+    PolicyPurge,
     /// A request refers to something missing from the local metadata.
     StaleMetadata(Scope),
     /// None of the listed replicas appears to have the requested records.
@@ -51,7 +53,7 @@ impl BarrierPurpose {
         match self {
             Self::TopicEnd(_) | Self::Quorum(_) => TOPIC_END_TIMEOUT,
             Self::StaleMetadata(_) | Self::ReplicaLookup => STALE_METADATA_TIMEOUT,
-            Self::Retention | Self::OrphanGc => BARRIER_TIMEOUT,
+            Self::Retention | Self::OrphanGc | Self::PolicyPurge => BARRIER_TIMEOUT,
         }
     }
 

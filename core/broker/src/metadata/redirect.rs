@@ -189,6 +189,10 @@ impl Metadata {
             let owner = self.vnode_for_name(&name);
             return self.accepts_name(owner, &name).then_some(owner);
         }
+        if let Command::RestoreTopic(export) = command {
+            let name = &export.topic().1.name;
+            return Some(self.vnode_for_name(name)).filter(|owner| self.accepts_name(*owner, name));
+        }
         self.writable_vnode_for_topic(topic_of(command)?)
     }
 
@@ -228,6 +232,7 @@ fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::BeginMigration(_)
         | Command::EndMigration(_)
         | Command::ExtractTopic(_)
+        | Command::RestoreTopic(_)
         | Command::InsertTopic { .. }
         | Command::SetOwnership(_)
         | Command::Upgrade { .. } => None,

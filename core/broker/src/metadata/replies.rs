@@ -48,6 +48,7 @@ impl Metadata {
             }
             // No event is needed: the writer looks the prepared segment up in the metadata.
             (Continuation::Prepare, Reply::SegmentPrepared) => {}
+            (Continuation::Upgrade, Reply::Upgraded(_)) => {}
             (Continuation::Seal { range }, Reply::SegmentSealed) => {
                 self.events.push(MetadataEvent::SegmentSealed { range, result: Ok(()) });
             }
@@ -117,6 +118,7 @@ impl Metadata {
             Continuation::Delete { .. } => {}
             // The next segment will be registered on demand instead.
             Continuation::Prepare => {}
+            Continuation::Upgrade => {}
             Continuation::DeleteGroup { id } => {
                 events.push(MetadataEvent::GroupDeleted { id, result: Err(error) })
             }

@@ -241,6 +241,11 @@ impl Metadata {
         }
     }
 
+    /// Whether some vnode has a tombstone for the topic. A deletion is final, so stale metadata can answer.
+    pub(crate) fn has_tombstone(&self, topic: TopicId) -> bool {
+        self.vnodes().any(|vnode| vnode.has_deleted(topic))
+    }
+
     /// Adds all topics of `vnode` to the topic-to-vnode map.
     pub(super) fn index_topics(&mut self, vnode: VnodeId) {
         let topics: Vec<TopicId> = self.vnode_state(vnode).topics().map(|(topic, _)| topic).collect();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use metadata::cluster::Cluster;
+use metadata::machine::Version;
 pub use metadata::vnode::Segment;
 use metadata::vnode::{Command, Vnode};
 use raft::Image;
@@ -65,10 +66,11 @@ impl Catalog {
         if let Some((index, image)) = &group.snapshot {
             let image =
                 Image::decode(image.clone()).map_err(|error| RestoreError::Damaged(error.to_string()));
-            let decoded = image.and_then(|image| M::decode_snapshot(image.state));
+            let decoded = image.and_then(|image| M::decode_snapshot(Version::BUILD, image.state));
             self.is_newer_format |= matches!(decoded, Err(RestoreError::NewerFormat(_)));
             match decoded {
                 Ok(decoded) => (state, reached) = (decoded, index.0),
+                Err(RestoreError::NewerVersion(version)) => state.halt(version),
                 Err(RestoreError::Damaged(error) | RestoreError::NewerFormat(error)) => {
                     self.problems.push(format!("snapshot of {name}: {error}"))
                 }
@@ -85,7 +87,7 @@ impl Catalog {
                 self.names.extend(TopicName::new(&create.name).map(|name| (create.id, name)));
             }
             if *index > covered && !origin.has_stale_term(*term) {
-                state.apply(RaftIndex(*index), Some(&command));
+                state.apply(Version::BUILD, RaftIndex(*index), Some(&command));
             }
         }
         self.report_lost_entries(id, reached, group.last.0);

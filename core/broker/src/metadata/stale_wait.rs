@@ -32,6 +32,7 @@ pub(crate) struct StaleMetadataWait {
 pub(crate) struct Scope {
     vnode: Option<VnodeId>,
     cluster: bool,
+    all_vnodes: bool,
 }
 
 #[derive(Debug)]
@@ -53,6 +54,7 @@ pub(crate) enum DeferredRequest {
     /// A stream on this topic. It starts like a `GroupFetch`.
     Stream(wire::Str),
     Commit(Session, Commit),
+    Backup(wire::backup::Request),
     Policies(Session, PolicyRequest),
 }
 
@@ -64,7 +66,8 @@ impl DeferredRequest {
             Self::Stream(topic) => topic,
             Self::Commit(_, request) => &request.topic,
             Self::Policies(_, PolicyRequest::Bind { topic, .. } | PolicyRequest::Get { topic }) => topic,
-            Self::Policies(..) => &None,
+            Self::Backup(wire::backup::Request::Export { topic }) => return TopicName::new(topic).ok(),
+            Self::Policies(..) | Self::Backup(_) => &None,
         };
         TopicName::new(name.as_deref()?).ok()
     }
@@ -98,7 +101,9 @@ impl Node {
             return self.ctx.reply(id, Reply::Failed(Reason::Overloaded));
         }
         let vnode = deferred.topic().map(|name| self.ctx.meta.vnode_for_name(&name));
-        let scope = Scope { vnode, cluster: matches!(deferred, DeferredRequest::Policies(..)) };
+        let all_vnodes = vnode.is_none() && matches!(deferred, DeferredRequest::Backup(_));
+        let cluster = all_vnodes || matches!(deferred, DeferredRequest::Policies(..));
+        let scope = Scope { vnode, cluster, all_vnodes };
         match self.stale_wait.rounds.get_mut(&scope) {
             Some(round) => round.queued.push((id, deferred)),
             None => self.start_deferred_barrier(scope, vec![(id, deferred)]),
@@ -111,7 +116,8 @@ impl Node {
 
     fn start_deferred_barrier(&mut self, scope: Scope, waiting: Vec<(RequestId, DeferredRequest)>) {
         self.stale_wait.rounds.insert(scope, Round { waiting, queued: Vec::new() });
-        let groups = scope.vnode.into_iter().chain(scope.cluster.then_some(CLUSTER));
+        let all = if scope.all_vnodes { self.ctx.meta.all_vnodes() } else { Vec::new() };
+        let groups = scope.vnode.into_iter().chain(all).chain(scope.cluster.then_some(CLUSTER));
         self.ctx.start_read_barrier(BarrierPurpose::StaleMetadata(scope), groups);
     }
 
@@ -140,6 +146,7 @@ impl Node {
                 | DeferredRequest::GroupFetch(request, deadline) => {
                     self.start_fetch(id, request, deadline, true)
                 }
+                DeferredRequest::Backup(request) => crate::admin::backup::serve(&mut self.ctx, id, request),
                 DeferredRequest::Commit(session, request) => {
                     self.commit_with_fresh_metadata(id, &session, &request)
                 }

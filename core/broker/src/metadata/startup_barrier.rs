@@ -61,6 +61,9 @@ impl StartupBarrier {
 impl Metadata {
     /// Emits `ClusterRecovered` and then `Recovered`, once each.
     pub(super) fn report_recovery(&mut self) {
+        if self.left_behind.is_some() {
+            return;
+        }
         if self.ready == (true, true) {
             return;
         }

@@ -11,9 +11,6 @@ use metadata::machine::Version;
 use metadata::vnode::{self, Vnode};
 use types::RaftIndex;
 
-use crate::api::action::StopReason;
-use crate::api::event::Volume;
-
 /// State built by applying a log of commands.
 pub(crate) trait ReplicatedState: Clone + Debug + Default {
     /// The result of one command.
@@ -24,15 +21,18 @@ pub(crate) trait ReplicatedState: Clone + Debug + Default {
 
     /// Applies the entry at `index`. `None` stands for a leader-only command from a stale term, which must be
     /// refused.
-    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> Self::Reply;
+    fn apply(&mut self, supported: Version, index: RaftIndex, entry: Option<&Bytes>) -> Self::Reply;
 
     /// The group's version, if this build does not support it. Entries are not applied in that case.
     fn unsupported_version(&self) -> Option<Version>;
 
+    /// Refuses all further entries, because the group runs at this unsupported version.
+    fn halt(&mut self, version: Version);
+
     /// The canonical encoding of the state.
     fn encode_snapshot(&self) -> Bytes;
 
-    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError>;
+    fn decode_snapshot(supported: Version, bytes: Bytes) -> Result<Self, RestoreError>;
 }
 
 impl ReplicatedState for Vnode {
@@ -42,9 +42,9 @@ impl ReplicatedState for Vnode {
         Vnode::applied(self)
     }
 
-    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> vnode::Reply {
+    fn apply(&mut self, supported: Version, index: RaftIndex, entry: Option<&Bytes>) -> vnode::Reply {
         match entry {
-            Some(entry) => Vnode::apply(self, index, entry),
+            Some(entry) => Vnode::apply_up_to(self, supported, index, entry),
             None => self.refuse_stale_term(index),
         }
     }
@@ -53,16 +53,19 @@ impl ReplicatedState for Vnode {
         Vnode::unsupported_version(self)
     }
 
+    fn halt(&mut self, version: Version) {
+        Vnode::halt(self, version);
+    }
+
     fn encode_snapshot(&self) -> Bytes {
         Vnode::encode_snapshot(self)
     }
 
-    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError> {
+    fn decode_snapshot(supported: Version, bytes: Bytes) -> Result<Self, RestoreError> {
         use vnode::SnapshotError as E;
-        Vnode::decode_snapshot(bytes).map_err(|error| match error {
-            E::UnsupportedFormat(_) | E::UnsupportedVersion(_) => {
-                RestoreError::NewerFormat(error.to_string())
-            }
+        Vnode::decode_snapshot_up_to(supported, bytes).map_err(|error| match error {
+            E::UnsupportedVersion(version) => RestoreError::NewerVersion(version),
+            E::UnsupportedFormat(_) => RestoreError::NewerFormat(error.to_string()),
             E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
         })
     }
@@ -75,23 +78,28 @@ impl ReplicatedState for Cluster {
         Cluster::applied(self)
     }
 
-    fn apply(&mut self, index: RaftIndex, entry: Option<&Bytes>) -> cluster::Reply {
+    fn apply(&mut self, supported: Version, index: RaftIndex, entry: Option<&Bytes>) -> cluster::Reply {
         // The cluster group has no leader-only commands. Empty bytes are refused as an invalid command.
-        Cluster::apply(self, index, entry.unwrap_or(&Bytes::new()))
+        Cluster::apply_up_to(self, supported, index, entry.unwrap_or(&Bytes::new()))
     }
 
     fn unsupported_version(&self) -> Option<Version> {
         Cluster::unsupported_version(self)
     }
 
+    fn halt(&mut self, version: Version) {
+        Cluster::halt(self, version);
+    }
+
     fn encode_snapshot(&self) -> Bytes {
         Cluster::encode_snapshot(self)
     }
 
-    fn decode_snapshot(bytes: Bytes) -> Result<Self, RestoreError> {
+    fn decode_snapshot(supported: Version, bytes: Bytes) -> Result<Self, RestoreError> {
         use cluster::SnapshotError as E;
-        Cluster::decode_snapshot(bytes).map_err(|error| match error {
-            E::UnsupportedFormat(_) | E::UnsupportedSection { .. } | E::UnsupportedVersion(_) => {
+        Cluster::decode_snapshot_up_to(supported, bytes).map_err(|error| match error {
+            E::UnsupportedVersion(version) => RestoreError::NewerVersion(version),
+            E::UnsupportedFormat(_) | E::UnsupportedSection { .. } => {
                 RestoreError::NewerFormat(error.to_string())
             }
             E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
@@ -106,15 +114,8 @@ pub(crate) enum RestoreError {
     Damaged(String),
     /// A newer build wrote the snapshot.
     NewerFormat(String),
-}
-
-impl From<RestoreError> for StopReason {
-    fn from(error: RestoreError) -> Self {
-        match error {
-            RestoreError::Damaged(detail) => Self::Damaged { detail },
-            RestoreError::NewerFormat(detail) => Self::NewerFormat { volume: Volume::Raft, detail },
-        }
-    }
+    /// The group runs at a machine version that this build does not support.
+    NewerVersion(Version),
 }
 
 #[derive(Debug, Default)]
@@ -140,26 +141,48 @@ impl<M: ReplicatedState> StateMachine<M> {
     }
 
     /// Resets the local replica's state to `snapshot`, or to the empty state for `None`.
-    pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> Result<(), RestoreError> {
-        let state = snapshot.map_or_else(|| Ok(M::default()), M::decode_snapshot)?;
+    pub(crate) fn restore(
+        &mut self,
+        supported: Version,
+        snapshot: Option<Bytes>,
+    ) -> Result<(), RestoreError> {
+        let state = snapshot.map_or_else(|| Ok(M::default()), |bytes| self.decode(supported, bytes))?;
         self.catching_up = Some(state);
         self.promote_if_caught_up();
         Ok(())
     }
 
     /// Installs a snapshot observed from a peer, if it is newer than the visible state.
-    pub(crate) fn restore_observed(&mut self, snapshot: Bytes) -> Result<(), RestoreError> {
-        let state = M::decode_snapshot(snapshot)?;
+    pub(crate) fn restore_observed(
+        &mut self,
+        supported: Version,
+        snapshot: Bytes,
+    ) -> Result<(), RestoreError> {
+        let state = self.decode(supported, snapshot)?;
         if state.applied() > self.state.applied() {
             self.state = state;
         }
         Ok(())
     }
 
+    /// Halts on a snapshot of a newer version: the entries that follow it must not reach the older state.
+    fn decode(&mut self, supported: Version, snapshot: Bytes) -> Result<M, RestoreError> {
+        let decoded = M::decode_snapshot(supported, snapshot);
+        if let Err(RestoreError::NewerVersion(version)) = decoded {
+            self.catching_up.iter_mut().chain([&mut self.state]).for_each(|state| state.halt(version));
+        }
+        decoded
+    }
+
     /// Applies an entry committed by the local replica.
-    pub(crate) fn apply(&mut self, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
+    pub(crate) fn apply(
+        &mut self,
+        supported: Version,
+        index: RaftIndex,
+        command: Option<&Bytes>,
+    ) -> Applied<M::Reply> {
         let is_replay = self.is_catching_up() && index <= self.state.applied();
-        let applied = apply(self.catching_up.as_mut().unwrap_or(&mut self.state), index, command);
+        let applied = apply(self.catching_up.as_mut().unwrap_or(&mut self.state), supported, index, command);
         self.promote_if_caught_up();
         Applied { is_replay, ..applied }
     }
@@ -167,10 +190,11 @@ impl<M: ReplicatedState> StateMachine<M> {
     /// Applies an entry observed from a peer. Returns `None` if it was already applied.
     pub(crate) fn apply_observed(
         &mut self,
+        supported: Version,
         index: RaftIndex,
         command: Option<&Bytes>,
     ) -> Option<Applied<M::Reply>> {
-        (index > self.state.applied()).then(|| apply(&mut self.state, index, command))
+        (index > self.state.applied()).then(|| apply(&mut self.state, supported, index, command))
     }
 
     fn promote_if_caught_up(&mut self) {
@@ -211,9 +235,14 @@ impl<M: ReplicatedState> StateMachine<M> {
     }
 }
 
-fn apply<M: ReplicatedState>(state: &mut M, index: RaftIndex, command: Option<&Bytes>) -> Applied<M::Reply> {
+fn apply<M: ReplicatedState>(
+    state: &mut M,
+    supported: Version,
+    index: RaftIndex,
+    command: Option<&Bytes>,
+) -> Applied<M::Reply> {
     let was_supported = state.unsupported_version().is_none();
-    let reply = state.apply(index, command);
+    let reply = state.apply(supported, index, command);
     Applied {
         reply,
         is_replay: false,

@@ -13,6 +13,9 @@ impl Metadata {
         let mut gauges = ClusterGauges {
             nodes: self.cluster().nodes().count(),
             peers_up: self.connected.len(),
+            machine_version: self.cluster().version().0,
+            machine_version_max: self.supported.0,
+            left_behind: self.left_behind.is_some(),
             ..ClusterGauges::default()
         };
         for (_, group) in self.host.groups() {

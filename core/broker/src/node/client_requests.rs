@@ -35,6 +35,7 @@ impl Node {
             Request::Admin(request) => self.on_admin_request(id, session, &request),
             Request::Users(request) => self.handle_user_request(id, session, request),
             Request::Cluster(request) => self.handle_cluster_request(id, session, &request),
+            Request::Backup(request) => crate::admin::backup::on_request(self, id, session, request),
             Request::Policies(request) => self.on_policy_request(id, session, request),
         }
     }

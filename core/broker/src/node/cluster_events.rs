@@ -46,10 +46,14 @@ pub(crate) enum Continuation {
     LoggedIn { id: RequestId, session: Session },
     /// Periodic lockout expiry. No client is waiting.
     ExpireLockouts,
+    /// Removal of a deleted policy that no topic uses. No client is waiting.
+    PurgePolicy,
     /// A request that drains, undrains or removes a node.
     ChangeNode(Box<crate::control::PendingNodeChange>),
     /// A request that enables a feature flag.
     Flag(RequestId),
+    /// A step towards a higher machine version.
+    Upgrade(crate::control::upgrade::UpgradeProposal),
     /// A step of this node's control loop.
     Control(crate::control::ControlProposal),
 }

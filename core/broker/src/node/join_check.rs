@@ -115,17 +115,21 @@ impl JoinCheck {
     /// A node enters a sealed segment's replica set only with a complete replica, so the metadata suffices.
     fn segment_problem(&mut self, node: &Node) -> Option<String> {
         let (meta, config) = (&node.ctx.meta, &node.ctx.config);
-        // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
-        let active_min = node.ctx.replicas_min();
-        let sealed_min =
-            if meta.cluster().has_removed_nodes() { config.segment_replicas } else { active_min };
         let available: BTreeSet<VnodeId> =
             self.voters.keys().copied().filter(|id| self.is_available(*id)).collect();
         let mut segments = meta.segments_after(self.checked, |vnode| available.contains(&vnode));
         for (key @ (_, id), segment) in segments.by_ref().take(config.scan_batch_max) {
             let replicas = &segment.replicas;
             let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
-            let needed = if segment.is_active() { active_min } else { sealed_min };
+            let (policy, factor) =
+                (node.ctx.policy_of(id.range.topic), node.ctx.replication_factor(id.range.topic));
+            // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
+            let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
+            let needed = if may_have_lost { factor } else { node.ctx.replicas_min(factor) };
+            if policy.has_constraints() && !node.ctx.segment_rules(id.range.topic).allows(config.node) {
+                self.checked = Some(key);
+                continue;
+            }
             let is_short = left < needed && !replicas.contains(&config.node);
             let is_empty = segment.end() == Some(segment.start);
             if left > 0 && !is_empty && (left < replicas.len() || is_short) {

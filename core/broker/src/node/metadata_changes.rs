@@ -15,6 +15,9 @@ impl Node {
     pub(crate) fn on_metadata_change(&mut self, command: &Command, removed: Vec<Removed>) {
         match command {
             Command::CreateTopic(create) => self.wake_readers(&create.name, None),
+            Command::RestoreTopic(export) => {
+                self.wake_readers(export.topic().1.name.as_str().as_bytes(), None)
+            }
             Command::SealTopic { topic } => {
                 self.local_ranges_of(*topic).into_iter().for_each(|range| self.retire_range(range));
             }
@@ -94,11 +97,11 @@ impl Node {
 
     /// Handles a topic that is absent from the local metadata although no deletion was observed.
     ///
-    /// The local views of different vnodes can differ in age, so absence is not enough to delete data. The
-    /// replicas are left to orphan GC, which runs a read barrier on every vnode first.
+    /// The local views of different vnodes can differ in age, so absence is not enough to delete data.
+    /// Without a tombstone, the replicas are left to orphan GC, which runs a read barrier first.
     pub(crate) fn on_topic_missing(&mut self, topic: TopicId) {
         let mut replicas = Vec::new();
-        if self.ctx.config.has_mutant(Mutant::DeleteMigrating) {
+        if self.ctx.meta.has_tombstone(topic) || self.ctx.config.has_mutant(Mutant::DeleteMigrating) {
             replicas.extend(
                 self.ctx
                     .store()

@@ -448,6 +448,7 @@ impl Node {
             MetadataEvent::SegmentExpired { segment, result } => self.on_segment_expired(segment, result),
             MetadataEvent::ReadBarrierDone { purpose, confirmed } => match purpose {
                 BarrierPurpose::Retention => self.on_retention_barrier(confirmed),
+                BarrierPurpose::PolicyPurge => self.on_policy_purge_barrier(confirmed),
                 BarrierPurpose::OrphanGc => self.on_orphan_barrier(confirmed),
                 BarrierPurpose::StaleMetadata(scope) => self.on_deferred_barrier(scope, confirmed),
                 BarrierPurpose::Quorum(vnode) => self.ctx.meta.on_quorum_probe(vnode, confirmed),

@@ -41,7 +41,7 @@ impl Node {
                 self.handle_members_query(node, call, &key)
             }
             PeerEvent::Message(Message::AssignmentChanged(assigned)) => {
-                self.on_assignment_notification(&assigned)
+                self.on_assignment_notification(node, &assigned)
             }
             PeerEvent::Message(Message::Loads(loads)) => self.on_load_report(loads),
             PeerEvent::Response { rpc, message } if self.remote_members.owns_rpc(rpc) => {

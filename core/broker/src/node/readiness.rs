@@ -5,7 +5,7 @@ use peer::Message;
 use raft::Group;
 use types::NodeId;
 
-use super::Node;
+use super::{Node, Phase};
 use crate::metadata::CLUSTER;
 
 /// Whether the cluster metadata lists this node.
@@ -52,6 +52,12 @@ impl Node {
     #[must_use]
     pub fn cluster_leader_candidates(&self) -> Vec<NodeId> {
         self.ctx.meta.candidates(CLUSTER)
+    }
+
+    /// Whether the node can coordinate consumer groups, which needs only the metadata. A restarted node may
+    /// regain a vnode's leadership long before it has recovered its replicas.
+    pub(crate) fn can_coordinate(&self) -> bool {
+        matches!(self.phase, Phase::Serving | Phase::Recovering { metadata: true, .. })
     }
 
     /// Whether the Raft log has stopped accepting writes after a disk error.

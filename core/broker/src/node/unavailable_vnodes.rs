@@ -108,6 +108,7 @@ fn need_of(request: &Request) -> Need<'_> {
         Request::Commit(commit) => Need::Leader(&commit.topic),
         Request::LeaveGroup(member) => Need::State(&member.topic),
         Request::Subscribe(stream) | Request::OpenStream(stream) => Need::Leader(&stream.consumer.topic),
+        Request::Backup(_) => Need::AllStates,
         Request::Admin(request) => need_of_admin(request),
         Request::StreamAck(_)
         | Request::AckStream { .. }

@@ -21,6 +21,7 @@ use peer::message::replica::{self, ReplicaRequest};
 use storage::store;
 use types::{NodeId, SegmentId, limits};
 
+use crate::admin::backup;
 use crate::api::action::Action;
 use crate::api::event::{CallId, RpcId};
 use crate::node::{Context, Node, StoreWaiter};
@@ -292,6 +293,10 @@ impl Node {
             StoreWaiter::Seek { id, segment } => self.on_seek_reply(node, id, segment, response),
             StoreWaiter::Lag { number, segment, from } => {
                 self.on_lag_read(node, number, (segment, from), response);
+            }
+            StoreWaiter::Backup { id, read } => backup::on_read(&mut self.ctx, id, node, read, response),
+            StoreWaiter::Restore { id, segment } => {
+                backup::on_staged(&mut self.ctx, id, node, segment, response)
             }
             StoreWaiter::Repair { step, .. } => self.on_repair_reply(step, response),
             StoreWaiter::Diagnose { number, spot } => self.on_inspection_reply(node, number, spot, response),

@@ -33,6 +33,10 @@ pub(crate) enum StoreWaiter {
     Scrub(SegmentId),
     /// A timestamp lookup.
     Seek { id: RequestId, segment: SegmentId },
+    /// A read for a backup.
+    Backup { id: RequestId, read: crate::admin::backup::Read },
+    /// A write to a replica that a restore is staging.
+    Restore { id: RequestId, segment: SegmentId },
     /// A consumer lag measurement.
     Lag { number: u64, segment: SegmentId, from: Offset },
     /// A read shared by all readers at this position.
@@ -61,6 +65,8 @@ impl StoreWaiter {
     pub(crate) fn may_be_remote(self) -> bool {
         match self {
             Self::Seek { .. }
+            | Self::Backup { .. }
+            | Self::Restore { .. }
             | Self::Lag { .. }
             | Self::Read { .. }
             | Self::Repair { .. }

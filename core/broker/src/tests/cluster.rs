@@ -1,5 +1,6 @@
 //! The multi-node test harness, and tests of joining and metadata replication.
 
+mod constraints;
 mod corruption;
 mod dead_nodes;
 mod dead_vnode;
@@ -21,9 +22,11 @@ mod recovery;
 mod repair;
 mod replicas;
 mod ring;
+mod rolling_restart;
 mod scattered_damage;
 mod sick_nodes;
 mod streams;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -124,7 +124,7 @@ fn lag_reports_retention_headroom() {
     });
     assert_eq!(broker.call(create("t")), Reply::Created);
     assert_eq!(broker.call(produce("t", &["0", "1"])), Reply::Stored(2));
-    assert_eq!(broker.group_lag("g").retention_headroom_ms, Some(3_660_000), "segment age plus retention");
+    assert_eq!(broker.group_lag("g").retention_headroom_ms, Some(3_600_000), "it could be sealed now");
     broker.advance_both_clocks(120_000);
     let headroom = broker.group_lag("g").retention_headroom_ms.unwrap();
     assert!((3_480_000..=3_600_000).contains(&headroom), "the segment is already sealed: {headroom}");

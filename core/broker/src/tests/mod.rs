@@ -173,6 +173,7 @@ impl TestBroker {
                 Action::WakeAt(at) => self.wake_at = Some(at),
                 Action::Ready => self.ready = true,
                 Action::Suspended => self.suspended = true,
+                Action::RaiseFormat(format) => self.config.format = format,
                 Action::Stop(stop) => self.stop = Some(stop),
                 Action::Log(log_event) => self.log_events.push(log_event),
                 Action::Push { stream, fetched } => self.pushes.push((stream, fetched)),

@@ -280,3 +280,19 @@ fn a_large_topic_is_removed_a_few_replicas_at_a_time() {
     broker.run_to_idle();
     assert_eq!(broker.replica_dirs(), 0);
 }
+
+#[test]
+fn deletion_that_is_known_only_from_a_snapshot_removes_the_replicas() {
+    let mut broker =
+        broker_with_orphan(|config| (config.orphans, config.snapshot_entries) = (OrphanPolicy::Off, 4));
+    let cursor = broker.fetch_page(fetch("u")).cursor;
+    (0..50).for_each(|_| assert_eq!(broker.call(commit("u", "g", &cursor)), Reply::Committed));
+    broker.config.orphans = OrphanPolicy::Known;
+    let topics: Vec<_> = broker.node.ctx.store().replicas().map(|(segment, _)| segment.range.topic).collect();
+    broker.restart();
+    assert!(
+        topics.iter().any(|topic| broker.node.ctx.meta.owner_of(*topic).is_none()),
+        "the log was compacted"
+    );
+    assert_eq!(broker.replica_dirs(), 1);
+}

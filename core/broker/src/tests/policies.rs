@@ -64,16 +64,28 @@ fn bound_policy_determines_the_effective_settings() {
     assert_eq!(bound.bytes_max, effective(None, SettingSource::Policy));
     assert_eq!(bound.unread_age_ms_max, effective(None, SettingSource::Default));
     assert_eq!(bound.spread_by, effective(Some("rack".into()), SettingSource::Policy));
-    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(vec![("p".to_owned(), policy)]));
+    assert_eq!(
+        broker.call(policies(PolicyRequest::List)),
+        Reply::Policies(vec![crate::ListedPolicy {
+            name: "p".to_owned(),
+            policy,
+            warnings: vec![r#"no node has the attribute "rack", so replicas are not spread"#.to_owned()]
+        }])
+    );
 
     assert_eq!(broker.call(delete("q", true)), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(delete("p", false)), failed(Reason::PolicyInUse));
     assert_eq!(broker.call(delete("p", true)), Reply::Done);
-    let dangling = get(&mut broker, "t");
-    assert_eq!((dangling.name.as_deref(), dangling.is_defined), (Some("p"), false));
-    assert_eq!(dangling.bytes_max, effective(None, SettingSource::Undefined), "it keeps everything");
+    broker.advance(Duration::from_secs(900));
+    let cluster = broker.node.ctx.meta.cluster();
+    assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
+    assert_eq!(get(&mut broker, "t").age_ms_max, bound.age_ms_max, "a bound topic keeps its limits");
+    assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(Vec::new()));
+    assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", None)), Reply::Done);
     assert_eq!(get(&mut broker, "t").bytes_max, effective(Some(7), SettingSource::Default));
+    broker.advance(Duration::from_secs(900));
+    assert_eq!(broker.node.ctx.meta.cluster().policy("p"), None, "the unused definition is purged");
     assert_eq!(broker.call(define("p", Policy::default())), Reply::Done);
     assert_eq!(broker.call(delete("p", false)), Reply::Done, "no topic is bound to it");
 }
@@ -98,4 +110,25 @@ fn invalid_or_unauthorized_requests_propose_nothing() {
     }
     assert_eq!(broker.node.ctx.meta.cluster().applied(), before);
     assert_eq!(broker.call(policies(PolicyRequest::List)), Reply::Policies(Vec::new()));
+}
+
+#[test]
+fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
+    let mut broker = TestBroker::with_topic();
+    let placement = crate::Constraints {
+        prefer: Setting::Value("!spot".parse().unwrap()),
+        max_skew: Setting::Value(2),
+        ..Default::default()
+    };
+    let policy =
+        Policy { topic_bytes_max: Setting::Value(5), placement: placement.into(), ..Policy::default() };
+    assert_eq!(broker.call(define("p", policy)), Reply::Done);
+    let requests = [broker.send(delete("p", false)), broker.send(bind("t", Some("p")))];
+    broker.run_to_idle();
+    assert_eq!(requests.map(|id| broker.reply(id)), [Some(Reply::Done), Some(Reply::Done)]);
+    broker.restart();
+    broker.advance(Duration::from_secs(900));
+    assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(Some(5), SettingSource::Policy));
+    let cluster = broker.node.ctx.meta.cluster();
+    assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
 }

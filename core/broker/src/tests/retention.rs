@@ -1,5 +1,7 @@
 //! Retention: sealed segments expire oldest first, and readers skip what has expired.
 
+use std::collections::BTreeSet;
+
 use metadata::cluster::{Policy, Setting};
 use types::GroupName;
 
@@ -329,4 +331,58 @@ fn requests_do_not_advance_the_retention_sweep() {
     assert!(!swept(&broker), "the sweep ran on the request path");
     broker.advance(Duration::from_millis(5));
     assert!(swept(&broker));
+}
+
+#[test]
+fn record_of_a_quiet_topic_goes_within_a_quarter_more_than_its_limit() {
+    let mut broker =
+        new_broker(|config| (config.segment_bytes, config.segment_age) = (1 << 20, Some(10_080 * MINUTE)));
+    broker.produce_records(1);
+    broker.define("hour", Policy { age_ms_max: Setting::Value(3_600_000), ..Policy::default() });
+    broker.bind(Some("hour"));
+    (0..60).for_each(|_| broker.age(MINUTE));
+    assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
+    (0..18).for_each(|_| broker.age(MINUTE));
+    assert!(broker.fetch_page(fetch("t")).values.is_empty());
+}
+
+/// Produces a record of about 1,100 stored bytes, whose value starts with `number`.
+fn produce_large(broker: &mut TestBroker, topic: &'static str, number: usize) {
+    let request = produce_keyed(topic, &[(&number.to_string(), &format!("{number:<1000}"))]);
+    assert_eq!(broker.call(request), Reply::Stored(1));
+    broker.age(Duration::from_secs(6));
+}
+
+fn retained(broker: &mut TestBroker, topic: &'static str) -> BTreeSet<usize> {
+    broker.fetch_page(fetch(topic)).values.iter().map(|value| value.trim().parse().unwrap()).collect()
+}
+
+#[test]
+fn topic_budget_does_not_grow_with_splits() {
+    let mut broker = new_broker(|config| {
+        (config.segment_bytes, config.segment_age, config.scan_batch_max) = (1 << 20, Some(600 * MINUTE), 2);
+        config.retention.topic_bytes_max = Some(3600);
+    });
+    for number in 0..12 {
+        produce_large(&mut broker, "t", number);
+        if number < 3 {
+            broker.call(split(number as u64));
+        }
+    }
+    broker.age(2 * MINUTE);
+    assert_eq!(retained(&mut broker, "t"), [9, 10, 11].into());
+}
+
+#[test]
+fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
+    let mut broker = new_broker(|config| config.retention.node_bytes_max = Some(3600));
+    broker.define("keep", Policy { bytes_max: Setting::Off, ..Policy::default() });
+    broker.bind(Some("keep"));
+    assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::Created, Reply::Created));
+    (0..9).for_each(|number| produce_large(&mut broker, ["t", "u", "v"][number % 3], number));
+    broker.age(2 * MINUTE);
+    assert_eq!(
+        ["t", "u", "v"].map(|topic| retained(&mut broker, topic)),
+        [[0, 3, 6].into(), [7].into(), [5, 8].into()]
+    );
 }

@@ -38,21 +38,17 @@ fn unsupported_version_suspends_the_node_and_logs_once() {
     assert_eq!((logged, broker.node.gauges().open_segments), (1, 1));
 }
 
-/// The node could serve nothing, so it exits with an error and waits for a newer build.
 #[test]
-fn startup_on_an_unsupported_version_fails_and_changes_nothing() {
+fn startup_on_an_unsupported_version_suspends_and_changes_nothing() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
     broker.apply_command(&upgrade());
     let replicas = broker.log.dirs().len();
     for _ in 0..2 {
-        broker.stop = None;
+        broker.suspended = false;
         broker.restart();
         assert!(!broker.ready);
-        let Some(StopReason::NewerFormat { volume: Volume::Raft, detail }) = &broker.stop else {
-            panic!("{:?}", broker.stop)
-        };
-        assert!(detail.contains("version 2"), "{detail}");
+        assert!(broker.suspended && broker.stop.is_none());
         assert_eq!(broker.log.dirs().len(), replicas);
     }
 }

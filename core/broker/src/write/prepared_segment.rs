@@ -67,7 +67,7 @@ impl Node {
         if range.prepared.is_some() || range.state != RangeState::Active {
             return;
         }
-        if let Ok(replicas) = self.ctx.choose_replicas(segment) {
+        if let Some(replicas) = self.ctx.choose_replicas(segment) {
             self.ctx.prepare_segment(PrepareSegment { segment, replicas });
         }
     }
@@ -97,7 +97,8 @@ impl Node {
         let is_primary = replicas.first() == Some(&self.ctx.config.node);
         is_primary
             && replicas.iter().all(|node| eligible.contains(node))
-            && self.ctx.choose_replicas(segment).is_ok_and(|chosen| chosen.len() == replicas.len())
+            && !self.ctx.is_misplaced(segment, replicas)
+            && self.ctx.choose_replicas(segment).is_some_and(|chosen| chosen.len() == replicas.len())
     }
 
     /// Records the result of creating a local replica. Returns `false` if `segment` is not a prepared

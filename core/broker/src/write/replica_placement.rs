@@ -1,26 +1,15 @@
 //! Chooses the replica set for a new segment whose primary is this node.
 //!
-//! This module decides which nodes are eligible and which failure domain each is in. `core/placement` ranks
-//! them.
-//!
-//! | | Segment replicas | Raft members |
-//! |---|---|---|
-//! | Attribute | Topic policy, else `spread_by` | `spread_by` |
-//! | A node's value | Its own attribute | `topology`, else its own attribute |
+//! This module decides which nodes are eligible. `core/placement` ranks them and applies the topic's rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use metadata::cluster::{Node, NodeState, Setting};
-use metadata::vnode::Vnode;
-use placement::domains::Domains;
-use placement::place::{self, MinDomains, Policy};
+use metadata::cluster::NodeState;
 use placement::rank::{Item, rank};
-use types::{Instant, NodeId, SegmentId, TopicId, VnodeId, quorum};
+use placement::rules::Rules;
+use types::{Instant, NodeId, SegmentId, TopicId, quorum};
 
-use crate::api::config::Placement;
-use crate::metadata::CLUSTER;
 use crate::node::Context;
 
 /// How long placement avoids a node after one of its replicas failed or lagged.
@@ -28,15 +17,6 @@ const AVOID_DURATION: Duration = Duration::from_secs(60);
 
 /// How long placement avoids a node that said that it is not serving.
 const NOT_SERVING_AVOID_DURATION: Duration = Duration::from_secs(1);
-
-/// Counts of placements that span too few failure domains.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DomainViolations {
-    /// Segments in the vnodes that this node leads.
-    pub segments: usize,
-    /// Raft groups of the vnodes that this node leads.
-    pub vnodes: usize,
-}
 
 /// Nodes that are temporarily excluded from placement.
 #[derive(Debug, Default)]
@@ -63,11 +43,18 @@ impl Context {
         }
     }
 
-    /// The eligible nodes, without this one if it cannot reach the leader that registers the topic's segments.
+    /// The eligible nodes that best meet the topic's constraints, without this one if it cannot reach the
+    /// leader that registers the topic's segments.
     pub(crate) fn primary_candidates(&self, topic: TopicId) -> Vec<NodeId> {
         let mut nodes = self.eligible_nodes();
         if self.meta.owner_of(topic).is_some_and(|vnode| self.meta.is_isolated_from(vnode)) {
             nodes.retain(|node| *node != self.config.node);
+        }
+        if self.policy_of(topic).has_constraints() {
+            let rules = self.segment_rules(topic);
+            nodes.retain(|node| rules.allows(*node));
+            let least = nodes.iter().map(|node| rules.penalty(*node)).min();
+            nodes.retain(|node| Some(rules.penalty(*node)) == least);
         }
         nodes
     }
@@ -113,126 +100,43 @@ impl Context {
         self.is_decommissioning() || !eligible.is_empty() && !eligible.contains(&local)
     }
 
-    /// Chooses a replica set with this node first. Fails only if a hard failure domain requirement cannot be
-    /// met.
-    pub(crate) fn choose_replicas(&self, segment: SegmentId) -> Result<Vec<NodeId>, place::Error> {
-        let local = self.config.node;
+    /// Chooses a replica set with this node first, or `None` if the topic's hard rules cannot be met.
+    pub(crate) fn choose_replicas(&self, segment: SegmentId) -> Option<Vec<NodeId>> {
+        let (local, topic) = (self.config.node, segment.range.topic);
+        let (rules, factor) = (self.segment_rules(topic), self.replication_factor(topic));
+        let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
         let mut nodes = rank(Item::Segment(segment), &self.eligible_nodes());
-        nodes.retain(|node| *node != local);
+        nodes.retain(is_follower);
         nodes.insert(0, local);
         // A node that failed recently is better than too few replicas.
-        let required = quorum::ack_count(self.config.segment_replicas.max(1));
-        if nodes.len() < required {
-            nodes.extend(
-                self.fallback_nodes().into_iter().filter(|node| *node != local).take(required - nodes.len()),
-            );
-        }
-        let domains = self.segment_domains(segment.range.topic);
-        if let Some(domains) = &domains {
-            nodes = domains.interleave(&nodes);
-        }
-        nodes.truncate(self.config.segment_replicas.max(1));
-        self.check_domains(domains.as_ref(), &nodes)?;
-        Ok(nodes)
+        let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
+        nodes.extend(self.fallback_nodes().into_iter().filter(is_follower).take(missing));
+        self.acceptable_set(&rules, &nodes, factor).filter(|_| rules.allows(local))
     }
 
-    /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
-    ///
-    /// A node that sees fewer peers is partitioned, and its undersized registration would commit once the
-    /// partition ends.
-    pub(crate) fn replicas_min(&self) -> usize {
-        let active = self.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).count();
-        quorum::ack_count(self.config.segment_replicas.min(active).max(1))
+    fn acceptable_set(&self, rules: &Rules, ranked: &[NodeId], factor: usize) -> Option<Vec<NodeId>> {
+        let set = rules.choose(ranked, factor);
+        let excludes_too_many = !rules.excluded.is_empty() && set.len() < self.replicas_min(factor);
+        (rules.accepts(&set) && !excludes_too_many).then_some(set)
     }
 
-    /// Enforces a hard minimum on the number of failure domains.
-    fn check_domains(&self, domains: Option<&Domains>, nodes: &[NodeId]) -> Result<(), place::Error> {
-        let covered = domains.map_or(nodes.len(), |domains| domains.count(nodes));
-        match self.config.placement.min_domains {
-            Some(MinDomains { count: required, policy: Policy::Hard }) if covered < required => {
-                Err(place::Error::InsufficientDomains { covered, required })
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Whether the eligible nodes span too few failure domains to open any segment of `topic`.
+    /// Whether the eligible nodes cannot meet the topic's hard rules, so that no segment can be opened.
     pub(crate) fn lacks_domains(&self, topic: TopicId) -> bool {
-        let eligible = self.eligible_nodes();
-        let domains = self.segment_domains(topic);
-        let best = domains.as_ref().map_or(eligible.clone(), |domains| domains.interleave(&eligible));
-        let best = &best[..best.len().min(self.config.segment_replicas.max(1))];
-        self.check_domains(domains.as_ref(), best).is_err()
+        let (rules, factor) = (self.segment_rules(topic), self.replication_factor(topic));
+        self.acceptable_set(&rules, &self.eligible_nodes(), factor).is_none()
     }
 
-    /// The failure domains for a topic's replicas, or `None` if spreading is off for that topic.
-    pub(crate) fn segment_domains(&self, topic: TopicId) -> Option<Domains> {
-        let row = self.meta.state_for(topic).topic(topic);
-        let policy = row.and_then(|row| self.meta.cluster().policy(row.policy.as_ref()?.as_str()));
-        match policy.map(|policy| &policy.spread_by) {
-            Some(Setting::Off) => None,
-            Some(Setting::Value(key)) => Some(self.domains_by(std::str::from_utf8(key).unwrap_or_default())),
-            Some(Setting::Inherit) | None => {
-                Some(self.domains_by(self.config.placement.spread_by.as_deref()?))
-            }
+    /// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
+    pub(crate) fn is_misplaced(&self, segment: SegmentId, replicas: &[NodeId]) -> bool {
+        let policy = self.policy_of(segment.range.topic);
+        if !policy.has_constraints() {
+            return false;
         }
-    }
-
-    /// Counts the topic's segments that violate `min_domains`, if that is set.
-    pub(crate) fn topic_domain_violations(&self, topic: TopicId) -> usize {
-        let Some(MinDomains { count: required, .. }) = self.config.placement.min_domains else { return 0 };
-        let Some(domains) = self.segment_domains(topic) else { return 0 };
-        let vnode = self.meta.state_for(topic);
-        let segments = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
-        segments.filter(|(_, segment)| domains.count(&segment.replicas) < required).count()
-    }
-
-    /// Counts violations of `min_domains`, if set, in the vnodes that this node leads. Linear in the number
-    /// of segments.
-    pub(crate) fn domain_violations(&self) -> DomainViolations {
-        let Some(MinDomains { count: required, .. }) = self.config.placement.min_domains else {
-            return DomainViolations::default();
-        };
-        let is_led = |topic: TopicId| self.meta.owner_of(topic).is_some_and(|vnode| self.meta.leads(vnode));
-        let mut violations = DomainViolations::default();
-        let mut current: Option<(TopicId, Option<Domains>)> = None;
-        for (segment, entry) in self.meta.vnodes().flat_map(Vnode::segments) {
-            let topic = segment.range.topic;
-            if current.as_ref().is_none_or(|(last, _)| *last != topic) {
-                current = Some((topic, self.segment_domains(topic).filter(|_| is_led(topic))));
-            }
-            let Some((_, Some(domains))) = &current else { continue };
-            violations.segments += usize::from(domains.count(&entry.replicas) < required);
-        }
-        if let Some(domains) = self.group_domains() {
-            let members = |vnode: VnodeId| -> Vec<NodeId> {
-                let group = self.meta.group(vnode).into_iter();
-                group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
-            };
-            let vnodes = self.meta.led_groups().filter(|vnode| *vnode != CLUSTER);
-            violations.vnodes = vnodes.filter(|vnode| domains.count(&members(*vnode)) < required).count();
-        }
-        violations
-    }
-
-    /// The failure domains for Raft members, or `None` if spreading is off.
-    pub(crate) fn group_domains(&self) -> Option<Domains> {
-        let Placement { spread_by, topology, .. } = &self.config.placement;
-        if topology.is_empty() {
-            return Some(self.domains_by(spread_by.as_deref()?));
-        }
-        let assignments = self.meta.cluster().nodes().filter_map(|(id, node)| {
-            let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
-            let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
-            Some((id, Bytes::copy_from_slice(value.as_bytes())))
-        });
-        Some(Domains::new(assignments))
-    }
-
-    /// Groups nodes by the attribute `key`. Nodes without it share one domain.
-    fn domains_by(&self, key: &str) -> Domains {
-        let value =
-            |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        Domains::new(self.meta.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
+        let rules = self.segment_rules(segment.range.topic);
+        let is_better =
+            |set: Vec<NodeId>| set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas);
+        !rules.accepts(replicas)
+            || replicas.len() > self.replication_factor(segment.range.topic)
+            || self.choose_replicas(segment).is_some_and(is_better)
     }
 }

@@ -351,7 +351,9 @@ impl Node {
     }
 
     fn can_improve_placement(&self) -> bool {
-        self.ctx.config.segment_replicas > 1 && self.ctx.meta.cluster().nodes().nth(1).is_some()
+        let cluster = self.ctx.meta.cluster();
+        cluster.any_policy_constrains()
+            || self.ctx.config.segment_replicas > 1 && cluster.nodes().nth(1).is_some()
     }
 
     /// Seals the range's segment if its replica set is unhealthy.
@@ -448,7 +450,7 @@ impl Node {
         }
     }
 
-    /// Rolls segments that could have more replicas or healthier ones.
+    /// Rolls segments that could have more replicas or healthier ones, or that break their policy.
     fn improve_placement(&mut self) {
         if !self.can_improve_placement() {
             return;
@@ -456,7 +458,6 @@ impl Node {
         let (now, lag_max) = (self.ctx.now, self.ctx.config.follower_lag_max);
         let bytes_max = self.ctx.config.follower_lag_bytes_max;
         let eligible = self.ctx.eligible_nodes();
-        let target = self.ctx.config.segment_replicas.min(eligible.len());
         let mut moves: Vec<(RangeId, Vec<NodeId>)> = Vec::new();
         for (id, range) in &self.ranges {
             let WriterState::Open(open) = &range.state else { continue };
@@ -481,8 +482,15 @@ impl Node {
                 None => (usize::from(eligible.contains(&self.ctx.config.node)), Vec::new()),
             };
             // Roll only if the new set would be larger without counting the lagging nodes.
-            let achievable = eligible.iter().filter(|node| !lagging.contains(node)).count().min(target);
-            if self.ctx.declines_primary(id.topic) || achievable > healthy {
+            let rules =
+                self.ctx.policy_of(id.topic).has_constraints().then(|| self.ctx.segment_rules(id.topic));
+            let allowed = eligible.iter().filter(|node| rules.as_ref().is_none_or(|it| it.allows(**node)));
+            let usable = allowed.filter(|node| !lagging.contains(node)).count();
+            let achievable = usable.min(self.ctx.replication_factor(id.topic));
+            let entry = self.ctx.meta.state_for(id.topic).segment(open.segment);
+            let is_misplaced =
+                entry.is_some_and(|entry| self.ctx.is_misplaced(open.segment, &entry.replicas));
+            if self.ctx.declines_primary(id.topic) || achievable > healthy || is_misplaced {
                 moves.push((*id, lagging));
                 if moves.len() >= MOVES_PER_CHECK {
                     break;

@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::{self, Reader, Writer};
-use types::{FenceToken, NodeId, WallTime};
+use types::{FenceToken, NodeId, RaftIndex, WallTime};
 
 use super::{
     AcquireLease, AddNode, ChangeNode, ChangeRing, EnableFlag, LockoutRules, Operation, PasswordHash,
@@ -31,7 +31,10 @@ const UNLOCK: u16 = 34;
 const EXPIRE_LOCKOUTS: u16 = 35;
 const DEFINE_POLICY: u16 = 48;
 const DELETE_POLICY: u16 = 49;
+const RETIRE_POLICY: u16 = 50;
+const PURGE_POLICY: u16 = 51;
 const UPGRADE: u16 = 64;
+const NOOP: u16 = 65;
 const ADD_NODE: u16 = 80;
 const SET_NODE: u16 = 81;
 const DRAIN_NODE: u16 = 82;
@@ -99,6 +102,10 @@ pub enum Command {
     DefinePolicy { name: Bytes, policy: Policy },
     /// Deletes a storage policy. Topics may still be bound to its name.
     DeletePolicy { name: Bytes },
+    /// Hides a storage policy and closes it to new bindings. Defining it again undoes this.
+    RetirePolicy { name: Bytes },
+    /// Deletes a storage policy, provided that it has stayed retired since that log index.
+    PurgePolicy { name: Bytes, retired_at: RaftIndex },
     /// Adds a node in the joining state. The node must then register itself with `SetNode`.
     AddNode(AddNode),
     /// Records a node's addresses, attributes and supported flags. Proposed by that node.
@@ -126,6 +133,8 @@ pub enum Command {
     ReleaseLease { candidate: NodeId, fence: FenceToken },
     /// Enables a feature flag permanently. Idempotent.
     EnableFlag(EnableFlag),
+    /// Changes nothing, and is refused below `version`, which must be at least 2. Tests the version gate.
+    Noop { version: Version },
     /// Raises the effective version; a lower one changes nothing.
     Upgrade {
         /// A version that every member of the Raft group supports.
@@ -170,7 +179,7 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        Envelope::write_header(Version(1), self.kind(), &mut out);
+        Envelope::write_header(self.version(), self.kind(), &mut out);
         match self {
             Self::CreateUser(create) => {
                 out.put_blob(&create.user);
@@ -218,8 +227,15 @@ impl Command {
             Self::DefinePolicy { name, policy } => {
                 out.put_blob(name);
                 put_policy(&mut out, policy);
+                if policy.is_extended() {
+                    put_policy_extension(&mut out, policy);
+                }
             }
-            Self::DeletePolicy { name } => out.put_blob(name),
+            Self::PurgePolicy { name, retired_at } => {
+                out.put_blob(name);
+                out.put_u64(retired_at.0);
+            }
+            Self::DeletePolicy { name } | Self::RetirePolicy { name } => out.put_blob(name),
             Self::AddNode(add) => control::put_add_node(&mut out, add),
             Self::SetNode(set) => control::put_set_node(&mut out, set),
             Self::DrainNode(change) | Self::UndrainNode(change) => {
@@ -238,14 +254,9 @@ impl Command {
             }
             Self::EnableFlag(enable) => control::put_enable_flag(&mut out, enable),
             Self::Upgrade { to } => out.put_u16(to.0),
+            Self::Noop { .. } => {}
         }
         out.freeze()
-    }
-
-    /// The target version, if this is an upgrade that this build does not support.
-    pub(super) fn unsupported_version(&self) -> Option<Version> {
-        let Self::Upgrade { to } = self else { return None };
-        (*to > Version::BUILD).then_some(*to)
     }
 
     fn kind(&self) -> u16 {
@@ -263,6 +274,8 @@ impl Command {
             Self::ExpireLockouts { .. } => EXPIRE_LOCKOUTS,
             Self::DefinePolicy { .. } => DEFINE_POLICY,
             Self::DeletePolicy { .. } => DELETE_POLICY,
+            Self::RetirePolicy { .. } => RETIRE_POLICY,
+            Self::PurgePolicy { .. } => PURGE_POLICY,
             Self::AddNode(_) => ADD_NODE,
             Self::SetNode(_) => SET_NODE,
             Self::DrainNode(_) => DRAIN_NODE,
@@ -274,6 +287,19 @@ impl Command {
             Self::ReleaseLease { .. } => RELEASE_LEASE,
             Self::EnableFlag(_) => ENABLE_FLAG,
             Self::Upgrade { .. } => UPGRADE,
+            Self::Noop { .. } => NOOP,
+        }
+    }
+
+    /// The machine version that introduced the command.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        match self {
+            Self::DefinePolicy { policy, .. } if policy.is_extended() => Version(2),
+            Self::RetirePolicy { .. } | Self::PurgePolicy { .. } => Version(2),
+            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => Version(2),
+            Self::Noop { version } => *version,
+            _ => Version(1),
         }
     }
 
@@ -286,14 +312,17 @@ impl Command {
             (1, CHANGE_PASSWORD) => change_password(&mut reader),
             (1, SET_PERMISSIONS) => set_permissions(&mut reader),
             (1, SET_ROLE) => set_role(&mut reader),
-            (1, GRANT) => grant(&mut reader).map(Self::Grant),
-            (1, REVOKE) => grant(&mut reader).map(Self::Revoke),
+            (1 | 2, GRANT) => grant(&mut reader).map(Self::Grant),
+            (1 | 2, REVOKE) => grant(&mut reader).map(Self::Revoke),
             (1, RECORD_FAILURE) => record_failure(&mut reader),
             (1, RECORD_SUCCESS) => record_success(&mut reader),
             (1, UNLOCK) => unlock(&mut reader),
             (1, EXPIRE_LOCKOUTS) => wall_time(&mut reader).map(|at| Self::ExpireLockouts { at }),
             (1, DEFINE_POLICY) => define_policy(&mut reader),
             (1, DELETE_POLICY) => reader.blob().map(|name| Self::DeletePolicy { name }),
+            (2, DEFINE_POLICY) => define_extended_policy(&mut reader),
+            (2, RETIRE_POLICY) => reader.blob().map(|name| Self::RetirePolicy { name }),
+            (2, PURGE_POLICY) => purge_policy(&mut reader),
             (1, ADD_NODE) => control::add_node(&mut reader),
             (1, SET_NODE) => control::set_node(&mut reader),
             (1, DRAIN_NODE) => control::change_node(&mut reader).map(Self::DrainNode),
@@ -305,10 +334,15 @@ impl Command {
             (1, RELEASE_LEASE) => control::release_lease(&mut reader),
             (1, ENABLE_FLAG) => control::enable_flag(&mut reader),
             (1, UPGRADE) => reader.u16().map(|to| Self::Upgrade { to: Version(to) }),
+            (2.., NOOP) => Ok(Self::Noop { version: envelope.version }),
             (_, _) => return Err(Refusal::UnknownCommand),
         };
         let command = command.map_err(|_| Refusal::InvalidCommand)?;
         reader.finish().map_err(|_| Refusal::InvalidCommand)?;
+        // A newer argument under an older version would pass the gate, and older builds cannot decode it.
+        if command.version() != envelope.version {
+            return Err(Refusal::InvalidCommand);
+        }
         Ok(command)
     }
 }
@@ -362,6 +396,16 @@ fn unlock(reader: &mut Reader) -> Result<Command, codec::Error> {
     Ok(Command::Unlock { user, address: reader.opt_blob()? })
 }
 
+fn define_extended_policy(reader: &mut Reader) -> Result<Command, codec::Error> {
+    let (name, base) = (reader.blob()?, policy(reader)?);
+    let policy = Some(extend_policy(reader, base)?).filter(Policy::is_extended);
+    Ok(Command::DefinePolicy { name, policy: policy.ok_or(codec::Error::Invalid("a policy extension"))? })
+}
+
+fn purge_policy(reader: &mut Reader) -> Result<Command, codec::Error> {
+    Ok(Command::PurgePolicy { name: reader.blob()?, retired_at: RaftIndex(reader.u64()?) })
+}
+
 fn define_policy(reader: &mut Reader) -> Result<Command, codec::Error> {
     let name = reader.blob()?;
     Ok(Command::DefinePolicy { name, policy: policy(reader)? })
@@ -401,7 +445,36 @@ pub(super) fn policy(reader: &mut Reader) -> Result<Policy, codec::Error> {
     let unread_age_ms_max = setting(reader, Reader::u64)?;
     let spread_by = setting(reader, Reader::blob)?;
     let auto_split = setting(reader, Reader::bool)?;
-    Ok(Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, spread_by, auto_split })
+    Ok(Policy {
+        age_ms_max,
+        bytes_max,
+        read_age_ms_max,
+        unread_age_ms_max,
+        spread_by,
+        auto_split,
+        ..Policy::default()
+    })
+}
+
+/// Reads the settings that machine version 2 added.
+pub(super) fn extend_policy(reader: &mut Reader, base: Policy) -> Result<Policy, codec::Error> {
+    let selector = |reader: &mut Reader| {
+        let text = reader.blob()?;
+        std::str::from_utf8(&text)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .ok_or(codec::Error::Invalid("a selector"))
+    };
+    let topic_bytes_max = setting(reader, Reader::u64)?;
+    let placement = Box::new(super::Constraints {
+        replicas: setting(reader, Reader::u8)?,
+        min_domains: setting(reader, Reader::u8)?,
+        max_skew: setting(reader, Reader::u8)?,
+        require: setting(reader, selector)?,
+        prefer: setting(reader, selector)?,
+        strict_domains: setting(reader, Reader::bool)?,
+    });
+    Ok(Policy { topic_bytes_max, placement, ..base })
 }
 
 fn setting<T>(
@@ -434,6 +507,17 @@ pub(super) fn put_policy(out: &mut BytesMut, policy: &Policy) {
     put_setting(out, &policy.unread_age_ms_max, |out, ms| out.put_u64(*ms));
     put_setting(out, &policy.spread_by, |out, key| out.put_blob(key));
     put_setting(out, &policy.auto_split, |out, on| out.put_bool(*on));
+}
+
+pub(super) fn put_policy_extension(out: &mut BytesMut, Policy { topic_bytes_max, placement, .. }: &Policy) {
+    put_setting(out, topic_bytes_max, |out, bytes| out.put_u64(*bytes));
+    for count in [&placement.replicas, &placement.min_domains, &placement.max_skew] {
+        put_setting(out, count, |out, count| out.put_u8(*count));
+    }
+    for selector in [&placement.require, &placement.prefer] {
+        put_setting(out, selector, |out, selector| out.put_blob(selector.to_string().as_bytes()));
+    }
+    put_setting(out, &placement.strict_domains, |out, on| out.put_bool(*on));
 }
 
 fn put_setting<T>(out: &mut BytesMut, setting: &Setting<T>, value: impl FnOnce(&mut BytesMut, &T)) {

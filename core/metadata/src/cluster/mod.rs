@@ -45,7 +45,7 @@ pub use nodes::{
     AddNode, ChangeNode, InvalidNodeAddress, InvalidNodeName, Node, NodeAddress, NodeName, NodeState,
     NodesRevision, SetNode,
 };
-pub use policy::{InvalidPolicyName, Policy, PolicyName, Setting};
+pub use policy::{Constraints, InvalidPolicyName, Policy, PolicyName, Setting};
 pub use reply::{Refusal, Reply};
 pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
 pub use snapshot::Error as SnapshotError;
@@ -101,6 +101,16 @@ impl Cluster {
     /// An upgrade to an unsupported version halts the state machine before that entry. See
     /// [`Cluster::unsupported_version`].
     pub fn apply(&mut self, index: RaftIndex, entry: &Bytes) -> Reply {
+        self.apply_up_to(Version::BUILD, index, entry)
+    }
+
+    /// Refuses all further entries, because the group is known to run at an unsupported `version`.
+    pub fn halt(&mut self, version: Version) {
+        self.unsupported_version = Some(version);
+    }
+
+    /// Like [`apply`](Self::apply), for a build whose highest version is `supported`.
+    pub fn apply_up_to(&mut self, supported: Version, index: RaftIndex, entry: &Bytes) -> Reply {
         if self.unsupported_version.is_some() {
             return Reply::Refused(Refusal::UnsupportedVersion);
         }
@@ -108,8 +118,10 @@ impl Cluster {
             return Reply::Refused(Refusal::AlreadyApplied);
         }
         let command = self.decode(entry);
-        self.unsupported_version = command.as_ref().ok().and_then(Command::unsupported_version);
-        if self.unsupported_version.is_some() {
+        if let Ok(Command::Upgrade { to }) = command
+            && to > supported
+        {
+            self.halt(to);
             return Reply::Refused(Refusal::UnsupportedVersion);
         }
         self.applied = index;
@@ -138,6 +150,8 @@ impl Cluster {
             Command::Unlock { user, address } => self.unlock(&user, address.as_ref()),
             Command::ExpireLockouts { at } => Ok(self.expire_lockouts(at)),
             Command::DefinePolicy { name, policy } => self.define_policy(&name, policy),
+            Command::RetirePolicy { name } => self.retire_policy(&name),
+            Command::PurgePolicy { name, retired_at } => self.purge_policy(&name, retired_at),
             Command::DeletePolicy { name } => self.delete_policy(&name),
             Command::AddNode(add) => self.add_node(&add),
             Command::SetNode(set) => self.set_node(&set),
@@ -149,6 +163,7 @@ impl Cluster {
             Command::AcquireLease(acquire) => self.acquire_lease(acquire),
             Command::ReleaseLease { candidate, fence } => Ok(self.release_lease(candidate, fence)),
             Command::EnableFlag(enable) => self.enable_flag(&enable),
+            Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);
                 Ok(Reply::Upgraded(self.version))
@@ -158,8 +173,8 @@ impl Cluster {
 }
 
 impl Default for Cluster {
-    /// An empty state at this build's version.
+    /// The state before the first log entry.
     fn default() -> Self {
-        Self::new(Version::BUILD)
+        Self::new(Version::FIRST)
     }
 }

@@ -1,15 +1,17 @@
 //! Storage policies: named sets of overrides for the cluster's defaults.
 //!
 //! This table holds the definitions. A topic's binding is stored in its vnode, and either can exist without
-//! the other.
+//! the other. Deletion therefore has two phases: a *retired* policy is hidden and takes no new bindings, but
+//! still applies to its topics, and is *purged* once it has none.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use types::limits;
+use types::selector::Selector;
+use types::{RaftIndex, limits};
 
 use super::{Cluster, Refusal, Reply};
 
@@ -66,6 +68,61 @@ pub enum Setting<T> {
     Value(T),
 }
 
+impl<T> Setting<T> {
+    /// The explicit value, if there is one.
+    pub fn value(&self) -> Option<&T> {
+        if let Self::Value(value) = self { Some(value) } else { None }
+    }
+
+    /// Converts the explicit value, if there is one.
+    pub fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Setting<U> {
+        match self {
+            Self::Inherit => Setting::Inherit,
+            Self::Off => Setting::Off,
+            Self::Value(value) => Setting::Value(convert(value)),
+        }
+    }
+
+    /// The value in effect, given the cluster's default.
+    pub fn or(&self, default: Option<T>) -> Option<T>
+    where
+        T: Clone,
+    {
+        if let Self::Inherit = self { default } else { self.value().cloned() }
+    }
+}
+
+/// Where a topic's replicas go.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Constraints {
+    /// The replication factor. It cannot be off.
+    pub replicas: Setting<u8>,
+    /// The hard constraint: only matching nodes receive replicas.
+    pub require: Setting<Selector>,
+    /// The soft constraint: nodes that match more terms are used first.
+    pub prefer: Setting<Selector>,
+    /// The number of failure domains that a segment should span.
+    pub min_domains: Setting<u8>,
+    /// The largest difference between a segment's replica counts in any two domains.
+    pub max_skew: Setting<u8>,
+    /// Whether `min_domains` and `max_skew` are hard.
+    pub strict_domains: Setting<bool>,
+}
+
+impl Constraints {
+    fn is_valid(&self) -> bool {
+        let mut counts =
+            [&self.replicas, &self.min_domains, &self.max_skew].into_iter().filter_map(Setting::value);
+        counts.all(|count| (1..=crate::vnode::REPLICAS_MAX).contains(&usize::from(*count)))
+            && self.replicas != Setting::Off
+            && self
+                .min_domains
+                .value()
+                .zip(self.replicas.value())
+                .is_none_or(|(min, replicas)| min <= replicas)
+    }
+}
+
 /// The settings for the topics bound to a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
@@ -83,6 +140,9 @@ pub struct Policy {
     pub spread_by: Setting<Bytes>,
     /// Whether ranges are split and merged automatically by load. `Off` means false.
     pub auto_split: Setting<bool>,
+    /// Delete a topic's oldest sealed segments while all its ranges together are larger than this.
+    pub topic_bytes_max: Setting<u64>,
+    pub placement: Box<Constraints>,
 }
 
 /// The policy table.
@@ -91,6 +151,10 @@ pub(super) struct Policies {
     by_name: BTreeMap<PolicyName, Policy>,
     /// The number of policies that explicitly enable auto split.
     auto_split_count: usize,
+    /// The number of policies with placement constraints.
+    pub(super) constraining_count: usize,
+    /// The log index at which each retired policy was retired. All of them are in `by_name`.
+    pub(super) retired: BTreeMap<PolicyName, RaftIndex>,
 }
 
 impl Policies {
@@ -110,13 +174,16 @@ impl Policies {
     pub(super) fn insert(&mut self, name: PolicyName, policy: Policy) {
         self.remove(&name);
         self.auto_split_count += usize::from(policy.auto_split_enabled(false));
+        self.constraining_count += usize::from(policy.has_constraints());
         self.by_name.insert(name, policy);
     }
 
     fn remove(&mut self, name: &PolicyName) -> Option<Policy> {
-        self.by_name
-            .remove(name)
-            .inspect(|policy| self.auto_split_count -= usize::from(policy.auto_split_enabled(false)))
+        let policy = self.by_name.remove(name)?;
+        self.retired.remove(name);
+        self.auto_split_count -= usize::from(policy.auto_split_enabled(false));
+        self.constraining_count -= usize::from(policy.has_constraints());
+        Some(policy)
     }
 
     pub(super) fn any_auto_split(&self) -> bool {
@@ -125,6 +192,31 @@ impl Policies {
 }
 
 impl Policy {
+    /// The policy that inherits every setting.
+    #[must_use]
+    pub fn inherit() -> &'static Self {
+        static INHERIT: LazyLock<Policy> = LazyLock::new(Policy::default);
+        &INHERIT
+    }
+
+    /// Whether any placement constraint is set, including the replication factor.
+    #[must_use]
+    pub fn has_constraints(&self) -> bool {
+        *self.placement != Constraints::default()
+    }
+
+    /// Whether the policy has constraints or names its own failure domains.
+    #[must_use]
+    pub fn affects_placement(&self) -> bool {
+        self.has_constraints() || self.spread_by.value().is_some()
+    }
+
+    /// Whether the policy uses a setting that was added in machine version 2.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.has_constraints() || self.topic_bytes_max != Setting::Inherit
+    }
+
     /// Whether auto split is enabled, given the cluster's default.
     #[must_use]
     pub fn auto_split_enabled(&self, default: bool) -> bool {
@@ -144,7 +236,9 @@ impl Policy {
         };
         // Consumption-based retention needs an age limit, or a stalled group would retain data forever.
         let is_set = |setting: &Setting<u64>| matches!(setting, Setting::Value(_));
-        spread && (!is_set(&self.read_age_ms_max) || is_set(&self.unread_age_ms_max))
+        spread
+            && self.placement.is_valid()
+            && (!is_set(&self.read_age_ms_max) || is_set(&self.unread_age_ms_max))
     }
 }
 
@@ -159,6 +253,36 @@ impl Cluster {
         }
         self.policies.insert(name, policy);
         Ok(Reply::PolicyDefined)
+    }
+
+    pub(super) fn retire_policy(&mut self, name: &Bytes) -> Result<Reply, Refusal> {
+        let name = PolicyName::new(name).ok().filter(|name| self.is_policy_bindable(name.as_str()));
+        self.policies.retired.insert(name.ok_or(Refusal::NoSuchPolicy)?, self.applied);
+        Ok(Reply::PolicyDeleted)
+    }
+
+    pub(super) fn purge_policy(&mut self, name: &Bytes, retired_at: RaftIndex) -> Result<Reply, Refusal> {
+        if parse_name(name).and_then(|name| self.policies.retired.get(name)) != Some(&retired_at) {
+            return Err(Refusal::NoSuchPolicy);
+        }
+        self.delete_policy(name)
+    }
+
+    /// Whether the policy is defined and not retired.
+    #[must_use]
+    pub fn is_policy_bindable(&self, name: &str) -> bool {
+        self.policies.get(name).is_some() && !self.policies.retired.contains_key(name)
+    }
+
+    /// The retired policies, each with the log index of its retirement.
+    pub fn retired_policies(&self) -> impl Iterator<Item = (&PolicyName, RaftIndex)> {
+        self.policies.retired.iter().map(|(name, index)| (name, *index))
+    }
+
+    /// Whether any policy has placement constraints. O(1).
+    #[must_use]
+    pub fn any_policy_constrains(&self) -> bool {
+        self.policies.constraining_count > 0
     }
 
     pub(super) fn delete_policy(&mut self, name: &Bytes) -> Result<Reply, Refusal> {

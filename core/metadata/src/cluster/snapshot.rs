@@ -8,7 +8,7 @@
 //! users    = next revision:u64  count:u32 row*        sorted by name
 //! grants   = count:u32 row*                           sorted by user, operation, pattern
 //! lockouts = count:u32 row*                           sorted by user, address
-//! policies = count:u32 row*                           sorted by name
+//! policies = count:u32 row* extension*                sorted by name
 //! ```
 //!
 //! The `control` module describes the remaining sections. Format 1 lacks them and decodes with those tables
@@ -93,6 +93,11 @@ impl Cluster {
 
     /// Decodes and validates a snapshot.
     pub fn decode_snapshot(bytes: Bytes) -> Result<Self, Error> {
+        Self::decode_snapshot_up_to(Version::BUILD, bytes)
+    }
+
+    /// Like [`decode_snapshot`](Self::decode_snapshot), for a build whose highest version is `supported`.
+    pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         if reader.take(MAGIC.len())?[..] != MAGIC {
             return Err(Error::Inconsistent("bad magic number"));
@@ -104,7 +109,7 @@ impl Cluster {
             newer => return Err(Error::UnsupportedFormat(newer)),
         }
         let version = Version(reader.u16()?);
-        if version > Version::BUILD {
+        if version > supported {
             return Err(Error::UnsupportedVersion(version));
         }
         let mut state = Self::new(version);
@@ -302,6 +307,15 @@ fn put_policies(out: &mut BytesMut, policies: &policy::Policies) {
         out.put_blob(name.as_str().as_bytes());
         put_policy(out, policy);
     }
+    // Only machine version 2 has extensions, so older builds can read the snapshot until it is finalized.
+    for (name, policy) in policies.iter() {
+        let retired_at = policies.retired.get(name);
+        if policy.is_extended() || retired_at.is_some() {
+            out.put_blob(name.as_str().as_bytes());
+            out.put_u64(retired_at.map_or(0, |index| index.0));
+            command::put_policy_extension(out, policy);
+        }
+    }
 }
 
 fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
@@ -316,6 +330,18 @@ fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
             return Err(Error::Inconsistent("invalid policy"));
         }
         table.insert(name, policy);
+    }
+    let (mut order, invalid) = (Ascending(None), Error::Inconsistent("invalid policy extension"));
+    while reader.remaining() > 0 {
+        let name = PolicyName::new(&reader.blob()?).map_err(|_| invalid)?;
+        order.check(name.clone())?;
+        let retired_at = Some(RaftIndex(reader.u64()?)).filter(|index| index.0 > 0);
+        let policy = command::extend_policy(reader, table.get(name.as_str()).ok_or(invalid)?.clone())?;
+        if !policy.is_valid() || (!policy.is_extended() && retired_at.is_none()) {
+            return Err(invalid);
+        }
+        table.insert(name.clone(), policy);
+        table.retired.extend(retired_at.map(|index| (name, index)));
     }
     Ok(table)
 }

@@ -40,6 +40,7 @@ mod read;
 mod recovery;
 mod refusal;
 mod reply;
+mod restore;
 mod rows;
 mod segment;
 mod snapshot;
@@ -75,6 +76,9 @@ pub use types::TokenRange;
 use crate::machine::{Envelope, Version};
 use split_merge::Trigger;
 
+/// Deleted topics that one vnode remembers.
+const TOMBSTONES_MAX: usize = 16_384;
+
 /// The replicated state of one vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vnode {
@@ -89,6 +93,8 @@ pub struct Vnode {
     /// The fenced topics and their migrations. All of them are present in `tables`.
     migrating: BTreeMap<TopicId, MigrationId>,
     tables: tables::Tables,
+    /// The most recently deleted topics, with the log index of each deletion. Empty before machine version 2.
+    tombstones: BTreeMap<TopicId, RaftIndex>,
 }
 
 impl Vnode {
@@ -103,6 +109,7 @@ impl Vnode {
             lease: FenceToken::ZERO,
             migrating: BTreeMap::new(),
             tables: tables::Tables::default(),
+            tombstones: BTreeMap::new(),
         }
     }
 
@@ -115,6 +122,16 @@ impl Vnode {
     /// An upgrade to an unsupported version halts the state machine before that entry. See
     /// [`Vnode::unsupported_version`].
     pub fn apply(&mut self, index: RaftIndex, entry: &Bytes) -> Reply {
+        self.apply_up_to(Version::BUILD, index, entry)
+    }
+
+    /// Refuses all further entries, because the group is known to run at an unsupported `version`.
+    pub fn halt(&mut self, version: Version) {
+        self.unsupported_version = Some(version);
+    }
+
+    /// Like [`apply`](Self::apply), for a build whose highest version is `supported`.
+    pub fn apply_up_to(&mut self, supported: Version, index: RaftIndex, entry: &Bytes) -> Reply {
         if self.unsupported_version.is_some() {
             return Reply::Refused(Refusal::UnsupportedVersion);
         }
@@ -123,7 +140,7 @@ impl Vnode {
         }
         let command = self.decode(entry);
         if let Ok(Command::Upgrade { to }) = command
-            && to > Version::BUILD
+            && to > supported
         {
             self.unsupported_version = Some(to);
             return Reply::Refused(Refusal::UnsupportedVersion);
@@ -154,6 +171,25 @@ impl Vnode {
         Command::decode(envelope)
     }
 
+    fn delete_topic(&mut self, topic: TopicId) -> Result<Reply, Refusal> {
+        let reply = self.writable_tables(topic)?.delete_topic(topic)?;
+        if self.version >= Version(2) {
+            self.tombstones.insert(topic, self.applied);
+        }
+        if self.tombstones.len() > TOMBSTONES_MAX {
+            let oldest = self.tombstones.values().min().copied();
+            self.tombstones.retain(|_, index| Some(*index) != oldest);
+        }
+        Ok(reply)
+    }
+
+    /// Whether this vnode is known to have deleted the topic. That tells a node which caught up by snapshot
+    /// that its replicas are garbage, and not data that is newer than the metadata.
+    #[must_use]
+    pub fn has_deleted(&self, topic: TopicId) -> bool {
+        self.tombstones.contains_key(&topic)
+    }
+
     fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
         match command {
             Command::CreateTopic(create) => {
@@ -162,7 +198,7 @@ impl Vnode {
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
             Command::SealTopic { topic } => self.writable_tables(topic)?.seal_topic(topic),
-            Command::DeleteTopic { topic } => self.writable_tables(topic)?.delete_topic(topic),
+            Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::BindTopicPolicy { topic, policy } => {
                 self.writable_tables(topic)?.bind_topic_policy(topic, policy)
             }
@@ -198,6 +234,7 @@ impl Vnode {
             Command::EndMigration(migration) => self.end_migration(migration),
             Command::ExtractTopic(migration) => self.extract_topic(migration),
             Command::InsertTopic { export, lease } => self.insert_topic(lease, *export),
+            Command::RestoreTopic(export) => self.restore_topic(*export),
             Command::SetOwnership(set) => self.set_ownership(set),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);
@@ -221,8 +258,8 @@ impl Vnode {
 }
 
 impl Default for Vnode {
-    /// An empty state at this build's version.
+    /// The state before the first log entry.
     fn default() -> Self {
-        Self::new(Version::BUILD)
+        Self::new(Version::FIRST)
     }
 }

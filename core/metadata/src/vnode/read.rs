@@ -114,6 +114,12 @@ impl Vnode {
         self.tables.ranges.total_leaf_count()
     }
 
+    /// The number of the topic's ranges that have no children.
+    #[must_use]
+    pub fn leaf_count_of(&self, topic: TopicId) -> usize {
+        self.tables.ranges.leaf_count(topic)
+    }
+
     /// A range's children, sorted by span: two after a split, one after a merge, none for a leaf.
     #[must_use]
     pub fn children_of(&self, id: RangeId) -> &[RangeSeq] {

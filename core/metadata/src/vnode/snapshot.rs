@@ -4,6 +4,7 @@
 //! snapshot = magic "MVN" format:u8  machine_version:u16  applied:u64
 //!            ring_version:u64 ownership(00 | 01 after:u32 upto:u32 | 02)  lease:u64
 //!            migrating(count:u32 (topic:u128 migration:u128)*)  tables
+//!            tombstones(count:u32 (topic:u128 index:u64)*), from machine version 2
 //! ```
 //!
 //! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
@@ -22,6 +23,7 @@ const MAGIC: [u8; 3] = *b"MVN";
 const FORMAT: u8 = 1;
 /// Encoded size of a migration fence: topic id and migration id.
 const MIGRATING_BYTES: usize = 32;
+const TOMBSTONE_BYTES: usize = 24;
 
 /// Why a snapshot or export could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,11 +59,23 @@ impl Vnode {
             out.put_u128(id.0);
         }
         self.tables.encode(&mut out);
+        if self.version >= Version(2) {
+            out.put_count(self.tombstones.len());
+        }
+        for (topic, index) in &self.tombstones {
+            out.put_u128(topic.0);
+            out.put_u64(index.0);
+        }
         out.freeze()
     }
 
     /// Decodes and validates a snapshot.
     pub fn decode_snapshot(bytes: Bytes) -> Result<Self, Error> {
+        Self::decode_snapshot_up_to(Version::BUILD, bytes)
+    }
+
+    /// Like [`decode_snapshot`](Self::decode_snapshot), for a build whose highest version is `supported`.
+    pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         if reader.take(MAGIC.len())?[..] != MAGIC {
             return Err(Error::Inconsistent("bad magic number"));
@@ -72,7 +86,7 @@ impl Vnode {
             newer => return Err(Error::UnsupportedFormat(newer)),
         }
         let version = Version(reader.u16()?);
-        if version > Version::BUILD {
+        if version > supported {
             return Err(Error::UnsupportedVersion(version));
         }
         let mut state = Self::new(version);
@@ -87,6 +101,14 @@ impl Vnode {
             state.migrating.insert(topic, fields::migration_id(&mut reader)?);
         }
         state.tables = Tables::decode(&mut reader)?;
+        if version >= Version(2) {
+            let mut order = Ascending::default();
+            for _ in 0..reader.count(TOMBSTONE_BYTES)? {
+                let topic = fields::topic_id(&mut reader)?;
+                order.check(topic)?;
+                state.tombstones.insert(topic, RaftIndex(reader.u64()?));
+            }
+        }
         reader.finish()?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));

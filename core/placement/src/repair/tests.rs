@@ -117,3 +117,12 @@ proptest! {
         }
     }
 }
+
+fn improve_spread(
+    item: Item,
+    set: &[NodeId],
+    alive: &BTreeSet<NodeId>,
+    domains: &Domains,
+) -> Option<Vec<NodeId>> {
+    crate::rules::Rules { domains: Some(domains.clone()), ..Default::default() }.improve(item, set, alive)
+}

@@ -6,5 +6,6 @@ mod crc_shift;
 pub mod index;
 pub mod journal;
 pub mod meta;
+pub mod portable;
 pub mod raft_log;
 pub mod raft_snapshot;

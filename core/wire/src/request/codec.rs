@@ -105,7 +105,10 @@ impl Request {
             ApiKey::DescribeRing => Self::DescribeRing { from_token: r.u32()?, max: r.u32()? },
             ApiKey::Reshard => Self::Reshard { to: r.u32()?, dry_run: r.bool()? },
             ApiKey::Rebalance => Self::Rebalance { dry_run: r.bool()? },
+            ApiKey::Backup => Self::Backup(crate::backup::Request::decode(r)?),
             ApiKey::ListFlags => Self::ListFlags,
+            ApiKey::UpgradeStatus => Self::UpgradeStatus { stop: opt_node(r)? },
+            ApiKey::FinalizeUpgrade => Self::FinalizeUpgrade,
             ApiKey::EnableFlag => Self::EnableFlag { flag: r.opt_blob()?, dry_run: r.bool()? },
             ApiKey::ListSegments => Self::ListSegments {
                 topic: r.opt_blob()?,
@@ -256,7 +259,9 @@ impl Request {
                 out.put_bool(*dry_run);
             }
             Self::Rebalance { dry_run } => out.put_bool(*dry_run),
-            Self::ListFlags => {}
+            Self::ListFlags | Self::FinalizeUpgrade => {}
+            Self::Backup(step) => step.encode(out),
+            Self::UpgradeStatus { stop } => put_opt_node(out, *stop),
             Self::EnableFlag { flag, dry_run } => {
                 put_strings(out, [flag]);
                 out.put_bool(*dry_run);

@@ -283,8 +283,14 @@ pub enum Request {
         /// Return the plan without executing it.
         dry_run: bool,
     },
+    /// One step of a backup or a restore.
+    Backup(crate::backup::Request),
     /// Lists the cluster's feature flags.
     ListFlags,
+    /// Reports releases, versions and formats. With `stop`, also counts the segments that need that node.
+    UpgradeStatus { stop: Option<NodeId> },
+    /// Permanently raises the machine version to the highest one of any node's build.
+    FinalizeUpgrade,
     /// Enables a feature flag permanently.
     EnableFlag {
         flag: Str,
@@ -400,7 +406,10 @@ impl Request {
             Self::DescribeRing { .. } => ApiKey::DescribeRing,
             Self::Reshard { .. } => ApiKey::Reshard,
             Self::Rebalance { .. } => ApiKey::Rebalance,
+            Self::Backup(_) => ApiKey::Backup,
             Self::ListFlags => ApiKey::ListFlags,
+            Self::UpgradeStatus { .. } => ApiKey::UpgradeStatus,
+            Self::FinalizeUpgrade => ApiKey::FinalizeUpgrade,
             Self::EnableFlag { .. } => ApiKey::EnableFlag,
             Self::ListSegments { .. } => ApiKey::ListSegments,
             Self::Explain(_) => ApiKey::Explain,

@@ -18,6 +18,7 @@ mod placement;
 mod raft_status;
 mod routes;
 mod topics;
+mod upgrade;
 mod users;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -36,6 +37,7 @@ pub use placement::{Flag, FlagEnabled, Flags, Rebalancing, VnodeMove};
 pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus};
 pub use routes::{Route, Routes};
 pub use topics::{RangeInfo, RangeState, TopicInfo, TopicState, TopicSummaries, TopicSummary};
+pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 
 use self::batches::Layout;
@@ -128,6 +130,10 @@ pub enum Payload {
     Flags(Flags),
     /// The result of enabling a feature flag.
     FlagEnabled(FlagEnabled),
+    /// The result of a backup or restore step. Publishing a topic returns `Empty`.
+    Backup(crate::backup::Response),
+    /// The progress of a rolling upgrade.
+    UpgradeStatus(Box<UpgradeStatus>),
     /// One page of segments and their replicas.
     Segments(SegmentPage),
     /// The diagnosis of a range, node or consumer group.
@@ -240,6 +246,9 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         ApiKey::Rebalance => Payload::Rebalancing(Rebalancing::decode(r)?),
         ApiKey::ListFlags => Payload::Flags(Flags::decode(r)?),
         ApiKey::EnableFlag => Payload::FlagEnabled(FlagEnabled::decode(r)?),
+        ApiKey::Backup if payload.is_empty() => Payload::Empty,
+        ApiKey::Backup => Payload::Backup(crate::backup::Response::decode(r)?),
+        ApiKey::UpgradeStatus => Payload::UpgradeStatus(Box::new(UpgradeStatus::decode(r)?)),
         ApiKey::ListSegments => Payload::Segments(SegmentPage::decode(r)?),
         ApiKey::Explain => Payload::Explanation(Box::new(Explanation::decode(r)?)),
         ApiKey::StreamAck => return Err(Error::Invalid("a success response to stream_ack")),
@@ -255,6 +264,7 @@ fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
         | ApiKey::SetPermissions
         | ApiKey::ChangeOwnPassword
         | ApiKey::ImportUser
+        | ApiKey::FinalizeUpgrade
         | ApiKey::DefinePolicy
         | ApiKey::DeletePolicy
         | ApiKey::BindTopicPolicy
@@ -305,6 +315,8 @@ fn encode_payload(payload: &Payload, fields: &mut BytesMut) {
         Payload::Rebalancing(rebalancing) => rebalancing.encode(fields),
         Payload::Flags(flags) => flags.encode(fields),
         Payload::FlagEnabled(enabled) => enabled.encode(fields),
+        Payload::Backup(result) => result.encode(fields),
+        Payload::UpgradeStatus(status) => status.encode(fields),
         Payload::Segments(page) => page.encode(fields),
         Payload::Explanation(explanation) => explanation.encode(fields),
         Payload::Users(users) => users::encode(users, fields),

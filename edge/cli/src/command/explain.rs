@@ -103,7 +103,7 @@ fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> any
     }
     field("next", &print::lossy(&explanation.next))?;
     field("reported_by", &names.name_of(explanation.reported_by))?;
-    for (name, text) in &explanation.facts {
+    for (name, text) in explanation.facts.iter().filter(|(name, _)| name != views::checkup::FACT) {
         field(&print::printable(&print::lossy(name)), &print::lossy(text))?;
     }
     let Some(segment) = &explanation.segment else { return Ok(()) };

@@ -33,7 +33,7 @@ pub(crate) struct List {
 pub(crate) struct Enable {
     /// Feature flag name
     flag: String,
-    /// Only check whether the flag can be enabled; exit with status 1 if not
+    /// Only show the rollback floor before and after; exit with status 1 if the flag cannot be enabled
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
@@ -75,8 +75,18 @@ async fn list(args: List) -> anyhow::Result<ExitCode> {
 async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let check = client.enable_flag(&args.flag, true).await?;
+    let before = match client.upgrade_status(None).await {
+        Err(client::Error::Refused(Reason::UnknownApiKey)) => None,
+        result => Some(result?),
+    };
+    let view = FlagEnabled::new(&args.flag, args.dry_run, &check, before.as_ref());
     if args.json {
-        print::json(&FlagEnabled::new(&args.flag, args.dry_run, &check))?;
+        print::json(&view)?;
+    } else if let Some(floor) = &view.rollback_floor
+        && (check.refusal.is_none() || view.format.is_some())
+    {
+        let format = view.format.map_or("unchanged".to_owned(), |format| format!("rises to {format}"));
+        print::line(&format_args!("on-disk format: {format}\n{floor}"))?;
     }
     if check.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes()) {
         let nodes = names(&check.unsupported_by).join(", ");

@@ -1,6 +1,7 @@
 //! Subcommand dispatch. Each subcommand has its own module.
 
 mod acl;
+mod backup;
 mod cert;
 mod cluster;
 mod completions;
@@ -9,9 +10,12 @@ mod config;
 mod consume;
 #[cfg(feature = "server")]
 mod data;
+mod doctor;
 mod explain;
 mod flag;
 mod group;
+#[cfg(feature = "server")]
+mod health;
 mod loadtest;
 mod output;
 mod policy;
@@ -25,6 +29,7 @@ mod segment;
 mod server;
 mod subscribe;
 mod topic;
+mod upgrade;
 mod user;
 
 use std::process::ExitCode;
@@ -77,6 +82,17 @@ pub(crate) enum Command {
     /// Diagnose a range, node or consumer group
     #[command(subcommand)]
     Explain(explain::Command),
+    /// Check a running cluster against the production checklist, and say what to change
+    ///
+    /// Checks every node through one admin connection, and changes nothing. Exits with 2 if a check fails,
+    /// otherwise with 3 if one could not be made, and with 1 if it cannot query the cluster at all.
+    Doctor(doctor::Args),
+    /// Exit with 0 if the broker on this machine is ready, or print the cause and exit with 1
+    ///
+    /// Asks /ready on the dashboard port, without a login. Run it with the broker's environment and
+    /// configuration file, from which it takes the address, TLS and the PROXY protocol.
+    #[cfg(feature = "server")]
+    Health(health::Args),
     /// Manage storage policies: retention, replica placement and automatic splitting
     ///
     /// A policy is a named set of settings, similar to Kafka's topic configs. Create one with `malachi policy
@@ -119,6 +135,17 @@ pub(crate) enum Command {
     /// List and enable cluster-wide feature flags
     #[command(subcommand)]
     Flag(flag::Command),
+    /// Follow, check and finalize a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
+    /// Create, list and verify backups of a running cluster
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// Restore a backup into a running, empty cluster of any size
+    ///
+    /// Checks the whole backup before it writes anything. If it is interrupted, run it again. Records keep
+    /// their append times, so the cluster's retention limits apply to them at once.
+    Restore(backup::Restore),
     /// Benchmark a broker and verify that all acknowledged records were stored
     Loadtest(Box<loadtest::Args>),
     /// Create a CA and TLS certificates for nodes and clients
@@ -154,6 +181,9 @@ impl Command {
             Self::Range(command) => client_command(range::run(command)),
             Self::Segment(command) => client_command(segment::run(command)),
             Self::Explain(command) => client_command(explain::run(command)),
+            Self::Doctor(args) => client_command(doctor::run(args)),
+            #[cfg(feature = "server")]
+            Self::Health(args) => run_with_threads(1, health::run(args)),
             Self::Policy(command) => client_command(policy::run(command)),
             Self::Group(command) => client_command(group::run(command)),
             Self::User(command) => client_command(user::run(command)),
@@ -163,6 +193,9 @@ impl Command {
             Self::Reshard(args) => client_command(reshard::run(args)),
             Self::Rebalance(args) => client_command(rebalance::run(args)),
             Self::Flag(command) => client_command(flag::run(command)),
+            Self::Upgrade(command) => client_command(upgrade::run(command)),
+            Self::Backup(command) => client_command(backup::run(command)),
+            Self::Restore(args) => client_command(backup::restore(args)),
             Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
             #[cfg(feature = "server")]
             Self::Config(command) => finish(config::run(command)),

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::{Map, Value, json};
+use types::selector::{self, ParseError, Selector};
 use views::policy::{Policies, TopicPolicy};
 
 use crate::connect::{self, ConnectArgs};
@@ -59,6 +60,9 @@ pub(crate) struct Define {
     /// no size limit)
     #[arg(long, value_name = "BYTES", value_parser = number)]
     max_bytes: Option<Value>,
+    /// Like --max-bytes, but for all ranges of a topic together, however often it splits
+    #[arg(long, value_name = "BYTES", value_parser = number)]
+    max_topic_bytes: Option<Value>,
     /// Delete sealed segments older than this once every consumer group has read them (requires
     /// --unread-max-age-ms)
     #[arg(long, value_name = "MS", value_parser = number)]
@@ -69,6 +73,24 @@ pub(crate) struct Define {
     /// Node attribute, such as rack, to spread a segment's replicas across ("off" to disable)
     #[arg(long, value_name = "KEY", value_parser = key)]
     spread_by: Option<Value>,
+    /// Replicas of each segment; existing segments gain or lose replicas to match
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    replication_factor: Option<u8>,
+    /// Hard constraint: place replicas only on matching nodes, such as 'disk=ssd,zone in (a,b),!spot'
+    #[arg(long, value_name = "SELECTOR", value_parser = constraint)]
+    require: Option<Value>,
+    /// Soft constraint: use the nodes that match the most terms first
+    #[arg(long, value_name = "SELECTOR", value_parser = constraint)]
+    prefer: Option<Value>,
+    /// Number of values of --spread-by that each segment should span ("off" for no minimum)
+    #[arg(long, value_name = "N", value_parser = count)]
+    min_domains: Option<Value>,
+    /// Largest difference between a segment's replica counts in any two domains
+    #[arg(long, value_name = "N", value_parser = count)]
+    max_skew: Option<Value>,
+    /// Refuse writes while --min-domains or --max-skew cannot be met, instead of reporting a violation
+    #[arg(long, value_name = "on|off", value_parser = switch)]
+    strict_domains: Option<Value>,
     /// Split and merge ranges automatically based on throughput and size
     #[arg(long, value_name = "on|off", value_parser = switch)]
     auto_split: Option<Value>,
@@ -81,7 +103,7 @@ pub(crate) struct Define {
 pub(crate) struct Delete {
     /// Policy name
     name: String,
-    /// Delete even if topics are bound to the policy; those topics then retain all records
+    /// Delete even if topics are bound to the policy; they keep its settings until they are unbound
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -127,7 +149,18 @@ fn number(text: &str) -> Result<Value, String> {
     text.parse::<u64>().map(Value::from).map_err(|_| "expected a non-negative integer or \"off\"".to_owned())
 }
 
-fn key(text: &str) -> Result<Value, String> {
+fn count(text: &str) -> Result<Value, &'static str> {
+    let is_valid = |value: &Value| value.as_u64().is_none_or(|count| (1..=16).contains(&count));
+    number(text).ok().filter(is_valid).ok_or("expected an integer from 1 to 16, or \"off\"")
+}
+
+fn constraint(text: &str) -> Result<Value, ParseError> {
+    text.parse::<Selector>()?;
+    Ok(if text == "off" { Value::Null } else { Value::from(text) })
+}
+
+fn key(text: &str) -> Result<Value, ParseError> {
+    selector::check_key(text)?;
     Ok(if text == "off" { Value::Null } else { Value::from(text) })
 }
 
@@ -157,6 +190,7 @@ async fn get(args: Get) -> anyhow::Result<()> {
         };
         table.row(vec![print::printable(name), display_value(&setting["value"]), from]);
     }
+    print_warnings(&response["policy"], &response);
     Ok(table.print("(no settings)")?)
 }
 
@@ -173,10 +207,17 @@ async fn list(args: List) -> anyhow::Result<()> {
         let settings: Vec<String> = settings
             .map(|(name, value)| format!("{}={}", print::printable(name), display_value(value)))
             .collect();
+        print_warnings(&policy["name"], policy);
         let name = policy["name"].as_str().unwrap_or_default();
         table.row(vec![print::printable(name), settings.join(" ")]);
     }
     Ok(table.print("(no policies)")?)
+}
+
+fn print_warnings(name: &Value, policy: &Value) {
+    for warning in policy["warnings"].as_array().into_iter().flatten() {
+        print::note(&format_args!("warning: policy \"{}\": {}", display_value(name), display_value(warning)));
+    }
 }
 
 /// Formats a setting for a table cell.
@@ -198,10 +239,23 @@ async fn define(args: Define) -> anyhow::Result<()> {
         ("retention.unread_max_age_ms", args.unread_max_age_ms),
         ("spread_by", args.spread_by),
         ("auto_split", args.auto_split),
+        ("retention.max_topic_bytes", args.max_topic_bytes),
+        ("replication_factor", args.replication_factor.map(Value::from)),
+        ("placement.require", args.require),
+        ("placement.prefer", args.prefer),
+        ("placement.min_domains", args.min_domains),
+        ("placement.max_skew", args.max_skew),
+        ("placement.strict_domains", args.strict_domains),
     ];
     let settings: Map<String, Value> =
         flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     client.define_policy(&args.name, &json!(settings).to_string()).await?;
+    // The policy is defined, even if it cannot be read back.
+    let listed: Value =
+        serde_json::from_slice(&client.list_policies().await.unwrap_or_default()).unwrap_or_default();
+    for policy in listed["policies"].as_array().into_iter().flatten().filter(|it| it["name"] == args.name) {
+        print_warnings(&policy["name"], policy);
+    }
     Ok(print::line(&format_args!("Policy \"{}\" defined", args.name))?)
 }
 

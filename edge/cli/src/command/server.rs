@@ -15,5 +15,6 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    server::run(server::Options { config_file: args.config_file, console: CONSOLE })
+    let build = if cfg!(feature = "canary") { server::Build::CANARY } else { server::Build::CURRENT };
+    server::run(server::Options { config_file: args.config_file, console: CONSOLE, build })
 }

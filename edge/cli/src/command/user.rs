@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use client::{Credentials, UserV2, features};
 use views::access::User;
 use views::user_transfer::{ExportedUser, ImportEntry, ImportReport};
@@ -184,10 +185,17 @@ async fn list(args: List) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns 192 random bits as text.
+fn generate_password() -> anyhow::Result<String> {
+    let mut bytes = [0; 24];
+    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("cannot generate a password: {error}"))?;
+    Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+}
+
 async fn create(args: Create) -> anyhow::Result<()> {
     let password = match &args.password {
         Some(argument) => connect::read_password(argument)?,
-        None => server::generate_password()?,
+        None => generate_password()?,
     };
     let permissions = parse_permissions(args.perms.iter().map(String::as_str));
     let client = args.connect.open(connect::ADMIN).await?;

@@ -35,6 +35,18 @@ macro_rules! codes {
 }
 
 codes! {
+    /// Objects of the backup are missing or corrupt.
+    BACKUP_DAMAGED = "backup_damaged" =>
+        "Use another `--backup`, or restore only intact topics. If the cluster still runs, delete the named \
+         objects and create a new backup.",
+    /// Records expired, or were deleted or corrupt, before the backup could copy them.
+    BACKUP_INCOMPLETE = "backup_incomplete" =>
+        "Run `malachi backup create` again; it keeps what was copied. Or accept the loss with `--allow-gaps`.",
+    /// The backup directory or bucket cannot be read or written.
+    BACKUP_LOCATION = "backup_location" =>
+        "Check the path and its free space, or the bucket and the `AWS_*` variables. Then repeat the command.",
+    /// The location has no such backup, or the backup has no such topic.
+    BACKUP_NOT_FOUND = "backup_not_found" => "See `malachi backup list LOCATION`.",
     /// The broker's response is invalid.
     BAD_RESPONSE = "bad_response" =>
         "Check that `--port` is a Malachi client port and that the versions match. If the broker requires \
@@ -71,9 +83,16 @@ codes! {
         "Check the path, its permissions, and this machine's free space and resource limits.",
     /// The topic has no segment with that ID.
     NO_SUCH_SEGMENT = "no_such_segment" => "See `malachi segment ls TOPIC`.",
+    /// Stopping the node would leave a Raft group or a segment without a quorum.
+    QUORUM_AT_RISK = "quorum_at_risk" =>
+        "Wait until `malachi cluster status` is healthy. With too few replicas, drain the node first or \
+         accept the outage.",
     /// The broker did not respond in time.
     REQUEST_TIMEOUT = "request_timeout" =>
         "Check the network, and run `malachi cluster status` against another broker.",
+    /// The cluster's topics or settings prevent the restore.
+    RESTORE_REFUSED = "restore_refused" =>
+        "Fix the cause and repeat the command. To restore beside other topics, use `--topic`.",
     /// A certificate or key file cannot be loaded.
     TLS_CONFIG = "tls_config" => "Check that `--ca`, `--cert` and `--cert-key` name readable PEM files.",
     /// The TLS handshake failed.

@@ -36,7 +36,8 @@ const TARGET_ARGS: &[&str] = &[
     "file",
 ];
 /// Commands that change nothing, so that their outcome is never in doubt.
-const READ_ONLY: &[&str] = &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add"];
+const READ_ONLY: &[&str] =
+    &["list", "ls", "get", "describe", "status", "verify", "explain", "ring", "add", "doctor"];
 
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
 static USER: OnceLock<String> = OnceLock::new();

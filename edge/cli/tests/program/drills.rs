@@ -3,12 +3,24 @@
 //! `make test` injects each kind of fault once. `make drill-chaos`, `make drill-storage` and
 //! `make drill-disks` continue with random faults until `DRILL_SECONDS` have passed.
 
-use crate::drill::{DrillConfig, chaos, disks, storage};
+use crate::drill::{DrillConfig, chaos, config, disks, storage, upgrade};
 
 #[test]
 #[ignore = "needs netns"]
 fn nothing_acknowledged_is_lost_under_process_and_network_faults() {
     chaos::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs netns"]
+fn nothing_acknowledged_is_lost_under_configuration_changes() {
+    config::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs netns, two-releases"]
+fn nothing_acknowledged_is_lost_under_an_upgrade() {
+    upgrade::run(DrillConfig::from_env());
 }
 
 #[test]
@@ -21,6 +33,12 @@ fn nothing_acknowledged_is_lost_under_storage_faults() {
 #[ignore = "needs netns, ext4"]
 fn nothing_acknowledged_is_lost_under_power_cuts_and_disk_failures() {
     disks::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs minio"]
+fn nothing_acknowledged_is_lost_under_backup_and_restore() {
+    crate::drill::restore::run(DrillConfig::from_env());
 }
 
 #[test]

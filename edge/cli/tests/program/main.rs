@@ -7,6 +7,8 @@
 mod addresses;
 mod admin;
 #[cfg(feature = "server")]
+mod backup;
+#[cfg(feature = "server")]
 mod broker;
 #[cfg(feature = "server")]
 mod clocks;
@@ -22,6 +24,8 @@ mod corruption;
 mod dead_vnode;
 #[cfg(feature = "server")]
 mod disk_faults;
+#[cfg(feature = "server")]
+mod doctor;
 #[cfg(feature = "server")]
 mod drill;
 #[cfg(feature = "server")]
@@ -65,6 +69,8 @@ mod stderr;
 #[cfg(feature = "server")]
 mod streaming;
 mod subscribe;
+#[cfg(feature = "server")]
+mod upgrade;
 #[cfg(feature = "server")]
 mod users;
 #[cfg(feature = "server")]

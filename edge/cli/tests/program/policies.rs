@@ -26,7 +26,11 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     assert_eq!(run_ok(&["policy", "list"]), "");
     assert_eq!(
         run_ok(&["policy", "get", "orders"]),
-        "auto_split\ton\tdefault\nretention.max_age_ms\t1000\tdefault\nretention.max_bytes\toff\tdefault\n\
+        "auto_split\ton\tdefault\nplacement.max_skew\toff\tdefault\nplacement.min_domains\toff\tdefault\n\
+         placement.prefer\toff\tdefault\nplacement.require\toff\tdefault\n\
+         placement.strict_domains\toff\tdefault\nreplication_factor\t3\tdefault\n\
+         retention.max_age_ms\t1000\tdefault\nretention.max_bytes\toff\tdefault\n\
+         retention.max_topic_bytes\toff\tdefault\n\
          retention.read_max_age_ms\toff\tdefault\nretention.unread_max_age_ms\toff\tdefault\n\
          spread_by\toff\tdefault\n"
     );
@@ -52,11 +56,10 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     assert_eq!(run_err(&["policy", "delete", "read-once"]), "Error: no_such_policy");
     let settings = run_ok(&["policy", "get", "orders", "--json"]);
     let settings: serde_json::Value = serde_json::from_str(&settings).unwrap();
-    assert_eq!((&settings["policy"], &settings["defined"]), (&"read-once".into(), &false.into()));
+    assert_eq!((&settings["policy"], &settings["defined"]), (&"read-once".into(), &true.into()));
     assert_eq!(
-        settings["settings"]["retention.max_age_ms"]["value"],
-        serde_json::Value::Null,
-        "a topic bound to a deleted policy retains everything"
+        settings["settings"]["retention.read_max_age_ms"]["value"], 0,
+        "a topic bound to a deleted policy keeps its settings"
     );
     assert_eq!(run_ok(&["policy", "unbind", "orders"]), "Topic \"orders\" now uses the cluster defaults\n");
     assert!(run_ok(&["policy", "get", "orders"]).contains("retention.max_age_ms\t1000\tdefault\n"));
@@ -66,5 +69,29 @@ fn a_policy_is_defined_bound_shown_and_removed() {
     assert_eq!(malachi(&fixture, "producer", &["policy", "define", "x", "--max-bytes", "0"]), denied);
     for kind in ["policy_defined", "policy_deleted", "policy_bound"] {
         broker.wait_for_output(kind);
+    }
+}
+
+#[test]
+fn constraints_are_checked_when_defined_and_explained_when_unmet() {
+    let fixture = Fixture::new().with("MALACHI_LOG_ATTRIBUTES", "disk=ssd");
+    let _broker = fixture.start();
+    let printed = |line: &str| {
+        let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
+        let output = command.env("MALACHI_PORT", fixture.port.to_string()).output().unwrap();
+        String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
+    };
+    assert_eq!(printed("policy define p --require disk=ssd,!spot"), "Policy \"p\" defined\n");
+    printed("topic create t");
+    printed("policy bind t p");
+    for (line, expected) in [
+        ("policy define p --require disk=ssd,,", "expected an attribute name at position 10"),
+        ("policy define p --spread-by disk=ssd", "at position 5"),
+        ("policy define p --spread-by zone", "no node has the attribute \"zone\""),
+        ("policy define p --require disk=nvme", "no node satisfies \"disk=nvme\"; writes are refused"),
+        ("explain range t 0", "no node satisfies \"disk=nvme\""),
+    ] {
+        let output = printed(line);
+        assert!(output.contains(expected), "{line}: {output}");
     }
 }

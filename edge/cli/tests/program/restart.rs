@@ -204,9 +204,10 @@ fn unknown_data_format_is_refused_with_exit_78() {
 
     let marker = fixture.log_dir().join("malachi.format");
     let original = std::fs::read_to_string(&marker).unwrap();
-    for (content, expected) in
-        [(original.replace("malachi 1", "malachi 9"), "format 9"), ("?".to_owned(), "not a valid marker")]
-    {
+    for (content, expected) in [
+        ("format=9\nwritten_by=7.1.0\nrequires=7.0.0\n".to_owned(), "start release 7.0.0"),
+        ("?".to_owned(), "not a valid marker"),
+    ] {
         crate::process::write(&marker, &content);
         let (code, line) = fixture.start_expecting_failure();
         assert!(code == Some(78) && line.starts_with("REFUSING TO START (exit 78): "), "{line}");
@@ -284,11 +285,16 @@ fn records_without_their_metadata_are_refused_at_every_start() {
     assert!(log.keys().any(|path| path.extension().is_some_and(|extension| extension == "log")));
 
     let (marker, raft) = (fixture.log_dir().join("malachi.format"), fixture.raft_dir());
+    let copy_marker = || {
+        for name in ["malachi.format", "malachi.node"] {
+            std::fs::copy(fixture.log_dir().join(name), raft.join(name)).unwrap();
+        }
+    };
     let cases: [(&str, &dyn Fn()); 4] = [
         ("no Raft directory", &|| {}),
         ("an empty one", &|| std::fs::create_dir(&raft).unwrap()),
         ("one with a marker only", &|| {
-            std::fs::copy(&marker, raft.join("malachi.format")).unwrap();
+            copy_marker();
         }),
         // Without either marker, only its segments show that the log directory is not new.
         ("no markers", &|| {
@@ -316,7 +322,7 @@ fn records_without_their_metadata_are_refused_at_every_start() {
     assert!(other.start().stop().success());
     std::fs::remove_dir_all(&raft).unwrap();
     std::fs::rename(other.raft_dir(), &raft).unwrap();
-    std::fs::copy(&marker, raft.join("malachi.format")).unwrap();
+    copy_marker();
     for start in 1..=2 {
         let (code, line) = fixture.start_expecting_failure();
         assert!(code == Some(78) && line.contains("belongs to cluster"), "start {start}: {line}");

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use types::NodeId;
 use wire::request::NodeChange;
-use wire::response::{ClusterStatus, FlagEnabled, Flags, NodeChanged, Rebalancing, Resharding, RingPage};
+use wire::response::{
+    ClusterStatus, FlagEnabled, Flags, NodeChanged, Rebalancing, Resharding, RingPage, UpgradeStatus,
+};
 use wire::{Payload, Request};
 
 use super::Client;
@@ -95,6 +97,21 @@ impl Client {
             return Err(unexpected_payload());
         };
         Ok(rebalancing)
+    }
+
+    /// Returns each node's release and the rollback floor. With `stop`, also counts the segments that would have
+    /// no quorum without that node.
+    pub async fn upgrade_status(&self, stop: Option<NodeId>) -> Result<UpgradeStatus, Error> {
+        let Payload::UpgradeStatus(status) = self.call(Request::UpgradeStatus { stop }).await? else {
+            return Err(unexpected_payload());
+        };
+        Ok(*status)
+    }
+
+    /// Permanently raises the machine version; the vnodes follow in the background. Idempotent. Refused with
+    /// `upgrade_pending` while a node is down, pinned or on an older release.
+    pub async fn finalize_upgrade(&self) -> Result<(), Error> {
+        self.call_empty(Request::FinalizeUpgrade).await
     }
 
     /// Returns the feature flags that the broker supports or that are enabled.

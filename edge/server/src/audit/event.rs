@@ -141,7 +141,16 @@ impl<'a> Event<'a> {
         match self.reason {
             Some("rate_limit_exceeded" | "account_locked" | "overloaded") => Priority::Throttled,
             Some(_) => Priority::Failure,
-            None => Priority::Normal,
+            None => match self.kind {
+                Kind::AuthSuccess
+                | Kind::SessionCreated
+                | Kind::SessionExpired
+                | Kind::SessionRevoked
+                | Kind::SessionHijackAttempt
+                | Kind::DashboardLoginSuccess
+                | Kind::DashboardAccess => Priority::Access,
+                _ => Priority::Normal,
+            },
         }
     }
 }

@@ -17,9 +17,10 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 const BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
 const ROTATED_FILES: u32 = 5;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// [`Priority::Throttled`] events that are written per `THROTTLED_WINDOW`.
-const THROTTLED_MAX: u32 = 1000;
-const THROTTLED_WINDOW: Duration = Duration::from_secs(3600);
+/// Per window, each limited [`Priority`] may fill this fraction of one file, or `BUDGET_BYTES_MIN`.
+const BUDGET_DIVISOR: u64 = 12;
+const BUDGET_BYTES_MIN: u64 = 1024 * 1024;
+const BUDGET_WINDOW: Duration = Duration::from_secs(3600);
 
 static SETTINGS: OnceLock<Settings> = OnceLock::new();
 static BUFFER: Mutex<Buffer> = Mutex::new(Buffer::new());
@@ -38,14 +39,16 @@ pub(crate) struct Settings {
     pub(crate) node: String,
 }
 
-/// Decides which events a flood may cost.
+/// Decides which events a flood may cost. A client without permissions can cause thousands per second of all
+/// but `Normal`, so each of those has a byte budget, and cannot rotate the history away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
+    /// A change that took effect.
     Normal,
-    /// May fill only half of the buffer, which leaves room for the changes that took effect.
+    /// A successful login, a session event or a console request.
+    Access,
     Failure,
-    /// A refusal before any credential was checked. Anyone can cause thousands per second, and would rotate
-    /// the history away if all were written.
+    /// A refusal before any credential was checked.
     Throttled,
 }
 
@@ -67,7 +70,7 @@ pub(crate) fn flush() {
     drop(CHANGED.wait_timeout_while(buffer, FLUSH_TIMEOUT, |buffer| buffer.unwritten > 0));
 }
 
-/// The number of events that the file lacks because the buffer was full or a write failed.
+/// The number of events that the file lacks because the buffer was full, a budget was spent or a write failed.
 pub(crate) fn dropped_events() -> u64 {
     lock().dropped
 }
@@ -78,9 +81,10 @@ pub(super) fn settings() -> Option<&'static Settings> {
 
 /// Queues one line for the file, if there is one.
 pub(super) fn append(json: &str, priority: Priority) {
-    if settings().is_some_and(|settings| settings.file.is_some()) {
+    if let Some(settings) = settings().filter(|settings| settings.file.is_some()) {
+        let budget = (settings.file_bytes_max / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN);
         let mut buffer = lock();
-        buffer.push(json, priority, Instant::now());
+        buffer.push(json, priority, budget, Instant::now());
         if buffer.is_due() {
             CHANGED.notify_all();
         }
@@ -96,27 +100,23 @@ struct Buffer {
     /// The events in `lines` and in the batch being written.
     unwritten: u64,
     dropped: u64,
-    /// The start of the current window, and the throttled events in it.
-    throttled: Option<(Instant, u32)>,
+    /// The start of the current window, and the bytes of each priority in it.
+    window: Option<(Instant, [u64; 4])>,
     is_closing: bool,
 }
 
 impl Buffer {
     const fn new() -> Self {
-        Self { lines: String::new(), unwritten: 0, dropped: 0, throttled: None, is_closing: false }
+        Self { lines: String::new(), unwritten: 0, dropped: 0, window: None, is_closing: false }
     }
 
-    fn push(&mut self, json: &str, priority: Priority, now: Instant) {
-        if priority == Priority::Throttled {
-            self.throttled.take_if(|(since, _)| now.duration_since(*since) >= THROTTLED_WINDOW);
-            let (_, count) = self.throttled.get_or_insert((now, 0));
-            if *count == THROTTLED_MAX {
-                return;
-            }
-            *count += 1;
-        }
+    fn push(&mut self, json: &str, priority: Priority, budget: u64, now: Instant) {
+        self.window.take_if(|(since, _)| now.duration_since(*since) >= BUDGET_WINDOW);
+        let spent = &mut self.window.get_or_insert((now, [0; 4])).1[priority as usize];
+        *spent += json.len() as u64;
+        let is_over_budget = priority != Priority::Normal && *spent > budget;
         let bytes_max = if priority == Priority::Normal { BUFFER_BYTES_MAX } else { BUFFER_BYTES_MAX / 2 };
-        if self.lines.len() + json.len() >= bytes_max {
+        if self.lines.len() + json.len() >= bytes_max || is_over_budget {
             self.dropped += 1;
         } else {
             self.lines.extend([json, "\n"]);
@@ -246,12 +246,19 @@ mod tests {
     #[test]
     fn floods_of_refusals_leave_room_for_changes() {
         let (mut buffer, now) = (Buffer::new(), Instant::now());
-        (0..5000).for_each(|_| buffer.push("{}", Priority::Throttled, now));
-        buffer.push("{}", Priority::Throttled, now + THROTTLED_WINDOW);
-        assert_eq!((buffer.unwritten, buffer.dropped), (1001, 0));
         let large = "x".repeat(BUFFER_BYTES_MAX / 4);
-        (0..10).for_each(|_| buffer.push(&large, Priority::Failure, now));
-        buffer.push(&large, Priority::Normal, now);
-        assert_eq!((buffer.unwritten, buffer.dropped), (1003, 9));
+        (0..10).for_each(|_| buffer.push(&large, Priority::Failure, u64::MAX, now));
+        buffer.push(&large, Priority::Normal, u64::MAX, now);
+        assert_eq!((buffer.unwritten, buffer.dropped), (2, 9));
+    }
+
+    #[test]
+    fn each_kind_of_flood_has_its_own_hourly_budget() {
+        let (mut buffer, now) = (Buffer::new(), Instant::now());
+        for priority in [Priority::Throttled, Priority::Failure, Priority::Access, Priority::Normal] {
+            (0..100).for_each(|_| buffer.push("{}", priority, 20, now));
+        }
+        buffer.push("{}", Priority::Failure, 20, now + BUDGET_WINDOW);
+        assert_eq!((buffer.unwritten, buffer.dropped), (131, 270));
     }
 }

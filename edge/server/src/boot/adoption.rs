@@ -11,13 +11,13 @@ use std::path::Path;
 
 use storage::segment::layout;
 
-use super::{FatalError, MARKER, check_ownership, cluster_id_file, has_raft_log, read_marker};
+use super::{FatalError, MARKER, check_ownership, cluster_id_file, has_raft_log, marker};
 
 /// Whether startup would be refused because the Raft log is missing. Read-only.
 pub(super) fn is_needed(log_dir: &Path, raft_dir: &Path) -> Result<bool, FatalError> {
-    // Never touch data written by a newer build, even if the operator asks for adoption.
-    read_marker(log_dir)?;
-    read_marker(raft_dir)?;
+    // A damaged identity file is no reason to adopt.
+    marker::owner(log_dir)?;
+    marker::owner(raft_dir)?;
     let is_refused = || {
         check_ownership(log_dir, raft_dir).is_err()
             || cluster_id_file::load(log_dir, raft_dir, false).is_err()
@@ -27,7 +27,7 @@ pub(super) fn is_needed(log_dir: &Path, raft_dir: &Path) -> Result<bool, FatalEr
 
 /// Resets both directories to those of a new node. The caller must hold their locks.
 pub(super) fn adopt(log_dir: &Path, raft_dir: &Path) -> Result<(), FatalError> {
-    let previous_node = read_marker(log_dir)?.map_or_else(|| "unknown".to_owned(), |node| node.to_string());
+    let previous_node = marker::owner(log_dir)?.map_or_else(|| "unknown".to_owned(), |node| node.to_string());
     let archive_dir = log_dir.join(format!("orphaned-{previous_node}"));
     archive(log_dir, raft_dir, &archive_dir).map_err(|error| {
         FatalError::General(format!("cannot move existing data to {}: {error}", archive_dir.display()))
@@ -47,7 +47,11 @@ fn archive(log_dir: &Path, raft_dir: &Path, archive_dir: &Path) -> io::Result<()
             tracing::warn!(directory = name, "moved orphaned directory");
         }
     }
-    for name in [cluster_id_file::FILE, MARKER] {
+    // The archived marker needs its node id even if the adoption stops right after moving it.
+    ignore_not_found(
+        fs::copy(log_dir.join(marker::NODE_FILE), archive_dir.join(marker::NODE_FILE)).map(drop),
+    )?;
+    for name in [cluster_id_file::FILE, MARKER, marker::NODE_FILE] {
         ignore_not_found(fs::remove_file(raft_dir.join(name)))?;
         sync()?;
         ignore_not_found(fs::rename(log_dir.join(name), archive_dir.join(name)))?;

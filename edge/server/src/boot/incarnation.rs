@@ -14,7 +14,7 @@ pub(super) fn reserve(log_dir: &Path) -> Result<Reservation, FatalError> {
     let path = log_dir.join(FILE_NAME);
     let refuse = |reason: String| FatalError::UnsafeData(format!("{}: {reason}", path.display()));
     let bytes = atomic_file::read(&path).map_err(|error| refuse(format!("cannot be read: {error}")))?;
-    let corrupt = |error: incarnation::Error| refuse(format!("{error}; restore it from a backup"));
+    let corrupt = |error: incarnation::Error| refuse(format!("{error}; {}", super::REBUILD_HINT));
     let recorded = bytes.map(|bytes| incarnation::decode(&bytes)).transpose().map_err(corrupt)?;
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let reserved = incarnation::start(recorded, seconds).map_err(|error| refuse(error.to_string()))?;

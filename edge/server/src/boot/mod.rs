@@ -2,13 +2,7 @@
 //!
 //! A refused startup neither creates nor modifies a directory, so the next attempt sees the same state.
 //!
-//! Each directory has a marker file, `malachi.format`, with the on-disk format version and the owning node's
-//! id. It is plain text and is replaced atomically (write, fsync, rename):
-//!
-//! ```text
-//! malachi 1
-//! node 0123456789abcdef0123456789abcdef
-//! ```
+//! Each directory has a [`marker`] with its on-disk format and the owning node's id.
 
 mod adoption;
 mod atomic_file;
@@ -17,11 +11,13 @@ pub(crate) mod cluster_id_file;
 pub(crate) mod cluster_name;
 pub(crate) mod incarnation;
 pub(crate) mod joining;
+pub(crate) mod marker;
 pub(crate) mod restart_on_free_space;
 
 use std::io::ErrorKind;
 use std::path::Path;
 
+use broker::Build;
 use broker::control::bootstrap;
 use membership::incarnation::Reservation;
 use storage::segment::layout;
@@ -34,12 +30,11 @@ use crate::disk;
 use crate::driver::{Disks, Queues};
 
 pub(crate) const MARKER: &str = "malachi.format";
+/// The advice for a damaged file that describes this node. `malachi backup` does not copy such files.
+const REBUILD_HINT: &str =
+    "put back a copy of that file, replace the node, or run `malachi restore` on a new cluster";
 /// File name suffixes of the Raft log.
 const RAFT_SUFFIXES: [&str; 2] = [".wal", ".snap"];
-/// The on-disk format version of this build.
-const FORMAT: u32 = 1;
-/// Maximum size of a marker file.
-const MARKER_BYTES_MAX: u64 = 4096;
 
 /// An error that prevents startup or terminates the node. Displayed as one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +61,10 @@ impl FatalError {
 pub(crate) struct DataDirs {
     pub(crate) disks: Disks,
     pub(crate) node: NodeId,
+    pub(crate) build: Build,
+    pub(crate) markers: marker::Markers,
+    /// The lower format of the two directories, so that an interrupted raise is repeated.
+    pub(crate) format: u16,
     /// The incarnation numbers reserved for this process.
     pub(crate) incarnations: Reservation,
     /// The cluster that the data belongs to, or `None` before the node has joined one.
@@ -73,13 +72,17 @@ pub(crate) struct DataDirs {
 }
 
 /// Opens, locks and identifies both data directories.
-pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalError> {
+pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<DataDirs, FatalError> {
     let storage = &config.storage;
     let Storage { log_dir, raft_dir, .. } = storage;
     let to_fatal = |error: std::io::Error| FatalError::General(error.to_string());
+    // `inspect_dir` reports a path that is no directory as a configuration error.
+    let format_of = |dir: &Path| if dir.is_dir() { marker::check(dir, build) } else { Ok(None) };
+    let check_format = || Ok::<_, FatalError>(format_of(log_dir)?.min(format_of(raft_dir)?));
     let check_recovery = || {
         crate::offline::check_finished(raft_dir).map_err(|error| FatalError::UnsafeData(error.to_string()))
     };
+    check_format()?;
     check_recovery()?;
     cluster_name::check(config)?;
     // Check first: opening creates missing directories, and a refused startup must not.
@@ -105,11 +108,15 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     // page cache before each append.
     let options = disk::Options { direct_io: false, ..disk::Options::default() };
     let mut raft = queues.open_disk(broker::Volume::Raft, raft_dir, &options).map_err(to_fatal)?;
+    check_format()?;
     check_recovery()?;
     if should_adopt()? {
         adoption::adopt(log_dir, raft_dir)?;
     }
-    let node = load_or_create_node_id(log_dir, raft_dir)?;
+    let initial_format = marker::initial_format(config.cluster.machine_version_pin);
+    let node = load_or_create_node_id(log_dir, raft_dir, initial_format, build)?;
+    let format = check_format()?.unwrap_or(initial_format);
+    let markers = marker::Markers { dirs: [raft_dir.clone(), log_dir.clone()], node, build };
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
     let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
@@ -128,7 +135,7 @@ pub(crate) fn open(config: &Config, queues: &Queues) -> Result<DataDirs, FatalEr
     // Records are unreachable without the metadata that describes their segments.
     log.depend_on(&raft);
     log.monitor().and_then(|()| raft.monitor()).map_err(to_fatal)?;
-    Ok(DataDirs { disks: Disks { log, raft }, node, incarnations, cluster_identity })
+    Ok(DataDirs { disks: Disks { log, raft }, node, build, markers, format, incarnations, cluster_identity })
 }
 
 /// Persists the identity of the discovered cluster, or of a new one. Must run before any cluster data is
@@ -170,7 +177,12 @@ pub(crate) fn is_raft_file(name: &str) -> bool {
 ///
 /// The Raft directory's marker is written first. A marker in the log directory therefore proves that a Raft
 /// directory existed.
-fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, FatalError> {
+fn load_or_create_node_id(
+    log_dir: &Path,
+    raft_dir: &Path,
+    format: u16,
+    build: Build,
+) -> Result<NodeId, FatalError> {
     // Check again now that the directories are locked.
     let node = match check_ownership(log_dir, raft_dir)? {
         Ownership::Node(node) => return Ok(node),
@@ -180,11 +192,11 @@ fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, Fat
             getrandom::fill(&mut bytes)
                 .map_err(|error| FatalError::General(format!("cannot generate random bytes: {error}")))?;
             let node = NodeId(u128::from_be_bytes(bytes));
-            write_marker(raft_dir, node)?;
+            marker::write(raft_dir, node, format, build)?;
             node
         }
     };
-    write_marker(log_dir, node)?;
+    marker::write(log_dir, node, format, build)?;
     Ok(node)
 }
 
@@ -231,7 +243,7 @@ fn check_ownership(log_dir: &Path, raft_dir: &Path) -> Result<Ownership, FatalEr
              missing; restore the log directory, or start with two empty directories"
         )),
         (Some(_) | None, None) if raft.has_data => refuse(format!(
-            "{raft_path} holds a Raft log but no {MARKER} to identify its owner; restore it from a backup"
+            "{raft_path} holds a Raft log but no {MARKER} to identify its owner; {REBUILD_HINT}"
         )),
         (Some(_) | None, None) => Ok(Ownership::Unclaimed),
     }
@@ -239,7 +251,7 @@ fn check_ownership(log_dir: &Path, raft_dir: &Path) -> Result<Ownership, FatalEr
 
 /// An error suffix that explains how to rejoin as a new node. Empty if the node never belonged to a cluster.
 pub(crate) fn rejoin_hint(log_dir: &Path) -> String {
-    let marker = read_marker(log_dir).ok().flatten();
+    let marker = marker::owner(log_dir).ok().flatten();
     let Some(node) = marker.filter(|_| log_dir.join(cluster_id_file::FILE).exists()) else {
         return String::new();
     };
@@ -267,64 +279,23 @@ fn inspect_dir(dir: &Path, is_data: impl Fn(&str) -> bool) -> Result<DirContents
     };
     let has_data = entries
         .try_fold(false, |found, entry| Ok(found || entry?.file_name().to_str().is_some_and(&is_data)));
-    Ok(DirContents { marker: read_marker(dir)?, has_data: has_data.map_err(to_fatal)? })
+    Ok(DirContents { marker: marker::owner(dir)?, has_data: has_data.map_err(to_fatal)? })
 }
 
+/// The owner of a directory that the offline tools can read, or `None` if it has no marker.
 pub(crate) fn read_marker(dir: &Path) -> Result<Option<NodeId>, FatalError> {
-    let path = dir.join(MARKER);
-    let text = match std::fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(FatalError::UnsafeData(format!("cannot read {}: {error}", path.display()))),
-        Ok(metadata) if metadata.len() > MARKER_BYTES_MAX => return Err(unparsable(&path)),
-        Ok(_) => match std::fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) => {
-                return Err(FatalError::UnsafeData(format!("cannot read {}: {error}", path.display())));
-            }
-        },
-    };
-    parse_marker(&text, &path).map(Some)
-}
-
-fn parse_marker(text: &str, path: &Path) -> Result<NodeId, FatalError> {
-    let mut lines = text.lines();
-    let format =
-        lines.next().and_then(|line| line.strip_prefix("malachi ")).and_then(|n| n.parse::<u32>().ok());
-    match format {
-        Some(FORMAT) => {}
-        Some(newer) if newer > FORMAT => {
-            return Err(FatalError::UnsafeData(format!(
-                "{} has format {newer}, but this build supports {FORMAT}; run the release that wrote it \
-                 or a newer one",
-                path.display()
-            )));
-        }
-        Some(_) | None => return Err(unparsable(path)),
-    }
-    let digits = lines.next().and_then(|line| line.strip_prefix("node ")).filter(|digits| digits.len() == 32);
-    let node = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
-    node.filter(|_| lines.next().is_none()).map(NodeId).ok_or_else(|| unparsable(path))
-}
-
-fn unparsable(path: &Path) -> FatalError {
-    FatalError::UnsafeData(format!("{} is not a valid marker file; restore it from a backup", path.display()))
-}
-
-fn write_marker(dir: &Path, node: NodeId) -> Result<(), FatalError> {
-    atomic_file::replace(dir, MARKER, format!("malachi {FORMAT}\nnode {node}\n").as_bytes()).map_err(
-        |error| {
-            FatalError::UnsafeData(format!(
-                "cannot write {}: {error}; check free space and permissions",
-                dir.join(MARKER).display()
-            ))
-        },
-    )
+    marker::check(dir, Build::CURRENT)?;
+    marker::owner(dir)
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path) -> Result<NodeId, FatalError> {
+        super::load_or_create_node_id(log_dir, raft_dir, marker::initial_format(None), Build::CURRENT)
+    }
 
     fn dirs() -> (tempfile::TempDir, tempfile::TempDir) {
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap())
@@ -440,25 +411,5 @@ mod tests {
         std::fs::create_dir(log.path().join(MARKER)).unwrap();
         let error = check_ownership(log.path(), raft.path()).unwrap_err();
         assert!(error.exit_code() == 78 && error.to_string().contains("cannot read"), "{error}");
-    }
-
-    #[test]
-    fn newer_or_malformed_marker_is_refused() {
-        let path = Path::new("dir/malachi.format");
-        let node = "0123456789abcdef0123456789abcdef";
-        assert!(parse_marker(&format!("malachi 1\nnode {node}\n"), path).is_ok());
-        let newer = parse_marker(&format!("malachi 2\nwhatever {node}\n"), path).unwrap_err();
-        assert!(newer.exit_code() == 78 && newer.to_string().contains("format 2"));
-        for garbage in [
-            "",
-            "malachi",
-            "malachi 0\n",
-            "malachi 1\n",
-            "malachi 1\nnode 12\n",
-            "\u{0}\u{0}",
-            &format!("malachi 1\nnode {node}\nmore\n"),
-        ] {
-            assert_eq!(parse_marker(garbage, path).unwrap_err().exit_code(), 78, "{garbage:?}");
-        }
     }
 }

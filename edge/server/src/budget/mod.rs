@@ -25,7 +25,7 @@ pub(crate) const ANONYMOUS: &str = "";
 /// Maximum open event streams, over both HTTP ports.
 const EVENT_STREAMS_MAX: usize = 64;
 /// Larger requests have a share and a queue of their own, so that ordinary ones never wait behind them.
-const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
+pub(crate) const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
 
 /// While others wait for its memory, a reply must be read within this time, plus its size at this rate.
 const SEND_GRACE: Duration = Duration::from_secs(2);
@@ -87,6 +87,7 @@ impl Budgets {
             http_pages: Share::new(state.http_pages.account(name)),
             connections: state.connections.account(name),
             event_streams: state.event_streams.account(name),
+            compute_turn: tokio::sync::Mutex::default(),
             quota_turn: state.produce_quotas.rate(name).map(|_| tokio::sync::Mutex::default()),
         });
         state.users.insert(name.into(), Arc::downgrade(&user));
@@ -114,6 +115,7 @@ pub(crate) struct UserBudget {
     pub(crate) http_pages: Share,
     pub(crate) connections: Account,
     pub(crate) event_streams: Account,
+    compute_turn: tokio::sync::Mutex<()>,
     /// Makes throttled connections take turns. `None` without a quota.
     quota_turn: Option<tokio::sync::Mutex<()>>,
 }
@@ -122,6 +124,17 @@ impl UserBudget {
     /// The share that pays for a request of this size.
     pub(crate) fn requests(&self, bytes: usize) -> &Share {
         &self.requests[usize::from(bytes > ORDINARY_REQUEST_BYTES_MAX)]
+    }
+
+    /// Runs `work` on another thread. A user occupies one such thread at a time.
+    pub(crate) async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let _turn = self.compute_turn.lock().await;
+        match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and is about to drop this task too.
+            Err(Err(_)) => std::future::pending().await,
+        }
     }
 
     pub(crate) fn has_produce_quota(&self) -> bool {

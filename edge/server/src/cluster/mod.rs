@@ -315,7 +315,7 @@ pub(crate) fn local_node_info(config: &Config, data_dirs: &DataDirs) -> broker::
         peer: Arc::clone(&cluster.peer),
         client: Some(Arc::clone(&cluster.client)),
         attributes: cluster.attributes.clone(),
-        flags: broker::FLAGS.iter().map(|flag| Arc::from(*flag)).collect(),
+        flags: data_dirs.build.flags().map(|(flag, _)| Arc::from(flag)).collect(),
         incarnation: data_dirs.incarnations.first,
     }
 }

@@ -45,6 +45,7 @@ pub(crate) struct Cluster {
     pub(crate) vnode_replicas: usize,
     /// How long a node must be dead before its replicas are rebuilt elsewhere.
     pub(crate) replace_after: Duration,
+    pub(crate) machine_version_pin: Option<broker::MachineVersion>,
     /// This node's placement attributes, such as its rack or zone.
     pub(crate) attributes: BTreeMap<Arc<str>, Arc<str>>,
     /// Placement constraints for Raft members and segment replicas.
@@ -147,6 +148,10 @@ pub(super) fn cluster(
         repair_bytes_per_second: values.number("REPAIR_BYTES_PER_SECOND"),
         vnode_replicas: values.count("VNODE_REPLICATION_FACTOR"),
         replace_after: values.millis("REPLACE_AFTER_MS"),
+        // Versions start at 1, so 0 holds the cluster there too.
+        machine_version_pin: values
+            .optional_number("RA_MACHINE_VERSION")
+            .map(|pin| broker::MachineVersion(u16::try_from(pin.max(1)).unwrap_or(u16::MAX))),
         attributes: attributes(values),
         placement: placement(values),
         lease: lease(values),
@@ -195,7 +200,14 @@ fn parse_seeds(values: &mut Values, port: u16) -> Vec<Seed> {
     entries
 }
 
-fn placement(values: &Values) -> Placement {
+fn placement(values: &mut Values) -> Placement {
+    let [vnode_require, vnode_prefer] = ["VNODE_REQUIRE", "VNODE_PREFER"].map(|name| {
+        let selector = values.text(name)?.parse::<types::selector::Selector>();
+        selector.inspect_err(|error| values.refuse(name, &format!("is not a selector: {error}"))).ok()
+    });
+    if let Some(Err(error)) = values.text("SPREAD_BY").map(types::selector::check_key) {
+        values.refuse("SPREAD_BY", &format!("is invalid: {error}"));
+    }
     let topology =
         values.pairs("NODE_DOMAINS").into_iter().map(|(node, value)| (node.into(), value.into())).collect();
     let count =
@@ -209,6 +221,9 @@ fn placement(values: &Values) -> Placement {
         min_domains: count("MIN_DOMAINS").map(|count| MinDomains { count, policy }),
         topology,
         max_skew: count("VNODE_MAX_SKEW"),
+        vnode_require,
+        vnode_prefer,
+        initial_nodes: Some(values.list("SEED_NODES").len()),
     }
 }
 
@@ -350,6 +365,7 @@ mod tests {
                 min_domains: Some(MinDomains { count: 2, policy: Policy::Hard }),
                 topology: topology.into(),
                 max_skew: Some(3),
+                ..placement(&[])
             }
         );
         let soft = placement(&[("MIN_DOMAINS", "2")]);

@@ -41,7 +41,6 @@ fn row(setting: &Setting) -> String {
     doc.extend(setting.needs.map(|name| format!(" Needs `{PREFIX}{name}`.")));
     doc.extend(setting.secret.then_some(" Masked in output."));
     doc.extend(setting.alias.map(|name| format!(" *Alias:* `{PREFIX}{name}`.")));
-    doc.extend((setting.effect == Effect::NotImplemented).then_some(" *Not implemented.*"));
     format!("| `{}` | {} | {default} | {doc} |\n", setting.variable(), accepts(setting.value_type))
 }
 

@@ -14,7 +14,6 @@ pub(super) fn report(values: &mut Values, config: &Config) {
         }
         match (setting.effect, setting.needs) {
             (Effect::Ignored, _) => values.warn(setting.name, &format!("has no effect. {}", setting.doc)),
-            (Effect::NotImplemented, _) => values.warn(setting.name, "has no effect in this version"),
             (Effect::Active, Some(needed)) => {
                 let state = match &values.get(needed).value {
                     Value::Flag(false) => "false",

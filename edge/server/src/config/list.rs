@@ -243,6 +243,8 @@ const STORAGE: &[Setting] = &[
 #[rustfmt::skip]
 const RETENTION: &[Setting] = &[
     active("RETENTION_MAX_AGE_MS", Millis(0, u64::MAX), "", "Deletes a segment this long after it was sealed. Unset means no age limit; 0 deletes at the next sweep. A topic's policy overrides it."),
+    active("RETENTION_MAX_TOPIC_BYTES", BYTES, "", "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted first. A topic's policy overrides it."),
+    active("RETENTION_MAX_NODE_BYTES", BYTES_FROM_1, "", "Maximum bytes of sealed segments on each node; the oldest are deleted from all their replicas. Topics whose policy turns a size limit off are exempt. Use the same value on every node."),
     active("RETENTION_MAX_BYTES", BYTES, "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy overrides it."),
     active("RETENTION_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between retention sweeps."),
     active("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", Millis(0, u64::MAX), "", "Age limit for topics bound to an undefined policy. If unset, such topics keep all data."),
@@ -280,8 +282,10 @@ const CLUSTER: &[Setting] = &[
     active("MIN_DOMAINS", COUNT, "", "Minimum number of failure domains that a segment's replicas must span. Without a spread attribute, each node is a domain. Use the same value on every node.").alias("LOG_MIN_DOMAINS"),
     active("PLACEMENT_POLICY", Choice(&["hard", "soft"]), "soft", "With `hard`, a new segment that cannot meet `MALACHI_MIN_DOMAINS` is rejected and producers get `insufficient_domains`. Repairs are never blocked. Use the same value on every node.").alias("LOG_PLACEMENT_POLICY").needs("MIN_DOMAINS"),
     active("NODE_DOMAINS", Pairs, "", "Failure domain of each node as `node=value` pairs, for placing Raft members. Overrides the nodes' own attributes. Use the same value on every node.").alias("LOG_TOPOLOGY"),
+    active("VNODE_REQUIRE", Text, "", "A selector over node attributes, such as `disk=ssd,!spot`. Vnode members are placed on matching nodes while there are enough of them. Use the same value on every node."),
+    active("VNODE_PREFER", Text, "", "A selector over node attributes. Nodes that match more of its terms are used first for vnode members. Use the same value on every node."),
     active("VNODE_MAX_SKEW", COUNT, "", "Limits vnode imbalance during placement and rebalancing: a node hosts at most the average (rounded up) plus this value minus one. Use the same value on every node.").alias("LOG_MAX_SKEW"),
-    planned("RA_MACHINE_VERSION", ANY, "", "Pins the metadata state machine version during an upgrade."),
+    active("RA_MACHINE_VERSION", ANY, "", "Highest machine version that this node lets the cluster be created at or finalized to. It never lowers the version."),
     active("LEASE_DURATION_MS", MILLIS_FROM_1, "15s", "Duration of the cluster lease, whose holder places and moves vnodes."),
     active("LEASE_RENEW_DEADLINE_MS", MILLIS_FROM_1, "10s", "Time within which the holder must renew the lease. Must be less than the lease duration."),
     active("LEASE_RETRY_PERIOD_MS", MILLIS_FROM_1, "2s", "Interval between attempts to acquire or renew the lease. Must be less than the renew deadline."),
@@ -341,16 +345,6 @@ const fn active(
         alias: None,
         needs: None,
     }
-}
-
-/// Declares a setting that is validated but not implemented yet.
-const fn planned(
-    name: &'static str,
-    value_type: ValueType,
-    default: &'static str,
-    doc: &'static str,
-) -> Setting {
-    Setting { effect: Effect::NotImplemented, ..active(name, value_type, default, doc) }
 }
 
 /// Declares a setting that is accepted only for compatibility.

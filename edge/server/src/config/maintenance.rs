@@ -27,6 +27,8 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             interval: values.millis("RETENTION_INTERVAL_MS"),
             age_ms_max: values.optional_number("RETENTION_MAX_AGE_MS"),
             bytes_max: values.optional_number("RETENTION_MAX_BYTES"),
+            topic_bytes_max: values.optional_number("RETENTION_MAX_TOPIC_BYTES"),
+            node_bytes_max: values.optional_number("RETENTION_MAX_NODE_BYTES"),
             unresolved_age_ms_max: values.optional_number("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS"),
             skips_max: values.count("RETENTION_SKIP_LEDGER_MAX"),
             skip_log_interval: values.millis("RETENTION_SKIP_LOG_WINDOW_MS"),

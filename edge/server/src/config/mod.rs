@@ -21,6 +21,7 @@ mod maintenance;
 mod monitoring;
 pub(crate) mod peer;
 mod peer_tls;
+mod probe;
 pub(crate) mod quantity;
 mod report;
 mod setting;
@@ -41,6 +42,7 @@ use broker::OrphanPolicy;
 use crate::identity::{DefaultUsers, PasswordPolicy, Rate, SessionPolicy};
 
 use maintenance::Maintenance;
+pub use probe::ProbeTarget;
 pub use report::{check, show};
 use setting::Value;
 use sources::Sources;

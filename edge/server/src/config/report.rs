@@ -84,7 +84,6 @@ pub(super) fn view(resolved: &Resolved) -> Setting {
         description: setting.doc.to_owned(),
         effect: match setting.effect {
             Effect::Active => SettingEffect::Active,
-            Effect::NotImplemented => SettingEffect::NotImplemented,
             Effect::Ignored => SettingEffect::Ignored,
         },
     }

@@ -66,8 +66,6 @@ impl Setting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     Active,
-    /// Validated, but the feature does not exist yet.
-    NotImplemented,
     /// Accepted only for compatibility with another implementation.
     Ignored,
 }

@@ -208,3 +208,9 @@ fn setting_without_effect_is_reported_with_the_cause() {
     }
     assert_eq!(outcome(&[], "auto_rebalance = true\nauto_rebalance_interval_ms = '5s'"), Ok(String::new()));
 }
+
+#[test]
+fn requiring_client_certificates_without_verifying_them_is_refused() {
+    let error = outcome(&[], "enable_tls = true\ntls_fail_if_no_peer_cert = true").unwrap_err();
+    assert!(error.contains("needs MALACHI_TLS_VERIFY=verify_peer"), "{error}");
+}

@@ -114,9 +114,8 @@ fn client_auth(values: &mut Values) -> Option<Option<ClientAuth>> {
     let required = values.flag("TLS_FAIL_IF_NO_PEER_CERT");
     if values.text("TLS_VERIFY") != Some("verify_peer") {
         if required {
-            let warning =
-                "MALACHI_TLS_FAIL_IF_NO_PEER_CERT has no effect without MALACHI_TLS_VERIFY=verify_peer";
-            values.warnings.push(warning.to_owned());
+            values.refuse("TLS_FAIL_IF_NO_PEER_CERT", "needs MALACHI_TLS_VERIFY=verify_peer");
+            return None;
         }
         return Some(None);
     }

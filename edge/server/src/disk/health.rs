@@ -28,6 +28,8 @@ const FAILED_AFTER: u32 = 2;
 /// Intervals in which neither the probe nor any fsync completes, after which the volume hangs. Counting
 /// intervals instead of elapsed time keeps a paused process from blaming its disk.
 const HUNG_AFTER: u32 = 10;
+/// Probes whose duration is kept: about a minute.
+const FSYNC_TIMES_MAX: usize = 60;
 
 /// The health of one data directory. Clones share their state, and reading it does no I/O.
 #[derive(Clone, Debug)]
@@ -35,6 +37,7 @@ pub struct VolumeHealth {
     dir: PathBuf,
     problem: Arc<RwLock<Option<Problem>>>,
     space: Arc<RwLock<Option<VolumeSpace>>>,
+    fsync_times: Arc<RwLock<Vec<Duration>>>,
 }
 
 /// Why a data directory is unusable.
@@ -69,7 +72,12 @@ struct Problem {
 
 impl VolumeHealth {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, problem: Arc::default(), space: Arc::default() }
+        Self { dir, problem: Arc::default(), space: Arc::default(), fsync_times: Arc::default() }
+    }
+
+    /// How long the latest successful test writes took.
+    pub(crate) fn fsync_times(&self) -> Vec<Duration> {
+        self.fsync_times.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The file system's size at the last probe, or `None` if it is unknown.
@@ -155,8 +163,13 @@ fn probe(shared: &Shared, lock: Inode) -> Result<(), Failure> {
         free_bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
     });
     *shared.health.space.write().unwrap_or_else(PoisonError::into_inner) = space;
+    let started_at = std::time::Instant::now();
     let written = root.lock.write_all_at(b"\n", 0).and_then(|()| root.lock.sync_data());
-    written.map_err(|error| Failure::from_io("test write", &error))
+    written.map_err(|error| Failure::from_io("test write", &error))?;
+    let mut times = shared.health.fsync_times.write().unwrap_or_else(PoisonError::into_inner);
+    times.insert(0, started_at.elapsed());
+    times.truncate(FSYNC_TIMES_MAX);
+    Ok(())
 }
 
 fn watch(shared: &Shared, results: &Receiver<Result<(), Failure>>) {

@@ -59,6 +59,10 @@ impl ClockSync {
         self.reading = reading;
     }
 
+    pub(super) fn reading(&self) -> Reading {
+        self.reading
+    }
+
     pub(super) fn on_serving(&mut self, node: &Node) {
         (self.is_serving, self.tick_due) = (true, self.now);
         self.on_peers_changed(node);

@@ -219,6 +219,8 @@ pub(crate) struct RunningCore {
 /// What the driver needs besides disks and client connections.
 #[derive(Debug)]
 pub(crate) struct DriverDeps {
+    pub(crate) markers: crate::boot::marker::Markers,
+    pub(crate) checkup: crate::checkup::Checkup,
     pub(crate) clock: Clock,
     pub(crate) auth: Arc<Auth>,
     pub(crate) metrics: Arc<Metrics>,
@@ -516,7 +518,8 @@ impl Driver {
         self.actions = actions;
     }
 
-    fn perform(&mut self, action: Action) {
+    fn perform(&mut self, mut action: Action) {
+        self.deps.checkup.attach(&mut action, &self.node, &self.disks, self.clock_sync.reading());
         if let Some(traces) = &mut self.deps.traces {
             traces.on_action(&action, &mut self.deps.peer_router);
         }
@@ -547,6 +550,7 @@ impl Driver {
                 self.set_state(State::Serving);
             }
             Action::Suspended => self.set_state(State::Suspended),
+            Action::RaiseFormat(format) => self.raise_format(format),
             Action::Send { to, message } => self.deps.peer_router.send(to, message),
             Action::SendRequest { to, rpc, message, timeout } => {
                 self.deps.peer_router.request(to, rpc, message, timeout)
@@ -572,7 +576,18 @@ impl Driver {
         }
     }
 
+    /// Blocks the core for a few fsyncs, once per format: nothing may be written in it before the markers are.
+    fn raise_format(&mut self, format: u16) {
+        use crate::boot::FatalError::{General, UnsafeData};
+        if let Err(General(detail) | UnsafeData(detail)) = self.deps.markers.raise(format) {
+            self.set_state(State::Stopped(broker::StopReason::FormatNotRaised { detail }));
+        }
+    }
+
     fn set_state(&mut self, state: State) {
+        if matches!(*self.state.borrow(), State::Stopped(_)) {
+            return;
+        }
         // Flush first: the process may exit as soon as it sees the new state.
         self.logger.flush(&self.node);
         drop(self.state.send(state));

@@ -18,7 +18,7 @@ const ADMIN: &str = "admin";
 const GENERATED_BYTES: usize = 24;
 
 /// The standard users: name, password setting, development password, permissions.
-const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
+pub(crate) const STANDARD_USERS: [(&str, &str, &str, Permissions); 4] = [
     ("admin", "ADMIN_PASS", "admin123", Permissions { admin: true, produce: false, consume: false }),
     ("producer", "PRODUCER_PASS", "producer123", Permissions { admin: false, produce: true, consume: false }),
     ("consumer", "CONSUMER_PASS", "consumer123", Permissions { admin: false, produce: false, consume: true }),
@@ -202,7 +202,7 @@ impl DefaultUsers {
 }
 
 /// Returns a password of 32 random URL-safe characters. Fails if the system provides no randomness.
-pub fn generate_password() -> std::io::Result<String> {
+fn generate_password() -> std::io::Result<String> {
     let mut bytes = [0; GENERATED_BYTES];
     getrandom::fill(&mut bytes).map_err(|_| std::io::Error::other(Error::NoRandomness))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))

@@ -22,8 +22,7 @@ mod verified;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use defaults::generate_password;
-pub(crate) use defaults::{DefaultUsers, GeneratedPassword, SeedUsers, defaults};
+pub(crate) use defaults::{DefaultUsers, GeneratedPassword, STANDARD_USERS, SeedUsers, defaults};
 pub(crate) use external::{ExternalLogin, Proof, Verified};
 pub(crate) use login::{LoginAttempt, LoginError, LoginLimit, log_in, password_hashes, resume};
 pub(crate) use new_password::{PasswordChange, hash_new_password};

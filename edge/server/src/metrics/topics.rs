@@ -51,7 +51,7 @@ pub(super) const GAUGES: [(&str, &str, RowAccessor); 6] = [
     ("malachi_topic_segments", "Segments of the topic", |row| row.segment_count),
     ("malachi_topic_bytes", "Bytes in the topic's sealed segments, before replication; active segments count as 0", |row| row.total_bytes),
     ("malachi_topic_consumer_groups", "Consumer groups with a committed position in the topic", |row| row.groups.len() as u64),
-    ("malachi_domain_violations", "Segments of the topic that span fewer failure domains than MALACHI_MIN_DOMAINS", |row| row.domain_violations),
+    ("malachi_domain_violations", "Segments of the topic that break a placement rule; at least 1 while its policy cannot be met", |row| row.domain_violations),
 ];
 
 #[derive(Debug)]

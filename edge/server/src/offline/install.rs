@@ -18,6 +18,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::files::list;
+use crate::boot::marker::NODE_FILE;
 use crate::boot::{self, ClusterIdentity, cluster_id_file};
 
 const STAGING: &str = "recovery.tmp";
@@ -43,7 +44,10 @@ pub(super) fn stage(raft_dir: &Path, files: &[(String, Bytes)], set_aside: &[&st
     let staging = raft_dir.join(STAGING);
     ignore_not_found(fs::remove_dir_all(&staging))?;
     fs::create_dir_all(staging.join(NEW))?;
-    for name in list(raft_dir)?.iter().filter(|name| is_replaced(name) || *name == boot::MARKER) {
+    for name in list(raft_dir)?
+        .iter()
+        .filter(|name| is_replaced(name) || [boot::MARKER, NODE_FILE].contains(&name.as_str()))
+    {
         // A link needs no space, and works on a file with bad sectors.
         let (from, to) = (raft_dir.join(name), staging.join(name));
         fs::hard_link(&from, &to).or_else(|_| copy(&from, &to))?;
@@ -91,6 +95,7 @@ fn set_aside(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
         }
     }
     copy(&log_dir.join(boot::MARKER), &backup.join(boot::MARKER))?;
+    ignore_not_found(copy(&log_dir.join(NODE_FILE), &backup.join(NODE_FILE)))?;
     sync(&backup.join(JOURNAL))?;
     sync(log_dir)?;
     names.lines().try_for_each(|name| ignore_not_found(fs::rename(log_dir.join(name), backup.join(name))))?;

@@ -38,6 +38,7 @@ use super::streams::Streams;
 use super::translate::{self, Dispatch};
 use super::{Shared, stopped};
 use crate::audit::{self, Change};
+use crate::budget::ORDINARY_REQUEST_BYTES_MAX;
 use crate::core_client::CoreClient;
 use crate::identity::PasswordChange;
 use crate::metrics::{ConnectionState, GaugeGuard, Produced};
@@ -148,6 +149,8 @@ pub(super) enum InputState {
 /// A decoded frame and what to do with it.
 enum Decoded {
     Request(Slot, Request),
+    /// A frame that would take too long to parse on this thread.
+    Large(Envelope, bytes::Bytes, Charge),
     /// A compressed produce request, which must be decompressed and validated first.
     Decompress(Slot, broker::Produce),
     /// The core must confirm that the session is an administrator before a password is hashed or an error is
@@ -155,6 +158,38 @@ enum Decoded {
     AdminCheck(Slot),
     OwnPassword(Slot, PasswordChange),
     Respond(u32, Response),
+}
+
+impl Decoded {
+    fn is_large(&self) -> bool {
+        match self {
+            Self::Large(..) => true,
+            Self::Decompress(slot, _) => slot.bytes > ORDINARY_REQUEST_BYTES_MAX,
+            _ => false,
+        }
+    }
+
+    fn paid_by(mut self, memory: Charge) -> Self {
+        if let Self::Request(slot, _) | Self::Decompress(slot, _) | Self::AdminCheck(slot) = &mut self {
+            slot.memory = memory;
+        }
+        self
+    }
+}
+
+/// A request, and its totals if it is an uncompressed produce.
+type Parsed = (Result<Dispatch, Reason>, Option<Produced>);
+
+/// The part of decoding whose time grows with the payload.
+fn parse(envelope: Envelope, payload: bytes::Bytes, frame_bytes_max: usize) -> Parsed {
+    let translated = translate::request(envelope.api_key, payload, frame_bytes_max);
+    let produced = match &translated {
+        Ok(Dispatch::Core(Request::Produce(produce), _)) if produce.compression.is_none() => {
+            Some(Produced::uncompressed(produce))
+        }
+        _ => None,
+    };
+    (translated, produced)
 }
 
 /// Why the event loop exited.
@@ -302,6 +337,9 @@ impl Connection<'_> {
     /// take much CPU to validate, so connections queue for the permit and other tasks run between any two of
     /// them.
     async fn dispatch_fairly(&mut self) -> bool {
+        if let Some(next) = self.next.take_if(|next| next.is_large()) {
+            self.next = Some(Box::pin(self.parse_large(next)).await);
+        }
         if !matches!(self.next, Some(Decoded::Decompress(..))) {
             return self.dispatch(false);
         }
@@ -309,6 +347,41 @@ impl Connection<'_> {
         let has_more = self.dispatch(true);
         tokio::task::yield_now().await;
         has_more
+    }
+
+    /// Parses or decompresses a large request on another thread. It can hold a million records, and its
+    /// sender's permissions have not been checked yet.
+    async fn parse_large(&mut self, large: Decoded) -> Decoded {
+        let (user, limit) = (self.budget.user.clone(), self.shared.limits.frame_bytes_max);
+        match large {
+            Decoded::Large(envelope, payload, memory) => {
+                let parsed = user.compute(move || parse(envelope, payload, limit)).await;
+                self.decode_request(envelope, parsed).paid_by(memory)
+            }
+            Decoded::Decompress(slot, produce) => {
+                // The permit bounds the memory of the decompressed batches.
+                let _permit = self.shared.large_decompress_permit.acquire().await;
+                let validate = move || (translate::validate_compressed(&produce, limit), produce);
+                let (value_bytes, produce) = user.compute(validate).await;
+                self.decompressed(slot, produce, value_bytes)
+            }
+            other => other,
+        }
+    }
+
+    fn decompressed(
+        &self,
+        mut slot: Slot,
+        produce: broker::Produce,
+        value_bytes: Result<usize, Reason>,
+    ) -> Decoded {
+        match value_bytes {
+            Ok(value_bytes) => {
+                slot.produced = Some(Produced::new(&produce, value_bytes));
+                Decoded::Request(slot, Request::Produce(produce))
+            }
+            Err(reason) => self.refusal(slot, reason),
+        }
     }
 
     /// Starts every request that may start now. Returns `true` if it yielded with work left.
@@ -328,18 +401,14 @@ impl Connection<'_> {
                     }
                     self.submit(slot, request);
                 }
-                Decoded::Decompress(mut slot, produce) if may_decompress => {
-                    self.next = Some(
-                        match translate::validate_compressed(&produce, self.shared.limits.frame_bytes_max) {
-                            Ok(value_bytes) => {
-                                slot.produced = Some(Produced::new(&produce, value_bytes));
-                                Decoded::Request(slot, Request::Produce(produce))
-                            }
-                            Err(reason) => self.refusal(slot, reason),
-                        },
-                    );
+                Decoded::Decompress(slot, produce)
+                    if may_decompress && slot.bytes <= ORDINARY_REQUEST_BYTES_MAX =>
+                {
+                    let value_bytes =
+                        translate::validate_compressed(&produce, self.shared.limits.frame_bytes_max);
+                    self.next = Some(self.decompressed(slot, produce, value_bytes));
                 }
-                Decoded::Decompress(..) => {
+                Decoded::Decompress(..) | Decoded::Large(..) => {
                     self.next = Some(next);
                     return true;
                 }
@@ -396,24 +465,23 @@ impl Connection<'_> {
         if body.len() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        let mut decoded = match Envelope::split(body) {
+        let decoded = match Envelope::split(body) {
             None => refusal(0, Reason::MalformedRequest),
             Some((envelope, payload)) if self.streams.is_exclusive() => {
                 self.decode_stream_ack(envelope, payload)
             }
-            Some((envelope, payload)) => self.decode_request(envelope, payload),
+            Some((envelope, payload)) if payload.len() > ORDINARY_REQUEST_BYTES_MAX => {
+                return Some(Decoded::Large(envelope, payload, memory));
+            }
+            Some((envelope, payload)) => {
+                self.decode_request(envelope, parse(envelope, payload, self.shared.limits.frame_bytes_max))
+            }
         };
-        if let Decoded::Request(slot, _) | Decoded::Decompress(slot, _) | Decoded::AdminCheck(slot) =
-            &mut decoded
-        {
-            slot.memory = memory;
-        }
-        Some(decoded)
+        Some(decoded.paid_by(memory))
     }
 
-    fn decode_request(&mut self, envelope: Envelope, payload: bytes::Bytes) -> Decoded {
+    fn decode_request(&mut self, envelope: Envelope, (translated, produced): Parsed) -> Decoded {
         let Envelope { api_key, correlation_id } = envelope;
-        let translated = translate::request(api_key, payload, self.shared.limits.frame_bytes_max);
         let slot = |continuation| self.slot(envelope, continuation);
         match translated {
             Ok(Dispatch::Core(mut request, form)) => {
@@ -431,7 +499,7 @@ impl Connection<'_> {
                         compression::uncompressed_len(produce.compression, &produce.records, usize::MAX)
                             .unwrap_or(0);
                     return if produce.compression.is_none() {
-                        slot.produced = Some(Produced::uncompressed(&produce));
+                        slot.produced = produced;
                         Decoded::Request(slot, Request::Produce(produce))
                     } else {
                         Decoded::Decompress(slot, produce)

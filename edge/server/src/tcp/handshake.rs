@@ -85,7 +85,13 @@ pub(super) async fn authenticate(
             Ok(wire::Request::TokenAuth { jwt }) => Credential::External(Proof::Jwt(jwt.unwrap_or_default())),
             Ok(_) | Err(_) => return Err(Rejected::WithError(0, Reason::AuthRequired)),
         };
-        let (core_client, verified, token) = open_session(attempt, client, shared).await.map_err(refuse)?;
+        let (core_client, verified, token) =
+            open_session(attempt, client, shared).await.map_err(|reason| {
+                // The original protocol does not reveal the limit to `token_auth`.
+                let is_hidden = (key, reason) == (ApiKey::TokenAuth, Reason::RateLimitExceeded)
+                    && !wants_retry_delay(buffer.clone());
+                refuse(if is_hidden { Reason::InvalidCredentials } else { reason })
+            })?;
         let mut out = VectoredBuf::new();
         Response::Ok(Payload::Token(token)).encode(envelope.correlation_id, &mut out);
         Ok((core_client, verified, out))
@@ -196,11 +202,7 @@ async fn open_session(
             let user = login.as_ref().map_or("", |verified| &verified.session.user);
             audit(client, user, proof.audit_action(), login.as_ref().err().copied());
             shared.metrics.record_login(login.as_ref().map(drop).map_err(|error| error.reason));
-            let Verified { session, expires_at } = login.map_err(|error| match (proof, error.reason) {
-                // The protocol does not reveal the limit to `token_auth`.
-                (Proof::Jwt(_), Reason::RateLimitExceeded) => Reason::InvalidCredentials,
-                (_, reason) => reason,
-            })?;
+            let Verified { session, expires_at } = login.map_err(|error| error.reason)?;
             (create_token(&session)?, session, expires_at)
         }
         Credential::Session(token) => {

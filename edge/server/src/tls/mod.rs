@@ -119,6 +119,11 @@ impl Tls {
         checks::findings(&self.settings, &self.current(), now)
     }
 
+    /// The finding about the certificate's dates, if any. Reads no file.
+    pub(crate) fn expiry(&self, now: SystemTime) -> Option<(Severity, String)> {
+        checks::expiry(&self.current(), now)
+    }
+
     /// The configuration for a new connection.
     pub(crate) fn current(&self) -> Arc<Loaded> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -28,8 +28,7 @@ impl World {
     /// In some seeds, takes a vnode down, checks progress and brings it back.
     pub(in crate::cluster) fn run_dead_vnode(&mut self) -> Result<(), Violation> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ 0x6465_6164_766e_6f64);
-        let is_plain = !self.is_scenario && !self.records.has_groups() && !self.records.loss.is_enabled();
-        if !is_plain || self.options.scope.excludes(FaultKind::Crashes) || !rng.random_bool(0.25) {
+        if !self.is_plain() || self.options.scope.excludes(FaultKind::Crashes) || !rng.random_bool(0.25) {
             return Ok(());
         }
         self.wait(Self::convergence_blocker)?;

@@ -35,6 +35,12 @@ impl World {
                 .filter(|_| !world.producers_are_idle())
                 .map(|request| format!("{request:?} is still pending")))
         })?;
+        let mut factor = self.records.settings.map_or(1, |settings| settings.replication_factor);
+        if self.records.constraints.is_some() {
+            // This checks the policy's own factor. It comes first, so that the new readers read moved replicas.
+            self.wait_for(|world| Ok(world.constraint_blocker()))?;
+            (factor, self.records.slowdown) = (1, 1);
+        }
         // In addition to the existing readers, read each topic from the start on every node.
         for topic in 0..self.records.topics.len() {
             for id in self.ids() {
@@ -44,7 +50,6 @@ impl World {
         self.wait_for(|world| Ok(world.find_unread()))?;
         self.wait_for(|world| Ok(world.find_unreported_loss()))?;
         self.heal_groups()?;
-        let factor = self.records.settings.map_or(1, |settings| settings.replication_factor);
         self.wait_for(|world| world.replication_blocker(factor))?;
         if self.run_sick_node()? {
             self.check_nodes_accept_writes()?;

@@ -30,11 +30,10 @@ impl World {
     /// In some seeds, partitions the cluster, checks progress and heals it. Returns whether it did.
     pub(super) fn run_lasting_partition(&mut self) -> Result<bool, Violation> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ 0x7061_7274_6974_696f);
-        let is_plain = !self.is_scenario && !self.records.has_groups() && !self.records.loss.is_enabled();
         let is_redundant = self.nodes.len() >= 3
             && self.records.settings.is_some_and(|settings| settings.replication_factor >= 3);
         let is_excluded = self.options.scope.excludes(FaultKind::Partitions);
-        if !is_plain || !is_redundant || is_excluded || !rng.random_bool(0.6) {
+        if !self.is_plain() || !is_redundant || is_excluded || !rng.random_bool(0.6) {
             return Ok(false);
         }
         self.wait(Self::convergence_blocker)?;

@@ -11,6 +11,7 @@
 
 mod audit;
 mod clock_jumps;
+pub mod constraints;
 mod consume;
 mod damage;
 mod dead_vnode;
@@ -111,6 +112,7 @@ pub(super) struct Records {
     groups: Groups,
     pub(super) targeted: TargetedFaults,
     pub(super) loss: Loss,
+    constraints: Option<constraints::ChangingConstraints>,
     armed_fault: Option<fault_sweep::ArmedFault>,
     pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
     history: SegmentHistory,
@@ -146,6 +148,7 @@ impl Default for Records {
             groups: Groups::default(),
             targeted: TargetedFaults::default(),
             loss: Loss::default(),
+            constraints: None,
             armed_fault: None,
             pending: BTreeMap::new(),
             history: SegmentHistory::default(),
@@ -303,6 +306,15 @@ fn bytes(text: &str) -> Bytes {
 }
 
 impl World {
+    /// Whether the run has only the basic workload, which the faults that follow healing assume.
+    fn is_plain(&self) -> bool {
+        let records = &self.records;
+        !self.is_scenario
+            && !records.has_groups()
+            && !records.loss.is_enabled()
+            && records.constraints.is_none()
+    }
+
     /// Schedules the first client actions if the run has a record workload.
     pub(super) fn start_record_workload(&mut self) {
         if self.records.settings.is_some() {
@@ -320,6 +332,7 @@ impl World {
         if self.records.is_closed || (self.is_scenario && !self.healing) {
             return Ok(());
         }
+        self.change_constraints()?;
         match self.records.rng.random_range(0..100) {
             0..3 if !self.healing => self.change_ranges(),
             3..4 if !self.healing && self.records.rng.random_bool(0.3) => self.inject_data_fault(),

@@ -28,8 +28,7 @@ impl World {
     /// In some seeds, damages the replicas, adds readers and checks the seal. Returns whether it did.
     pub(super) fn run_scattered_damage(&mut self) -> Result<bool, Violation> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ 0x7363_6174_7465_7264);
-        let is_plain = !self.is_scenario && !self.records.has_groups() && !self.records.loss.is_enabled();
-        if !is_plain || self.options.scope.excludes(FaultKind::Damage) || !rng.random_bool(0.25) {
+        if !self.is_plain() || self.options.scope.excludes(FaultKind::Damage) || !rng.random_bool(0.25) {
             return Ok(false);
         }
         self.run_until(self.now + CHECKPOINT_MICROS)?;

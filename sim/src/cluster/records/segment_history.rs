@@ -91,7 +91,7 @@ impl World {
         let segments = state.segments().map(|(segment, _)| segment);
         let listed = segments.filter(|segment| owned(segment.range.topic)).collect();
         self.records.history.listed.insert(group, listed);
-        let mut changes = Vec::new();
+        let (mut changes, mut placed) = (Vec::new(), Vec::new());
         for (segment, listed) in state.segments() {
             let sealed = match listed.state {
                 SegmentState::Active => None,
@@ -112,6 +112,8 @@ impl World {
                     replica_count,
                 )?;
             }
+            let known = self.records.history.replicas_of(segment);
+            placed.extend(listed.replicas.iter().filter(|id| !known.contains(id)).map(|id| (segment, *id)));
             let observed = ObservedSegment { start: listed.start, replicas: listed.replicas.clone(), sealed };
             let Some(before) = self.records.history.segments.insert(segment, observed) else {
                 // Registration and seal may have been applied in the same batch.
@@ -139,6 +141,7 @@ impl World {
             }
             self.mark_dropped(segment, record_ids);
         }
+        self.check_placements(&placed)?;
         for change in changes {
             match change {
                 Change::Sealed(segment, listed) => self.audit_seal(segment, &listed)?,

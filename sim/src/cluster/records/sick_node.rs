@@ -37,10 +37,9 @@ impl World {
     /// In some seeds, makes one node sick, checks progress and cures it. Returns whether it did.
     pub(super) fn run_sick_node(&mut self) -> Result<bool, Violation> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ 0x7369_636b_6e6f_6465);
-        let is_plain = !self.is_scenario && !self.records.has_groups() && !self.records.loss.is_enabled();
         let is_redundant = self.nodes.len() >= 3
             && self.records.settings.is_some_and(|settings| settings.replication_factor >= 3);
-        if !is_plain
+        if !self.is_plain()
             || !is_redundant
             || self.options.scope.excludes(FaultKind::Disks)
             || !rng.random_bool(0.4)

@@ -78,7 +78,7 @@ impl Node {
             let text = format!(
                 "{local_name} has just become the group's coordinator and is waiting for members to rejoin"
             );
-            let next = "members keep their current assignments until ranges are reassigned in a few seconds";
+            let next = "members keep their current assignments until ranges are reassigned within a second";
             let cause = Cause::waiting("rebalancing", text, next);
             facts.push(("rebalance_in_ms", left.as_millis().to_string()));
             cause

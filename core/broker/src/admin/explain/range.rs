@@ -47,7 +47,19 @@ impl Node {
         // A problem with writes is the more urgent one.
         let reads = self.cause_of_stopped_reads(id, types::Offset::ZERO).filter(|_| cause.is_progressing());
         let cause = cause.outranked_by(reads, &mut facts);
+        let placement = self.cause_of_unmet_placement(id).filter(|_| cause.is_progressing());
+        let cause = cause.outranked_by(placement, &mut facts);
         self.conclude(cause, facts)
+    }
+
+    fn cause_of_unmet_placement(&self, id: RangeId) -> Option<Cause> {
+        let warnings = self.ctx.placement_warnings(self.ctx.policy_of(id.topic));
+        let text = format!("the topic's policy cannot be met: {}", warnings.join("; "));
+        let next = "add matching nodes, or change the policy; see `malachi policy get`";
+        (!warnings.is_empty()).then(|| match self.ctx.lacks_domains(id.topic) {
+            true => Cause::stalled("unmet_constraint", text, next),
+            false => Cause::waiting("unmet_constraint", text, next),
+        })
     }
 
     /// A fault of the disks or the metadata, which the range's own state shows late or only as a symptom.
@@ -147,7 +159,8 @@ impl Node {
                 self.cause_of_metadata_wait(id.topic, "registering", "registering the next segment")
             }
             PrimaryLocation::Local | PrimaryLocation::Remote(_)
-                if self.reachable_active_nodes().count() < self.ctx.replicas_min() =>
+                if self.reachable_active_nodes().count()
+                    < self.ctx.replicas_min(self.ctx.replication_factor(id.topic)) =>
             {
                 let text = "too few nodes can accept a new segment: the others are unreachable or draining";
                 Cause::stalled(
@@ -157,7 +170,10 @@ impl Node {
                 )
             }
             PrimaryLocation::Local | PrimaryLocation::Remote(_) if self.ctx.lacks_domains(id.topic) => {
-                let text = "the eligible nodes span fewer failure domains than the placement policy requires";
+                if let Some(cause) = self.cause_of_unmet_placement(id) {
+                    return cause;
+                }
+                let text = "the eligible nodes are too few, or span too few failure domains, for the placement rules";
                 Cause::stalled(
                     "insufficient_domains",
                     text,

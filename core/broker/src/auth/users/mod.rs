@@ -128,9 +128,12 @@ impl Node {
                 }
                 Continuation::LoggedIn { id, session } => self.on_login_success_recorded(id, session, result),
                 // A failure is retried by the next periodic check.
-                Continuation::ExpireLockouts => {}
+                Continuation::ExpireLockouts | Continuation::PurgePolicy => {}
                 Continuation::ChangeNode(change) => self.on_node_change_result(*change, result),
                 Continuation::Flag(id) => self.on_enable_flag_result(id, result),
+                Continuation::Upgrade(step) => {
+                    crate::control::upgrade::on_result(&mut self.ctx, step, result)
+                }
                 Continuation::Control(proposal) => self.on_control_proposal_result(proposal, result),
             },
         }

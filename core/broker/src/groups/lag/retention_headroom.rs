@@ -3,8 +3,6 @@
 //! For each unread segment, compares the time at which the age or size limit will delete it with the time at
 //! which the consumer will finish it. Assumes that the recent write and commit rates continue.
 
-use std::time::Duration;
-
 use metadata::vnode::{Segment, SegmentState};
 use types::{Offset, WallTime};
 
@@ -18,8 +16,6 @@ pub(crate) struct RetentionLimits {
     pub(crate) age_max: Option<u64>,
     /// Maximum total size of a range's sealed segments.
     pub(crate) bytes_max: Option<u64>,
-    /// The age at which an active segment is sealed.
-    pub(crate) segment_age: Option<Duration>,
 }
 
 /// A consumer's progress in one range.
@@ -57,12 +53,13 @@ pub(super) fn retention_headroom_ms<'a>(
             }
             None => None,
         };
-        let by_age = retention.age_max.and_then(|age_max| {
+        let by_age = retention.age_max.map(|age_max| {
             let sealed_at = match segment.state {
                 SegmentState::Sealed(sealed) => sealed.at.0,
-                SegmentState::Active => segment.opened_at.0.saturating_add(millis(retention.segment_age?)),
+                // A split or a restart can seal it at any moment.
+                SegmentState::Active => now.0,
             };
-            Some(sealed_at.saturating_add(age_max).saturating_sub(now.0))
+            sealed_at.saturating_add(age_max).saturating_sub(now.0)
         });
         let expires_in = by_size.into_iter().chain(by_age).min()?;
         // A segment is never deleted before an older one.
@@ -91,10 +88,6 @@ fn growth_rate<'a>(segments: impl DoubleEndedIterator<Item = &'a Segment>) -> Op
         (first, last) = (first.min(segment.opened_at.0), last.max(sealed.at.0));
     }
     (bytes > 0).then(|| bytes.saturating_mul(1000) / last.saturating_sub(first).max(1))
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -137,9 +130,7 @@ mod tests {
         assert_eq!(headroom(0, None, retention, 5000), Some(7000), "sealed at 2,000 ms");
         assert_eq!(headroom(10, None, retention, 5000), Some(8000));
         assert_eq!(headroom(0, Some(0), retention, 50_000), Some(0), "the next retention sweep deletes it");
-        assert_eq!(headroom(42, None, retention, 5000), None, "an active segment does not expire");
-        let retention = RetentionLimits { segment_age: Some(Duration::from_secs(60)), ..retention };
-        assert_eq!(headroom(42, None, retention, 5000), Some(70_000));
+        assert_eq!(headroom(42, None, retention, 5000), Some(10_000), "it could be sealed now");
     }
 
     #[test]

@@ -50,15 +50,11 @@ impl Plan {
 
     /// Plans a move of one of the segment's replicas, if that improves the balance.
     pub(super) fn offer(&mut self, core: &Context, segment: SegmentId, entry: &Segment) {
-        let (set, domains) = (&entry.replicas, core.segment_domains(segment.range.topic));
-        let keeps_spread = |candidate: Move| {
-            domains
-                .as_ref()
-                .is_none_or(|domains| domains.count(&candidate.apply_to(set)) >= domains.count(set))
-        };
+        let (set, rules) = (&entry.replicas, core.segment_rules(segment.range.topic));
+        let keeps_rules = |candidate: Move| rules.permits(set, candidate);
         // An active segment has zero sealed bytes, so it never moves.
         self.moves.extend(
-            self.balance.offer(set, entry.sealed_bytes(), keeps_spread).map(|candidate| (segment, candidate)),
+            self.balance.offer(set, entry.sealed_bytes(), keeps_rules).map(|candidate| (segment, candidate)),
         );
     }
 }

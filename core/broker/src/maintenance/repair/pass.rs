@@ -186,9 +186,10 @@ impl Node {
         if self.ctx.meta.cluster().node(local).is_none() && !self.ctx.is_decommissioning() {
             return;
         }
-        let replicas_min = self.ctx.replicas_min();
-        let is_too_small =
-            |segment: &Segment| segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min;
+        let is_too_small = |id: SegmentId, segment: &Segment| {
+            let replicas_min = self.ctx.replicas_min(self.ctx.replication_factor(id.range.topic));
+            segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min
+        };
         let must_roll = |id: SegmentId, segment: &Segment| {
             // Include the prepared successor. It is dropped only when this segment is sealed, which may never
             // happen on an idle range.
@@ -200,7 +201,7 @@ impl Node {
                 .map_or(&[][..], |(_, next)| next);
             segment.is_active()
                 && segment.replicas.first() == Some(&local)
-                && (is_too_small(segment)
+                && (is_too_small(id, segment)
                     || segment.replicas.iter().chain(next).any(|node| !view.members.contains(node)))
         };
         let active = self

@@ -11,9 +11,10 @@
 //! The metadata can change between steps. The next pass finds anything missed, and a false positive only
 //! causes a check: the repair job decides from the replicas' replies and the metadata at that time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::vnode::Segment;
+use placement::rank::Item;
 use types::{Instant, NodeId, SegmentId, VnodeId};
 
 use super::REPAIR_QUEUE_MAX;
@@ -83,12 +84,24 @@ impl Node {
     /// Visits up to `limit` segments and returns how many. A smaller number means that the stage is finished.
     fn scan_segments_for_repair(&self, scan: &mut Scan, limit: usize) -> usize {
         let (core, repairs, view) = (&self.ctx, &self.repair, self.node_view());
-        let rf = core.config.segment_replicas.max(1).min(view.eligible.len());
-        let needs_check = |id: SegmentId, entry: &Segment| {
+        let mut rules_by_topic = BTreeMap::new();
+        let mut needs_check = |id: SegmentId, entry: &Segment| {
+            let (topic, set) = (id.range.topic, &entry.replicas);
+            let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
+                let rules = core.segment_rules(topic);
+                let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();
+                (rules, core.replication_factor(topic).min(allowed))
+            });
             let stays = |node: &&NodeId| view.members.contains(node) && !view.lost.contains(node);
-            let staying = entry.replicas.iter().filter(stays).count();
-            let is_under_replicated = staying < entry.replicas.len() || staying < rf;
-            !entry.is_active() && (is_under_replicated || !repairs.healthy.contains(&id))
+            let staying = set.iter().filter(stays).count();
+            let is_under_replicated = staying < set.len() || staying < *rf;
+            let policy = core.policy_of(topic);
+            let is_misplaced = || {
+                policy.placement.replicas.value().is_some_and(|count| set.len() > usize::from(*count))
+                    || policy.has_constraints()
+                        && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
+            };
+            !entry.is_active() && (is_under_replicated || !repairs.healthy.contains(&id) || is_misplaced())
         };
         let led_only = matches!(scan.stage, Stage::Collecting(_));
         let include = |vnode| !led_only || core.meta.group(vnode).is_some_and(raft::Group::is_ready);

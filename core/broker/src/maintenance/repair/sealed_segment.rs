@@ -384,9 +384,12 @@ impl Node {
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, key: (SegmentId, u64)) {
         let segment = key.0;
-        let (view, rf) = (self.node_view(), self.ctx.config.segment_replicas.max(1));
-        let domains = self.ctx.segment_domains(segment.range.topic);
+        let (view, rf) = (self.node_view(), self.ctx.replication_factor(segment.range.topic));
+        let rules = self.ctx.segment_rules(segment.range.topic);
+        // Only a policy lowers the factor of existing segments. One node's settings may be a mistake.
+        let may_shrink = self.ctx.policy_of(segment.range.topic).placement.replicas.value().is_some();
         let spreads = !self.ctx.config.has_mutant(Mutant::NeverSpread);
+        let allows_all = self.ctx.config.has_mutant(Mutant::RepairOnExcluded);
         let is_overdue = self.is_repair_overdue(segment);
         let replace_failing = is_overdue && !self.ctx.config.has_mutant(Mutant::KeepFailing);
         let Some(job) = self.repair_job(key) else { return };
@@ -403,22 +406,29 @@ impl Node {
             !broken.contains(node) && (!job.tried.contains(node) || job.is(*node, Condition::Complete))
         };
         let eligible = view.eligible.iter().copied().filter(usable);
-        let alive: BTreeSet<NodeId> = keep.iter().copied().chain(eligible).collect();
+        let mut alive: BTreeSet<NodeId> = keep.iter().copied().chain(eligible).collect();
+        // A constraint that leaves no replacement is no reason to drop a replica.
+        let unconstrained = alive.len().min(job.replicas.len());
+        alive.retain(|node| rules.allows(*node) || keep.contains(node) || allows_all);
+        let replicas_min = rf.min(alive.len().max(unconstrained));
         let item = Item::Segment(segment);
-        let repaired = placement_repair::repaired_set(item, &keep, &alive, rf, domains.as_ref());
+        let repaired = placement_repair::repaired_set(item, &keep, &alive, rf, rules.domains.as_ref());
         // Complete replicas move only when nothing else is wrong with the set.
         let all_healthy =
             job.replicas.iter().all(|node| keep.contains(node) && job.is(*node, Condition::Complete));
-        let domains = domains.filter(|_| all_healthy && spreads);
-        let spread =
-            domains.and_then(|domains| placement_repair::improve_spread(item, &repaired, &alive, &domains));
+        let improved = rules
+            .shrink(item, &repaired, rf)
+            .filter(|_| may_shrink)
+            .or_else(|| rules.improve(item, &repaired, &alive))
+            .filter(|_| all_healthy && spreads);
         let is_allowed = |planned: &Move| {
             all_healthy
                 && repaired.contains(&planned.from)
                 && !repaired.contains(&planned.to)
                 && alive.contains(&planned.to)
+                && rules.permits(&repaired, *planned)
         };
-        let desired = spread
+        let desired = improved
             .or_else(|| job.planned_move.filter(is_allowed).map(|planned| planned.apply_to(&repaired)))
             .unwrap_or(repaired);
         let added: Vec<NodeId> = desired.iter().copied().filter(|node| !keep.contains(node)).collect();
@@ -449,11 +459,8 @@ impl Node {
         let possibly_complete = [Condition::Complete, Condition::Unreachable, Condition::Failed];
         let drops_complete =
             removed.iter().any(|node| possibly_complete.iter().any(|condition| job.is(*node, *condition)));
-        let enough = if drops_complete {
-            complete == set.len() && complete >= rf.min(alive.len())
-        } else {
-            complete > 0
-        };
+        let enough =
+            if drops_complete { complete == set.len() && complete >= replicas_min } else { complete > 0 };
         if !enough && job.queue_rebuilds(broken.intersection(&view.eligible)) {
             return self.repair_next_replica(key);
         }
@@ -604,7 +611,8 @@ impl Node {
     }
 
     fn finish_repair(&mut self, segment: SegmentId, healthy: bool) {
-        let desired = self.ctx.config.segment_replicas.min(self.ctx.meta.cluster().nodes().count());
+        let desired =
+            self.ctx.replication_factor(segment.range.topic).min(self.ctx.meta.cluster().nodes().count());
         if self.repair.jobs.remove(&segment).is_some_and(|job| job.complete_in_set() < desired) {
             self.repair.under_replicated.entry(segment).or_insert(self.ctx.now);
         } else {

@@ -34,6 +34,8 @@ const HEARTBEAT_TICKS: u64 = 4;
 const WITHDRAW_TICKS: u64 = 2;
 /// How long a fault must be gone, so that a disk that completes a job now and then does not flap.
 const RECOVERY_TICKS: u64 = 8;
+/// Starts the fault of a node that has stopped applying the metadata.
+const LEFT_BEHIND: &str = "its release does not support machine version";
 
 /// A node left or returned to service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,6 +237,10 @@ impl Node {
             leaderless: !self.has_cluster_leader(),
             ..Heartbeat::default()
         };
+        if let Some(version) = self.ctx.meta.left_behind() {
+            let fault = format!("{LEFT_BEHIND} {}", version.0);
+            return Heartbeat { withdrawn: true, fault: Some(fault), ..healthy };
+        }
         let (raft_log_failed, health) = (self.has_raft_log_failed(), &mut self.health);
         let [log_dir, raft_dir] = &self.ctx.config.directories;
         let stopped = || format!("the Raft log in {raft_dir} stopped after a failed write");
@@ -279,7 +285,9 @@ impl Node {
             let cause = || Cause::stalled("unresponsive", silence(), next).since(since);
             return self.health.is_excluded(node).then(cause);
         };
-        let next = if heartbeat.raft_log_failed {
+        let next = if fault.starts_with(LEFT_BEHIND) {
+            "restart the node on the release that the others run"
+        } else if heartbeat.raft_log_failed {
             "repair the volume or free space on it, then restart the node"
         } else {
             "check the volume; a hang clears by itself, but after an I/O error or removed files, repair or \

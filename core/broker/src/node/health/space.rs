@@ -61,7 +61,7 @@ impl Node {
 
     /// Whether enough nodes for a write are reachable, but too few of them have space.
     pub(crate) fn is_cluster_full(&self) -> bool {
-        let needed = self.ctx.replicas_min();
+        let needed = self.ctx.replicas_min(self.ctx.config.segment_replicas);
         self.reachable_active_nodes().count() >= needed
             && self.reachable_active_nodes().filter(|node| !self.is_full(*node)).count() < needed
     }

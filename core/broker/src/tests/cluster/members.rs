@@ -34,7 +34,7 @@ fn ranges(cluster: &Cluster, node: usize) -> usize {
     meta.state_for(topic).leaf_ranges_of(topic).count()
 }
 
-fn as_member(member_id: &'static str) -> Fetch {
+pub(super) fn as_member(member_id: &'static str) -> Fetch {
     Fetch { group: name("g"), member: name(member_id), max: 1000, ..fetch("t") }
 }
 
@@ -73,7 +73,7 @@ pub(super) fn commit_cursor(cluster: &mut Cluster, node: usize, cursor: &Bytes) 
 }
 
 /// Joins each `(node, member)` and waits for the assignments to propagate.
-fn join(cluster: &mut Cluster, members: &[(usize, &'static str)]) {
+pub(super) fn join(cluster: &mut Cluster, members: &[(usize, &'static str)]) {
     for (node, member_id) in members {
         fetch_page(cluster, *node, &as_member(member_id));
     }
@@ -89,7 +89,7 @@ fn peek(cluster: &mut Cluster, [one, other]: [(usize, &'static str); 2]) -> [Vec
     [one, other].map(|(node, member_id)| numbers(&[fetch_page(cluster, node, &as_member(member_id))]))
 }
 
-fn numbers(pages: &[Page]) -> Vec<usize> {
+pub(super) fn numbers(pages: &[Page]) -> Vec<usize> {
     let values = pages.iter().flat_map(|page| &page.values);
     let mut numbers: Vec<usize> = values.map(|value| value.parse().unwrap()).collect();
     numbers.sort_unstable();
@@ -97,7 +97,7 @@ fn numbers(pages: &[Page]) -> Vec<usize> {
 }
 
 /// Each member fetches one page and commits it.
-fn consume_round(cluster: &mut Cluster, members: &[(usize, &'static str)]) -> Vec<Page> {
+pub(super) fn consume_round(cluster: &mut Cluster, members: &[(usize, &'static str)]) -> Vec<Page> {
     let read = members.iter().map(|(node, member_id)| {
         let page = fetch_page(cluster, *node, &as_member(member_id));
         commit_cursor(cluster, *node, &page.cursor);
@@ -106,7 +106,7 @@ fn consume_round(cluster: &mut Cluster, members: &[(usize, &'static str)]) -> Ve
     read.collect()
 }
 
-const MEMBERS: [(usize, &str); 6] = [(0, "a"), (1, "b"), (2, "c"), (0, "d"), (1, "e"), (2, "f")];
+pub(super) const MEMBERS: [(usize, &str); 6] = [(0, "a"), (1, "b"), (2, "c"), (0, "d"), (1, "e"), (2, "f")];
 
 #[test]
 fn members_on_three_nodes_receive_disjoint_records() {

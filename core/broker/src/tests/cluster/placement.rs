@@ -11,14 +11,14 @@ use super::*;
 use crate::api::event::ClusterRequest;
 
 /// A cluster with a rack for each node.
-struct RackedCluster {
-    cluster: Cluster,
+pub(super) struct RackedCluster {
+    pub(super) cluster: Cluster,
     racks: Vec<&'static str>,
     configure: fn(&mut Config),
 }
 
 impl RackedCluster {
-    fn new(racks: &[&'static str], configure: fn(&mut Config)) -> Self {
+    pub(super) fn new(racks: &[&'static str], configure: fn(&mut Config)) -> Self {
         let first = Cluster::new_with(|config| set_rack(config, racks[0], configure));
         let mut racked = Self { cluster: first, racks: vec![racks[0]], configure };
         for rack in &racks[1..] {
@@ -50,7 +50,7 @@ impl RackedCluster {
     }
 
     /// For each segment of `topic`, the racks of its replicas.
-    fn racks_of(&self, topic: &'static str) -> Vec<BTreeSet<&'static str>> {
+    pub(super) fn racks_of(&self, topic: &'static str) -> Vec<BTreeSet<&'static str>> {
         let segments = self.cluster.segments(0, topic);
         let racks = |nodes: &[NodeId]| nodes.iter().map(|node| self.racks[node_index(*node)]).collect();
         segments.iter().map(|(_, segment)| racks(&segment.replicas)).collect()
@@ -66,7 +66,7 @@ impl RackedCluster {
     }
 
     /// The voters of each vnode according to its leader, or `None` while any membership is changing.
-    fn voters(&self) -> Option<BTreeMap<VnodeId, BTreeSet<NodeId>>> {
+    pub(super) fn voters(&self) -> Option<BTreeMap<VnodeId, BTreeSet<NodeId>>> {
         let leader = self.cluster.leader(CLUSTER)?;
         let meta = &self.cluster.nodes[leader].node.ctx.meta;
         let placements = &meta.cluster().topology()?.placements;

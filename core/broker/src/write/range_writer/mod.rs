@@ -310,24 +310,28 @@ impl Node {
         }
     }
 
-    /// Periodically seals segments that reached their age limit. Empty ones stay open, since they have
+    /// Periodically seals segments that reached their roll limits. Empty ones stay open, since they have
     /// nothing to expire.
     pub(crate) fn roll_aged_segments(&mut self) {
         let now = self.ctx.now;
-        let Some(age) = self.ctx.config.segment_age.filter(|_| self.age_tick_at <= now) else { return };
+        if self.ctx.config.segment_age.is_none() || now < self.age_tick_at {
+            return;
+        }
         self.age_tick_at = now.plus(AGE_TICK);
-        let near_limit = |range: &RangeWriter| matches!(&range.state, WriterState::Open(open) if open.is_near_age_limit(now, age));
-        let to_prepare: Vec<RangeId> =
-            self.ranges.iter().filter(|(_, range)| near_limit(range)).map(|(id, _)| *id).collect();
+        let (mut to_prepare, mut to_seal) = (Vec::new(), Vec::new());
+        for (id, range) in &self.ranges {
+            let WriterState::Open(open) = &range.state else { continue };
+            let Some((age, bytes)) = self.roll_limits(id.topic) else { continue };
+            to_prepare.extend(open.is_near_age_limit(now, age).then_some(*id));
+            if open.bytes > 0 && now.since(open.opened_at) >= age {
+                to_seal.push((*id, SealCause::Age));
+            } else if open.bytes > bytes {
+                to_seal.push((*id, SealCause::Size));
+            }
+        }
         to_prepare.into_iter().for_each(|id| self.prepare_next_segment(id));
-        let old = |range: &RangeWriter| match &range.state {
-            WriterState::Open(open) => open.bytes > 0 && now.since(open.opened_at) >= age,
-            _ => false,
-        };
-        let ids: Vec<RangeId> =
-            self.ranges.iter().filter(|(_, range)| old(range)).map(|(id, _)| *id).collect();
-        for id in ids {
-            self.drain_segment(id, SealCause::Age);
+        for (id, cause) in to_seal {
+            self.drain_segment(id, cause);
             self.seal_if_drained(id);
         }
     }

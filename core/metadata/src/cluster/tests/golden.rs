@@ -73,6 +73,7 @@ fn user_commands() -> Vec<Command> {
         unread_age_ms_max: Setting::Value(604_800_000),
         spread_by: Setting::Value(bytes("rack")),
         auto_split: Setting::Value(true),
+        ..Policy::default()
     };
     vec![
         create("ann", 5),
@@ -98,7 +99,7 @@ fn user_commands() -> Vec<Command> {
         Command::DefinePolicy { name: bytes("short"), policy },
         Command::DefinePolicy { name: bytes("none"), policy: Policy::default() },
         Command::DeletePolicy { name: bytes("none") },
-        Command::Upgrade { to: crate::machine::Version::BUILD },
+        Command::Upgrade { to: crate::machine::Version::FIRST },
     ]
 }
 

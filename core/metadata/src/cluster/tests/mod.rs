@@ -246,7 +246,7 @@ fn a_pattern_that_matches_nothing_is_refused() {
 
 #[test]
 fn group_is_reserved_while_any_user_holds_a_grant_other_than_the_wildcard() {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::new(crate::machine::Version::BUILD);
     for (user, pattern) in [("ann", "a/*"), ("ann", "a/*"), ("bob", "a/*"), ("ops", "*")] {
         assert_eq!(run(&mut cluster, &grant(user, Operation::Group, pattern)), Reply::Granted);
     }
@@ -380,4 +380,20 @@ fn the_effective_version_only_grows() {
     }
     assert_eq!(cluster.unsupported_version(), Some(crate::machine::Version(3)));
     assert_eq!(cluster.encode_snapshot(), before.encode_snapshot(), "the applied index must not advance");
+}
+
+#[test]
+fn group_grants_need_version_2() {
+    let mut cluster = Cluster::default();
+    let grant = Grant { user: "ann".into(), operation: Operation::Group, pattern: "g".into() };
+    assert_refused(&mut cluster, &Command::Revoke(grant.clone()), Refusal::UnknownCommand);
+    let grant = Command::Grant(grant);
+    assert_refused(&mut cluster, &grant, Refusal::UnknownCommand);
+    let mislabelled = [&[0, 1], &grant.encode()[2..]].concat();
+    assert_eq!(
+        cluster.apply(cluster.applied().next(), &mislabelled.into()),
+        Reply::Refused(Refusal::InvalidCommand)
+    );
+    run(&mut cluster, &Command::Upgrade { to: crate::machine::Version(2) });
+    assert_eq!(run(&mut cluster, &grant), Reply::Granted);
 }

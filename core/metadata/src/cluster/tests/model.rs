@@ -73,6 +73,7 @@ fn any_policy() -> impl Strategy<Value = Policy> {
             unread_age_ms_max,
             spread_by,
             auto_split,
+            ..Policy::default()
         },
     )
 }

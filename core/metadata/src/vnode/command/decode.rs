@@ -29,6 +29,7 @@ impl Command {
         let mut reader = Reader::new(envelope.body);
         let command = match envelope.version.0 {
             1 => version_1(envelope.kind, &mut reader).ok_or(Refusal::UnknownCommand)?,
+            2 if envelope.kind == kind::RESTORE_TOPIC => export(&mut reader).map(Command::RestoreTopic),
             _ => return Err(Refusal::UnknownCommand),
         };
         let command = command.map_err(|_| Refusal::InvalidCommand)?;
@@ -141,8 +142,11 @@ fn migration(reader: &mut Reader) -> Decoded<Migration> {
 
 fn insert_topic(reader: &mut Reader) -> Decoded<Command> {
     let lease = FenceToken(reader.u64()?);
-    let export = Export::decode(reader.blob()?).map_err(|_| codec::Error::Invalid("an export"))?;
-    Ok(Command::InsertTopic { export: Box::new(export), lease })
+    Ok(Command::InsertTopic { export: export(reader)?, lease })
+}
+
+fn export(reader: &mut Reader) -> Decoded<Box<Export>> {
+    Export::decode(reader.blob()?).map(Box::new).map_err(|_| codec::Error::Invalid("an export"))
 }
 
 fn set_ownership(reader: &mut Reader) -> Decoded<Command> {

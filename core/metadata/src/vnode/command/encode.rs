@@ -44,6 +44,7 @@ impl Command {
             Self::BeginMigration(migration)
             | Self::EndMigration(migration)
             | Self::ExtractTopic(migration) => migration.put(&mut out),
+            Self::RestoreTopic(export) => out.put_blob(&export.encode()),
             Self::InsertTopic { export, lease } => {
                 out.put_u64(lease.0);
                 out.put_blob(&export.encode());
@@ -56,7 +57,7 @@ impl Command {
 
     /// The state machine version that introduced this command's layout.
     fn layout_version(&self) -> Version {
-        Version(1)
+        Version(if matches!(self, Self::RestoreTopic(_)) { 2 } else { 1 })
     }
 
     fn kind(&self) -> u16 {
@@ -77,6 +78,7 @@ impl Command {
             Self::BeginMigration(_) => kind::BEGIN_MIGRATION,
             Self::EndMigration(_) => kind::END_MIGRATION,
             Self::ExtractTopic(_) => kind::EXTRACT_TOPIC,
+            Self::RestoreTopic(_) => kind::RESTORE_TOPIC,
             Self::InsertTopic { .. } => kind::INSERT_TOPIC,
             Self::SetOwnership(_) => kind::SET_OWNERSHIP,
             Self::Upgrade { .. } => kind::UPGRADE,

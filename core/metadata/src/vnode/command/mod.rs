@@ -38,6 +38,7 @@ mod kind {
     pub(super) const SPLIT_BY_LOAD: u16 = 19;
     pub(super) const MERGE_BY_LOAD: u16 = 20;
     pub(super) const PREPARE_SEGMENT: u16 = 21;
+    pub(super) const RESTORE_TOPIC: u16 = 22;
 }
 
 /// A command in a vnode's Raft log.
@@ -89,6 +90,8 @@ pub enum Command {
         /// The proposer's lease token.
         lease: FenceToken,
     },
+    /// Creates a topic with its ranges, sealed segments and positions. Needs machine version 2.
+    RestoreTopic(Box<Export>),
     /// Sets the token range that the vnode owns.
     SetOwnership(SetOwnership),
     /// Raises the effective version; a lower one changes nothing.

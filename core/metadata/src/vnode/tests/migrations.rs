@@ -296,12 +296,12 @@ fn the_effective_version_only_rises_and_never_past_the_build() {
         assert_eq!(run(&mut vnode, &Command::Upgrade { to: Version(to) }), Reply::Upgraded(Version(1)));
     }
     let before = vnode.clone();
-    let entry = Command::Upgrade { to: Version(2) }.encode();
+    let entry = Command::Upgrade { to: Version(Version::BUILD.0 + 1) }.encode();
     let after = create("other", OTHER, 4).encode();
     for entry in [entry, after] {
         let reply = vnode.apply(vnode.applied().next(), &entry);
         assert_eq!(reply, Reply::Refused(Refusal::UnsupportedVersion));
-        assert_eq!(vnode.unsupported_version(), Some(Version(2)));
+        assert_eq!(vnode.unsupported_version(), Some(Version(Version::BUILD.0 + 1)));
         assert_eq!((vnode.applied(), vnode.encode_snapshot()), (before.applied(), before.encode_snapshot()));
     }
     // A snapshot taken while halted is still readable, by this build and by the newer one.

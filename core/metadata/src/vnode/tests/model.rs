@@ -155,6 +155,7 @@ impl Model {
                 (self.ring_version, self.ownership) = (set.ring_version, set.ownership);
                 Reply::OwnershipSet
             }
+            Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
             Command::Upgrade { .. } => Reply::Upgraded(Version(1)),
         };
         Ok(ModelReply::Reply(reply))

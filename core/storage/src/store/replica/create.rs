@@ -90,6 +90,15 @@ impl Replica {
         if task.stage == CreateStage::All {
             steps.push(Step::CreateDir(dir.clone()));
         } else {
+            if !shared.markers.contains(&segment) {
+                // A marker that outlived the failed attempt's log would indicate lost records. The last step
+                // names the directory, which orders this job before the removals below.
+                let marker = Step::RemoveDir(layout::marker(segment));
+                shared.submit(
+                    JobOwner::BestEffort,
+                    vec![marker, Step::SyncDir(None), Step::SyncDir(Some(dir.clone()))],
+                );
+            }
             shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
             // The failed attempt may have been for another base.
             let failed = shared.half_created.get(&segment).copied();
@@ -114,9 +123,6 @@ impl Replica {
         // Create the marker only after the replica's directory is durable. Otherwise a power loss could leave
         // a marker for a replica that never existed.
         if !shared.markers.contains(&segment) {
-            if task.stage != CreateStage::All {
-                shared.submit(JobOwner::BestEffort, vec![Step::RemoveDir(layout::marker(segment))]);
-            }
             task.marker_step = Some(steps.len());
             steps.push(Step::CreateDir(layout::marker(segment)));
             steps.extend(syncs.then_some(Step::SyncDir(None)));

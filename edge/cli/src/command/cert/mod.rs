@@ -119,7 +119,8 @@ impl Store {
         let Some(host) = subject.hosts.first() else {
             print::line(&format!(
                 "\n# Broker settings that verify client certificates\nMALACHI_TLS_VERIFY=verify_peer\n\
-                 MALACHI_TLS_CACERTFILE={ca}\n\n# Flags for client {name}\n--ca {ca} --cert {cert} --cert-key {key}"
+                 MALACHI_TLS_CACERTFILE={ca}\nMALACHI_MTLS_AUTH=true\n\n\
+                 # Flags for client {name}\n--ca {ca} --cert {cert} --cert-key {key}"
             ))?;
             return Ok(());
         };

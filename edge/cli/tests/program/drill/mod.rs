@@ -6,13 +6,17 @@
 
 pub(crate) mod chaos;
 pub(crate) mod checker;
+pub(crate) mod config;
 pub(crate) mod disks;
 pub(crate) mod load;
+pub(crate) mod metadata;
 pub(crate) mod overload;
 pub(crate) mod replicas;
 pub(crate) mod report;
+pub(crate) mod restore;
 pub(crate) mod rig;
 pub(crate) mod storage;
+pub(crate) mod upgrade;
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};

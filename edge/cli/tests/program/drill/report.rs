@@ -1,4 +1,4 @@
-//! Writes a drill's results as a section of `docs/internals/drills.md`.
+//! Writes a drill's results to `target/tmp`, and on request to `docs/internals/drills.md`.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -32,13 +32,22 @@ pub(crate) struct FinalCheck {
     pub(crate) records: u64,
     pub(crate) duplicates: u64,
     pub(crate) totals: Totals,
+    /// The number of Raft groups whose states were compared.
+    pub(crate) raft_groups: usize,
 }
 
-/// Replaces the drill's previous results in the document.
+/// Replaces the drill's previous results.
 pub(crate) fn write(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check: &FinalCheck) {
+    let section = section(name, config, faults, final_check);
+    let record = format!("{}/drill-{}.md", env!("CARGO_TARGET_TMPDIR"), name.to_lowercase());
+    std::fs::write(&record, &section).unwrap();
+    super::log(&format!("all {} Raft groups agree; the result is in {record}", final_check.raft_groups));
+    if !config.write_report {
+        return;
+    }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/drills.md");
     let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, replace_section(&text, name, &section(name, config, faults, final_check))).unwrap();
+    std::fs::write(&path, replace_section(&text, name, &section)).unwrap();
 }
 
 /// Replaces the section titled `name`, or appends it if there is none.
@@ -53,7 +62,7 @@ fn replace_section(text: &str, name: &str, section: &str) -> String {
 }
 
 fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check: &FinalCheck) -> String {
-    let FinalCheck { outcome, convergence_time, records, duplicates, totals } = final_check;
+    let FinalCheck { outcome, convergence_time, records, duplicates, totals, raft_groups } = final_check;
     let acked: u64 = outcome.writers.iter().map(|writer| writer.acked()).sum();
     let settings = SETTINGS.map(|(name, value)| format!("`{name}={value}`")).join(", ");
     let mut out = format!("## {name}\n\nCommit {}, seed {}, {settings}.\n\n", commit(), config.seed);
@@ -72,7 +81,8 @@ fn section(name: &str, config: DrillConfig, faults: &[FaultRecord], final_check:
         "\n{acked} records were acknowledged, and all were read back from all three nodes. {records} are \
          stored, including {duplicates} duplicates from retries after unknown outcomes ({} records were \
          resent). Readers completed {} full topic scans.\n\nAll replicas were in sync {:.1} s after the \
-         load ended: {} segments ({} sealed), {:.1} MiB and {} records on each node, byte-identical.\n",
+         load ended: {} segments ({} sealed), {:.1} MiB and {} records on each node, byte-identical. All \
+         {raft_groups} Raft groups had equal states at equal applied indexes.\n",
         outcome.resent,
         outcome.full_scans,
         convergence_time.as_secs_f64(),

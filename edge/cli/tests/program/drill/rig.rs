@@ -8,13 +8,13 @@ use client::Options;
 use tokio::runtime::Runtime;
 
 use super::load::{Addresses, Load, Outcome, ReadError, read_to_end};
-use super::replicas::{self, Totals};
+use super::replicas;
 use super::report::FaultRecord;
 use super::{DrillConfig, Random, log, pause_for, wait_until_clear};
 use crate::process::ext4::Ext4;
 use crate::process::hosts::{Addressing, Hosts};
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
-use crate::process::{Broker, wait_for};
+use crate::process::{Broker, Fixture, wait_for};
 
 /// The cluster must recover from any fault within this time.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -66,9 +66,19 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts the cluster. Log lines that contain one of `expected` do not fail the drill.
     pub(crate) fn start(expected: &[&'static str], volumes: Volumes) -> Self {
+        Self::start_with(expected, volumes, |_| {})
+    }
+
+    /// Like [`start`](Self::start), but `configure` adjusts each node first.
+    pub(crate) fn start_with(
+        expected: &[&'static str],
+        volumes: Volumes,
+        configure: impl Fn(&mut Fixture),
+    ) -> Self {
         let hosts = Hosts::new(&["a", "b", "c"]);
         let with_settings = |mut node: Node| {
             node.fixture.env.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            configure(&mut node.fixture);
             node
         };
         let a = with_settings(hosts.node(0, Addressing::Ipv4));
@@ -137,6 +147,36 @@ impl Rig {
     pub(crate) fn stop(&mut self, index: usize) {
         let status = self.brokers[index].take().expect("the node is running").stop();
         assert!(status.success(), "{} exited with {status}", self.nodes[index].name);
+    }
+
+    /// Restarts a node gracefully with its fixture's current binary and settings, and waits for recovery.
+    pub(crate) fn restart(&mut self, load: &Load, index: usize, how: &str) {
+        let began = Instant::now();
+        self.stop(index);
+        self.start_node(index);
+        let description = format!("{} restarted {how}", self.nodes[index].name);
+        self.await_recovery(load, description, began.elapsed(), Duration::ZERO);
+    }
+
+    /// Starts a stopped node, which must exit with `status` and print `text` without ever becoming ready.
+    #[track_caller]
+    pub(crate) fn assert_refuses_to_start(&self, index: usize, status: i32, text: &str) {
+        let (node, log) = (&self.nodes[index], tempfile::NamedTempFile::new().unwrap());
+        let mut broker = node.fixture.spawn_with_stderr(log.reopen().unwrap());
+        wait_for("the refusal", || {
+            assert!(!node.is_ready(), "{} started", node.name);
+            broker.has_exited()
+        });
+        let output = std::fs::read_to_string(log.path()).unwrap();
+        assert!(broker.wait().code() == Some(status) && output.contains(text), "{}: {output}", broker.wait());
+    }
+
+    /// Runs a `malachi` command as the administrator on a node's host. The error is everything it printed.
+    pub(crate) fn cli(&self, index: usize, line: &str) -> Result<String, String> {
+        let mut command = self.nodes[index].fixture.command(&line.split(' ').collect::<Vec<_>>());
+        let output = command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123").output().unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
     }
 
     pub(crate) fn freeze(&self, index: usize) {
@@ -237,8 +277,8 @@ impl Rig {
         self.faults.push(FaultRecord { at, description, duration, pause, recovery_time });
     }
 
-    /// Stops the workload and verifies the clients' observations, the records on every node and the replicas
-    /// on disk.
+    /// Stops the workload and verifies the clients' observations, the records on every node, the metadata
+    /// and the replicas on disk. Then writes the result record.
     pub(crate) fn finish(mut self, load: Load, name: &str, config: DrillConfig) {
         let outcome = load.stop();
         let dirs = self.log_dirs();
@@ -249,6 +289,7 @@ impl Rig {
             convergence_time.unwrap_or_else(|problem| panic!("the cluster did not converge: {problem}"));
         log(&format!("converged after {convergence_time:.1?}; client errors: {:?}", outcome.errors));
         let (records, duplicates) = self.read_back(&outcome);
+        let raft_groups = super::metadata::assert_equal(&self.nodes);
         for index in 0..3 {
             self.stop(index);
         }
@@ -256,12 +297,9 @@ impl Rig {
             replicas::verify_all(&dirs).unwrap_or_else(|problem| panic!("after shutdown: {problem}"));
         let acked: u64 = outcome.writers.iter().map(|writer| writer.acked()).sum();
         log(&format!("{acked} records acknowledged, {records} stored, {duplicates} duplicates; {totals:?}"));
-        if config.write_report {
-            let totals: Totals = totals;
-            let final_check =
-                super::report::FinalCheck { outcome, convergence_time, records, duplicates, totals };
-            super::report::write(name, config, &self.faults, &final_check);
-        }
+        let final_check =
+            super::report::FinalCheck { outcome, convergence_time, records, duplicates, totals, raft_groups };
+        super::report::write(name, config, &self.faults, &final_check);
     }
 
     /// Checks that every node serves every acknowledged record. Returns the counts of stored and duplicate

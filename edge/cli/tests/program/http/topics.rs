@@ -89,6 +89,7 @@ fn operator_manages_a_topic_and_the_api_agrees_with_the_cli() {
     same("explain range a 0", &|| get("/topics/a/ranges/0/explain"));
     same("cluster status", &|| get("/cluster"));
     same("flag list", &|| get("/flags"));
+    same("upgrade status", &|| get("/upgrade"));
     same("reshard --to 3 --dry-run", &|| post("/cluster/reshard", json!({ "to": 3, "dry_run": true })));
     same("rebalance --dry-run", &|| post("/cluster/rebalance", json!({ "dry_run": true })));
     assert_eq!(get("/settings?prefix=MALACHI_APP_PASS")["items"][0]["value"], "***");
@@ -189,6 +190,7 @@ const VIEWER_REQUESTS: &str = r#"200 GET /topics/t/ranges
 403 POST /cluster/nodes/n/remove {"force":true}
 403 POST /cluster/reshard {"to":2}
 403 POST /cluster/rebalance {}
+403 POST /upgrade/finalize {}
 403 POST /flags/unknown/enable {}"#;
 
 #[test]

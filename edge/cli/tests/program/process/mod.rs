@@ -218,6 +218,10 @@ impl Broker {
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
     }
 
+    pub(crate) fn has_exited(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some()
+    }
+
     pub(crate) fn wait(&mut self) -> ExitStatus {
         let mut status = None;
         wait_for("the broker to exit", || {

@@ -69,11 +69,11 @@ impl Tls {
     }
 
     /// Performs the handshake, using the host of `address` (`host:port`) as the server name.
-    pub(super) async fn connect(
-        &self,
-        address: &str,
-        stream: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, Error> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host is no valid server name, or if the connection or the handshake fails.
+    pub async fn connect(&self, address: &str, stream: TcpStream) -> Result<TlsStream<TcpStream>, Error> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host);

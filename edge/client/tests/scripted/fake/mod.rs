@@ -340,6 +340,9 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
+        | Request::UpgradeStatus { .. }
+        | Request::Backup(_)
+        | Request::FinalizeUpgrade
         | Request::ResetGroup(_)
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }

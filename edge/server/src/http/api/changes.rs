@@ -28,10 +28,10 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct ChangeOptions {
+pub(super) struct ChangeOptions {
     /// Report the impact, and any refusal, without changing anything.
     #[serde(default)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 }
 
 /// Drain a node
@@ -163,6 +163,7 @@ async fn enable_flag(
     Path(flag): Path<String>,
     Json(ChangeOptions { dry_run }): Json<ChangeOptions>,
 ) -> Result<Json<FlagEnabled>, ApiError> {
+    let before = ask!(caller, Request::UpgradeStatus { stop: None }, UpgradeStatus)?;
     let result = ask!(caller, Request::EnableFlag { flag: wire_name(&flag), dry_run }, FlagEnabled)?;
-    Ok(Json(FlagEnabled::new(&flag, dry_run, &result)))
+    Ok(Json(FlagEnabled::new(&flag, dry_run, &result, Some(&before))))
 }

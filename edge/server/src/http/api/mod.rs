@@ -16,6 +16,7 @@ pub(super) mod session;
 mod source;
 mod topics;
 pub(super) mod undeclared;
+mod upgrade;
 mod user_transfer;
 pub(super) mod users;
 
@@ -45,6 +46,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(ranges::routes())
         .merge(records::routes())
         .merge(topics::routes())
+        .merge(upgrade::routes())
 }
 
 /// Every route, and the OpenAPI document, which is public.

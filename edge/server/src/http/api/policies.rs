@@ -58,27 +58,39 @@ pub(in crate::http) async fn get_policy(
     Ok(Json(policies.into_iter().find(|policy| policy.name == name).ok_or(Reason::NoSuchPolicy)?))
 }
 
+#[derive(Serialize, ToSchema)]
+pub(in crate::http) struct PolicyDefined {
+    s: Success,
+    /// The placement rules that the cluster's nodes cannot meet. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
 /// Create or replace a storage policy
 ///
 /// Needs the admin role. An unknown setting is an error.
 #[utoipa::path(put, path = "/api/v1/policies/{name}", tag = "policies", params(("name" = String, Path)),
-    request_body = PolicySettings, responses((status = 200, description = "Defined", body = Acknowledged)))]
+    request_body = PolicySettings, responses((status = 200, description = "Defined", body = PolicyDefined)))]
 pub(in crate::http) async fn define_policy(
     Admin(mut caller): Admin,
     Path(name): Path<String>,
     Json(settings): Json<serde_json::Value>,
-) -> Result<Json<Acknowledged>, ApiError> {
-    caller
-        .request(Request::DefinePolicy { name: Some(name.into()), json: settings.to_string().into() })
-        .await?;
-    Ok(ACKNOWLEDGED)
+) -> Result<Json<PolicyDefined>, ApiError> {
+    let json = settings.to_string();
+    // The client protocol's refusal has no room for details, such as the position of a syntax error.
+    crate::tcp::translate::policies::parse(json.as_bytes())
+        .map_err(|problem| ApiError::from(Reason::InvalidPolicy).with_message(problem))?;
+    caller.request(Request::DefinePolicy { name: Some(name.clone().into()), json: json.into() }).await?;
+    // The policy is defined, even if it cannot be read back.
+    let warnings = get_policy(caller, Path(name)).await.map(|policy| policy.0.warnings).unwrap_or_default();
+    Ok(Json(PolicyDefined { s: Success::Ok, warnings }))
 }
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in crate::http) struct DeleteOptions {
-    /// Delete the policy even if topics are bound to it. Those topics then retain all records.
+    /// Delete the policy even if topics are bound to it. They keep its settings until they are unbound.
     #[serde(default)]
     force: bool,
 }

@@ -32,6 +32,7 @@ pub(super) fn router(shared: &Shared, workers: Handle) -> Router {
         .route("/logo.svg", get(pages::logo))
         .route("/metrics", get(monitoring::metrics))
         .route("/stream", get(monitoring::stream))
+        .route("/state_hashes", get(monitoring::state_hashes))
         .route("/topic", get(monitoring::topic))
         .route("/rate_limits", get(monitoring::rate_limits))
         .route("/users", get(users::list_users).post(users::create_user))

@@ -67,6 +67,21 @@ pub(super) async fn rate_limits(
     Ok((NO_CACHE, Json(api::rate_limits::report(&shared))).into_response())
 }
 
+/// Hashing pauses the core thread, so this needs more than the viewer role.
+pub(super) async fn state_hashes(
+    State(shared): State<Shared>,
+    visitor: Visitor,
+) -> Result<Response, ApiError> {
+    if shared.config.http.requires_login {
+        super::Caller::admit(visitor, Some(super::Role::Operator)).await?;
+    }
+    let groups = shared.core.inspect(broker::Node::state_hashes).await.ok_or(wire::Reason::Unavailable)?;
+    let groups = groups.into_iter().map(|(name, applied, hash)| {
+        (name, serde_json::json!({ "applied": applied.0, "hash": format!("{hash:016x}") }))
+    });
+    Ok(Json(groups.collect::<serde_json::Value>()).into_response())
+}
+
 #[derive(serde::Deserialize)]
 pub(super) struct TopicQuery {
     #[serde(default)]

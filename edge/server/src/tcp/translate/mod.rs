@@ -6,7 +6,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm, reason = "every request and reply needs a wire form")]
 
-pub(super) mod policies;
+pub(crate) mod policies;
 mod records;
 mod topics;
 mod users;
@@ -136,7 +136,10 @@ pub(crate) fn from_wire(request: wire::Request, frame_bytes_max: usize) -> Resul
         R::DescribeRing { from_token, max } => Ok(cluster(ClusterRequest::Ring { from_token, max })),
         R::Reshard { to, dry_run } => Ok(cluster(ClusterRequest::Reshard { to, dry_run })),
         R::Rebalance { dry_run } => Ok(cluster(ClusterRequest::Rebalance { dry_run })),
+        R::Backup(step) => Ok(to_core(Request::Backup(step))),
         R::ListFlags => Ok(cluster(ClusterRequest::ListFlags)),
+        R::UpgradeStatus { stop } => Ok(cluster(ClusterRequest::UpgradeStatus { stop })),
+        R::FinalizeUpgrade => Ok(cluster(ClusterRequest::FinalizeUpgrade)),
         R::EnableFlag { flag, dry_run } => Ok(cluster(ClusterRequest::EnableFlag { flag, dry_run })),
         R::ListSegments { topic, from_range, from_segment, max, depth } => {
             Ok(cluster(ClusterRequest::Segments { topic, from: (from_range, from_segment), max, depth }))
@@ -189,6 +192,7 @@ fn hello(frame_bytes_max: usize) -> Hello {
             | features::IDEMPOTENCE
             | features::GROUP_RESET
             | features::PLACEMENT
+            | features::UPGRADES
             | features::ROUTES
             | features::GROUP_LAG
             | features::COMPRESSION
@@ -240,8 +244,10 @@ pub(crate) fn response(reply: Reply, form: FetchFormat) -> Option<Response> {
         Reply::Ring(page) => Payload::Ring(page),
         Reply::Resharding(resharding) => Payload::Resharding(resharding),
         Reply::Rebalancing(rebalancing) => Payload::Rebalancing(rebalancing),
+        Reply::Backup(result) => Payload::Backup(result),
         Reply::Flags(flags) => Payload::Flags(flags),
         Reply::FlagEnabled(enabled) => Payload::FlagEnabled(enabled),
+        Reply::UpgradeStatus(status) => Payload::UpgradeStatus(status),
         Reply::Segments(page) => Payload::Segments(page),
         Reply::Explained(explanation) => Payload::Explanation(explanation),
         Reply::Failed(reason) => return Some(Response::Error(reason)),
@@ -364,7 +370,7 @@ mod tests {
         };
         assert_eq!(
             (hello.frame_bytes_max, hello.features),
-            (1024, 0b1100_0100_0011_1111_1111_0111_1111_1111)
+            (1024, 0b1_0000_1100_0100_0011_1111_1111_0111_1111_1111)
         );
     }
 }

@@ -4,10 +4,12 @@
 //! ignored silently. An omitted key inherits the default, and `null` disables the setting.
 
 use broker::{
-    EffectiveSetting, FetchFormat, Policy, PolicyRequest, Request, Setting, SettingSource, TopicPolicy,
+    EffectiveSetting, FetchFormat, ListedPolicy, Policy, PolicyRequest, Request, Setting, SettingSource,
+    TopicPolicy,
 };
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
+use types::selector::{self, Selector};
 use wire::{Payload, Reason, Str};
 
 use super::Dispatch;
@@ -18,11 +20,18 @@ const READ_AGE: &str = "retention.read_max_age_ms";
 const UNREAD_AGE: &str = "retention.unread_max_age_ms";
 const SPREAD: &str = "spread_by";
 const AUTO_SPLIT: &str = "auto_split";
+const TOPIC_BYTES: &str = "retention.max_topic_bytes";
+const REPLICAS: &str = "replication_factor";
+const REQUIRE: &str = "placement.require";
+const PREFER: &str = "placement.prefer";
+const MIN_DOMAINS: &str = "placement.min_domains";
+const MAX_SKEW: &str = "placement.max_skew";
+const STRICT_DOMAINS: &str = "placement.strict_domains";
 
 pub(super) fn define(name: Str, json: &[u8]) -> Dispatch {
     match parse(json) {
-        Some(policy) => to_core(PolicyRequest::Define { name: name.unwrap_or_default(), policy }),
-        None => Dispatch::Refuse(Reason::InvalidPolicy),
+        Ok(policy) => to_core(PolicyRequest::Define { name: name.unwrap_or_default(), policy }),
+        Err(_) => Dispatch::Refuse(Reason::InvalidPolicy),
     }
 }
 
@@ -46,56 +55,84 @@ fn to_core(request: PolicyRequest) -> Dispatch {
     Dispatch::Core(Request::Policies(request), FetchFormat::Records)
 }
 
-/// Parses one JSON object that contains only known keys.
-fn parse(json: &[u8]) -> Option<Policy> {
-    let Value::Object(settings) = serde_json::from_slice(json).ok()? else { return None };
+/// Parses one JSON object that contains only known keys. The error names the setting and what is wrong with it.
+pub(crate) fn parse(json: &[u8]) -> Result<Policy, String> {
+    let settings: Map<String, Value> = serde_json::from_slice(json).map_err(|_| "expected a JSON object")?;
     let mut policy = Policy::default();
     for (name, value) in &settings {
+        let placement = &mut policy.placement;
         match name.as_str() {
-            AGE => policy.age_ms_max = number(value)?,
-            BYTES => policy.bytes_max = number(value)?,
-            READ_AGE => policy.read_age_ms_max = number(value)?,
-            UNREAD_AGE => policy.unread_age_ms_max = number(value)?,
-            SPREAD => policy.spread_by = setting(value, |key| Some(key.as_str()?.to_owned().into()))?,
-            AUTO_SPLIT => policy.auto_split = setting(value, Value::as_bool)?,
-            _ => return None,
+            AGE => set(&mut policy.age_ms_max, value, number),
+            BYTES => set(&mut policy.bytes_max, value, number),
+            TOPIC_BYTES => set(&mut policy.topic_bytes_max, value, number),
+            READ_AGE => set(&mut policy.read_age_ms_max, value, number),
+            UNREAD_AGE => set(&mut policy.unread_age_ms_max, value, number),
+            SPREAD => set(&mut policy.spread_by, value, attribute),
+            AUTO_SPLIT => set(&mut policy.auto_split, value, switch),
+            REPLICAS => count(value).map(|count| placement.replicas = Setting::Value(count)),
+            REQUIRE => set(&mut placement.require, value, constraint),
+            PREFER => set(&mut placement.prefer, value, constraint),
+            MIN_DOMAINS => set(&mut placement.min_domains, value, count),
+            MAX_SKEW => set(&mut placement.max_skew, value, count),
+            STRICT_DOMAINS => set(&mut placement.strict_domains, value, switch),
+            _ => Err("no such setting".to_owned()),
         }
+        .map_err(|problem| format!("{name:.64}: {problem}"))?;
     }
-    Some(policy)
+    Ok(policy)
 }
 
-fn number(value: &Value) -> Option<Setting<u64>> {
-    setting(value, Value::as_u64)
+fn set<T>(
+    setting: &mut Setting<T>,
+    value: &Value,
+    read: fn(&Value) -> Result<T, String>,
+) -> Result<(), String> {
+    *setting = if value.is_null() { Setting::Off } else { Setting::Value(read(value)?) };
+    Ok(())
 }
 
-fn setting<T>(value: &Value, read: impl FnOnce(&Value) -> Option<T>) -> Option<Setting<T>> {
-    if value.is_null() { Some(Setting::Off) } else { read(value).map(Setting::Value) }
+fn number(value: &Value) -> Result<u64, String> {
+    Ok(value.as_u64().ok_or("expected a non-negative integer")?)
+}
+
+fn count(value: &Value) -> Result<u8, String> {
+    Ok((1..=16).find(|count: &u8| value == count).ok_or("expected an integer from 1 to 16")?)
+}
+
+fn switch(value: &Value) -> Result<bool, String> {
+    Ok(value.as_bool().ok_or("expected true or false")?)
+}
+
+fn attribute(value: &Value) -> Result<Bytes, String> {
+    let key = value.as_str().ok_or("expected a string")?;
+    selector::check_key(key).map(|()| key.to_owned().into()).map_err(|error| error.to_string())
+}
+
+fn constraint(value: &Value) -> Result<Selector, String> {
+    value.as_str().ok_or("expected a string")?.parse::<Selector>().map_err(|error| error.to_string())
 }
 
 /// Encodes a topic's effective policy: each setting's value (`null` if disabled) and source.
 pub(super) fn policy(policy: TopicPolicy) -> Payload {
-    let TopicPolicy {
-        name,
-        is_defined,
-        age_ms_max,
-        bytes_max,
-        read_age_ms_max,
-        unread_age_ms_max,
-        spread_by,
-        auto_split,
-    } = policy;
-    let spread_by =
-        EffectiveSetting { value: spread_by.value.map(|key| text(&key)), source: spread_by.source };
+    let EffectiveSetting { value, source } = policy.spread_by;
     to_payload(&json!({
-        "policy": name,
-        "defined": is_defined,
+        "policy": policy.name,
+        "defined": policy.is_defined,
+        "warnings": policy.warnings,
         "settings": {
-            AGE: effective_json(age_ms_max),
-            BYTES: effective_json(bytes_max),
-            READ_AGE: effective_json(read_age_ms_max),
-            UNREAD_AGE: effective_json(unread_age_ms_max),
-            SPREAD: effective_json(spread_by),
-            AUTO_SPLIT: effective_json(auto_split),
+            AGE: effective_json(policy.age_ms_max),
+            BYTES: effective_json(policy.bytes_max),
+            TOPIC_BYTES: effective_json(policy.topic_bytes_max),
+            READ_AGE: effective_json(policy.read_age_ms_max),
+            UNREAD_AGE: effective_json(policy.unread_age_ms_max),
+            SPREAD: effective_json(EffectiveSetting { value: value.map(|key| text(&key)), source }),
+            AUTO_SPLIT: effective_json(policy.auto_split),
+            REPLICAS: effective_json(policy.replicas),
+            REQUIRE: effective_json(policy.require),
+            PREFER: effective_json(policy.prefer),
+            MIN_DOMAINS: effective_json(policy.min_domains),
+            MAX_SKEW: effective_json(policy.max_skew),
+            STRICT_DOMAINS: effective_json(policy.strict_domains),
         },
     }))
 }
@@ -110,29 +147,33 @@ fn effective_json<T: Into<Value>>(effective: EffectiveSetting<T>) -> Value {
 }
 
 /// Encodes all policy definitions.
-pub(super) fn policies(policies: Vec<(String, Policy)>) -> Payload {
-    let row = |(name, policy): (String, Policy)| json!({ "name": name, "settings": settings(&policy) });
+pub(super) fn policies(policies: Vec<ListedPolicy>) -> Payload {
+    let row = |row: ListedPolicy| json!({ "name": row.name, "settings": settings(&row.policy), "warnings": row.warnings });
     to_payload(&json!({ "policies": policies.into_iter().map(row).collect::<Value>() }))
 }
 
 /// The inverse of [`parse`].
 pub(crate) fn settings(policy: &Policy) -> Map<String, Value> {
-    let Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, spread_by, auto_split } = policy;
-    let numbers =
-        [(AGE, age_ms_max), (BYTES, bytes_max), (READ_AGE, read_age_ms_max), (UNREAD_AGE, unread_age_ms_max)];
-    let numbers =
-        numbers.into_iter().map(|(name, setting)| (name, setting_json(setting, |value| (*value).into())));
-    let spread = (SPREAD, setting_json(spread_by, |key| text(key).into()));
-    let all = numbers.chain([spread, (AUTO_SPLIT, setting_json(auto_split, |on| (*on).into()))]);
-    all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    let all = [
+        (AGE, setting_json(&policy.age_ms_max)),
+        (BYTES, setting_json(&policy.bytes_max)),
+        (TOPIC_BYTES, setting_json(&policy.topic_bytes_max)),
+        (READ_AGE, setting_json(&policy.read_age_ms_max)),
+        (UNREAD_AGE, setting_json(&policy.unread_age_ms_max)),
+        (SPREAD, setting_json(&policy.spread_by.map(|key| text(key)))),
+        (AUTO_SPLIT, setting_json(&policy.auto_split)),
+        (REPLICAS, setting_json(&policy.placement.replicas)),
+        (REQUIRE, setting_json(&policy.placement.require.map(ToString::to_string))),
+        (PREFER, setting_json(&policy.placement.prefer.map(ToString::to_string))),
+        (MIN_DOMAINS, setting_json(&policy.placement.min_domains)),
+        (MAX_SKEW, setting_json(&policy.placement.max_skew)),
+        (STRICT_DOMAINS, setting_json(&policy.placement.strict_domains)),
+    ];
+    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-fn setting_json<T>(setting: &Setting<T>, value: impl FnOnce(&T) -> Value) -> Option<Value> {
-    match setting {
-        Setting::Inherit => None,
-        Setting::Off => Some(Value::Null),
-        Setting::Value(set) => Some(value(set)),
-    }
+fn setting_json<T: Clone + Into<Value>>(setting: &Setting<T>) -> Option<Value> {
+    (!matches!(setting, Setting::Inherit)).then(|| setting.value().cloned().into())
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -151,7 +192,10 @@ mod tests {
     #[test]
     fn policy_round_trips_and_any_invalid_key_rejects_it() {
         let all = r#"{"retention.max_age_ms":0,"retention.max_bytes":null,"retention.read_max_age_ms":1,
-            "retention.unread_max_age_ms":18446744073709551615,"spread_by":"rack","auto_split":false}"#;
+            "retention.unread_max_age_ms":18446744073709551615,"spread_by":"rack","auto_split":false,
+            "retention.max_topic_bytes":9,"replication_factor":5,"placement.require":"!spot",
+            "placement.prefer":null,"placement.min_domains":3,"placement.max_skew":1,
+            "placement.strict_domains":true}"#;
         let policy = parse(all.as_bytes()).unwrap();
         let expected = Policy {
             age_ms_max: Setting::Value(0),
@@ -160,11 +204,20 @@ mod tests {
             unread_age_ms_max: Setting::Value(u64::MAX),
             spread_by: Setting::Value("rack".into()),
             auto_split: Setting::Value(false),
+            topic_bytes_max: Setting::Value(9),
+            placement: Box::new(broker::Constraints {
+                replicas: Setting::Value(5),
+                require: Setting::Value("!spot".parse().unwrap()),
+                prefer: Setting::Off,
+                min_domains: Setting::Value(3),
+                max_skew: Setting::Value(1),
+                strict_domains: Setting::Value(true),
+            }),
         };
         assert_eq!(policy, expected);
-        assert_eq!(parse(b"{}"), Some(Policy::default()));
+        assert_eq!(parse(b"{}"), Ok(Policy::default()));
         let encoded = Value::Object(settings(&expected)).to_string();
-        assert_eq!(parse(encoded.as_bytes()), Some(expected));
+        assert_eq!(parse(encoded.as_bytes()), Ok(expected));
         for bad in [
             "",
             "null",
@@ -175,11 +228,14 @@ mod tests {
             r#"{"retention.max_age_ms":18446744073709551616}"#,
             r#"{"retention.max_age_ms":"1"}"#,
             r#"{"spread_by":1}"#,
+            r#"{"spread_by":"disk=ssd"}"#,
+            r#"{"placement.require":"disk="}"#,
+            r#"{"replication_factor":0}"#,
             r#"{"auto_split":"true"}"#,
             r#"{"auto_split":1}"#,
             r#"{"max_age_ms":1}"#,
         ] {
-            assert_eq!(parse(bad.as_bytes()), None, "{bad}");
+            assert!(parse(bad.as_bytes()).is_err(), "{bad}");
             let refused = define(Some("p".into()), bad.as_bytes());
             assert!(matches!(refused, Dispatch::Refuse(Reason::InvalidPolicy)), "{bad}");
         }

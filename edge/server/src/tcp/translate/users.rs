@@ -75,8 +75,11 @@ pub(super) fn requires_admin(key: ApiKey) -> bool {
         | ApiKey::DescribeRing
         | ApiKey::Reshard
         | ApiKey::Rebalance
+        | ApiKey::Backup
         | ApiKey::ListFlags
         | ApiKey::EnableFlag
+        | ApiKey::UpgradeStatus
+        | ApiKey::FinalizeUpgrade
         | ApiKey::ListSegments
         | ApiKey::Explain => true,
         ApiKey::Auth

@@ -1,0 +1,46 @@
+//! How a node tells the cluster about its build.
+//!
+//! The facts travel among the node's supported feature flags, as `build.KEY.VALUE`. Every release stores those
+//! verbatim, so they replicate at any machine version, and a node that is rolled back replaces them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use metadata::cluster::Node as NodeEntry;
+use wire::response::NodeBuild;
+
+use crate::{Build, Config};
+
+/// Starts the names that are not real flags, and so cannot be enabled.
+pub(super) const PREFIX: &str = "build.";
+
+/// The flags that the node registers.
+pub(super) fn flags(config: &Config) -> BTreeSet<String> {
+    let build = config.build;
+    let facts = [
+        format!("{PREFIX}release.{}", build.release),
+        format!("{PREFIX}version.{}", build.version().0),
+        format!("{PREFIX}reads.{}", build.format()),
+        format!("{PREFIX}format.{}", config.format),
+    ];
+    let pin = config.machine_version_pin.map(|pin| format!("{PREFIX}pin.{}", pin.0));
+    let facts = facts.into_iter().chain(pin).filter(|_| build != Build::FIRST);
+    config.identity.flags.iter().map(ToString::to_string).chain(facts).collect()
+}
+
+/// Reads back what [`flags`] registered.
+pub(super) fn build_of(node: &NodeEntry, alive: bool) -> NodeBuild {
+    let text =
+        |key: &str| node.flags.iter().find_map(|flag| flag.as_str().strip_prefix(PREFIX)?.strip_prefix(key));
+    let number = |key: &str| text(key)?.parse::<u16>().ok();
+    let unnamed = if node.incarnation == types::Incarnation::ZERO { "unknown" } else { Build::FIRST.release };
+    NodeBuild {
+        name: Bytes::copy_from_slice(node.name.as_str().as_bytes()),
+        alive,
+        release: Bytes::copy_from_slice(text("release.").unwrap_or(unnamed).as_bytes()),
+        machine_version_max: number("version.").unwrap_or(Build::FIRST.version().0),
+        pin: number("pin."),
+        format: number("format.").unwrap_or(Build::FIRST.format()),
+        format_max: number("reads.").unwrap_or(Build::FIRST.format()),
+    }
+}

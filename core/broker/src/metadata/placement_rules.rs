@@ -1,0 +1,224 @@
+//! Turns policies, settings and node attributes into placement [`Rules`], and reports what breaks them.
+//!
+//! | | Segment replicas | Vnode members |
+//! |---|---|---|
+//! | Constraints | Topic policy | `vnode_require`, `vnode_prefer` |
+//! | Domain attribute | Topic policy, else `spread_by` | `spread_by` |
+//! | A node's domain | Its own attribute | `topology`, else its own attribute |
+
+use bytes::Bytes;
+use metadata::cluster::{Node, NodeState, Policy, Setting};
+use placement::domains::Domains;
+use placement::place;
+use placement::rank::{Item, rank};
+use placement::rules::{MaxSkew, Rules};
+use types::selector::Selector;
+use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
+use wire::Reason;
+
+use super::CLUSTER;
+use crate::api::config::Placement;
+use crate::node::Context;
+
+/// Counts of placements that break their rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DomainViolations {
+    /// Segments in the vnodes that this node leads.
+    pub segments: usize,
+    /// Raft groups of the vnodes that this node leads.
+    pub vnodes: usize,
+}
+
+impl Context {
+    /// The policy that the topic is bound to, or one that inherits every setting.
+    pub(crate) fn policy_of(&self, topic: TopicId) -> &Policy {
+        let name = self.meta.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
+        name.and_then(|name| self.meta.cluster().policy(name.as_str())).unwrap_or(Policy::inherit())
+    }
+
+    pub(crate) fn replication_factor(&self, topic: TopicId) -> usize {
+        self.factor_of(self.policy_of(topic))
+    }
+
+    fn factor_of(&self, policy: &Policy) -> usize {
+        policy.placement.replicas.value().map_or(self.config.segment_replicas.max(1), |count| (*count).into())
+    }
+
+    /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
+    ///
+    /// A node that sees fewer peers is partitioned, and its undersized registration would commit once the
+    /// partition ends. Constraints do not lower this: a narrow selector must not silently weaken durability.
+    pub(crate) fn replicas_min(&self, factor: usize) -> usize {
+        quorum::ack_count(factor.min(self.active_nodes().count()).max(1))
+    }
+
+    fn active_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
+    }
+
+    pub(crate) fn segment_rules(&self, topic: TopicId) -> Rules {
+        self.rules_of(self.policy_of(topic))
+    }
+
+    /// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
+    pub(crate) fn place_restored(
+        &self,
+        segment: SegmentId,
+        policy: Option<&[u8]>,
+    ) -> Result<Vec<NodeId>, Reason> {
+        let policy = policy.and_then(|name| self.meta.cluster().policy(std::str::from_utf8(name).ok()?));
+        let policy = policy.unwrap_or(Policy::inherit());
+        let (rules, factor) = (self.rules_of(policy), self.factor_of(policy));
+        let choose = |nodes: &[NodeId]| {
+            let set = rules.choose(&rank(Item::Segment(segment), nodes), factor);
+            (rules.accepts(&set) && set.len() >= self.replicas_min(factor)).then_some(set)
+        };
+        let mut nodes: Vec<NodeId> = self.active_nodes().filter(|node| rules.allows(*node)).collect();
+        choose(&nodes).ok_or(Reason::InsufficientDomains)?;
+        nodes.retain(|node| self.liveness.is_usable(*node));
+        choose(&nodes).ok_or(Reason::Unavailable)
+    }
+
+    fn rules_of(&self, policy: &Policy) -> Rules {
+        let (defaults, placement) = (&self.config.placement, &policy.placement);
+        let mut rules = self.selector_rules(placement.require.value(), placement.prefer.value());
+        rules.domains = match &policy.spread_by {
+            Setting::Off => None,
+            Setting::Value(key) => Some(self.domains_by(std::str::from_utf8(key).unwrap_or_default())),
+            Setting::Inherit => defaults.spread_by.as_deref().map(|key| self.domains_by(key)),
+        };
+        let min_domains = placement.min_domains.map(|count| usize::from(*count));
+        rules.min_domains = min_domains.or(defaults.min_domains.map(|min| min.count)).unwrap_or(0);
+        rules.strict_domains = placement.strict_domains.or(Some(defaults.is_strict())).unwrap_or(false);
+        rules.max_skew = placement.max_skew.value().zip(rules.domains.as_ref()).map(|(skew, domains)| {
+            let allowed: Vec<NodeId> = self.active_nodes().filter(|node| rules.allows(*node)).collect();
+            MaxSkew { replicas: (*skew).into(), domains: domains.count(&allowed) }
+        });
+        rules
+    }
+
+    pub(crate) fn vnode_rules(&self) -> Rules {
+        let Placement { vnode_require, vnode_prefer, min_domains, .. } = &self.config.placement;
+        let domains = self.group_domains();
+        Rules {
+            min_domains: min_domains.filter(|_| domains.is_some()).map_or(0, |min| min.count),
+            domains,
+            ..self.selector_rules(vnode_require.as_ref(), vnode_prefer.as_ref())
+        }
+    }
+
+    fn selector_rules(&self, require: Option<&Selector>, prefer: Option<&Selector>) -> Rules {
+        let failing = |selector: &Selector| -> Vec<(NodeId, usize)> {
+            let nodes = self.meta.cluster().nodes();
+            nodes
+                .map(|(id, node)| (id, selector.unmet_terms(|key| node.attributes.get(key).map(|it| &**it))))
+                .filter(|(_, unmet)| *unmet > 0)
+                .collect()
+        };
+        Rules {
+            excluded: require.into_iter().flat_map(failing).map(|(id, _)| id).collect(),
+            penalties: prefer.into_iter().flat_map(failing).collect(),
+            ..Rules::default()
+        }
+    }
+
+    /// One sentence for each of the policy's own rules that the active nodes cannot meet.
+    pub(crate) fn placement_warnings(&self, policy: &Policy) -> Vec<String> {
+        if !policy.affects_placement() {
+            return Vec::new();
+        }
+        let (rules, factor) = (self.rules_of(policy), self.factor_of(policy));
+        let active: Vec<NodeId> = self.active_nodes().collect();
+        let best = rules.choose(&active, factor);
+        let (cost, mut warnings) = (rules.cost(&best), Vec::new());
+        let effect = |is_refused: bool| if is_refused { "; writes are refused" } else { "" };
+        let too_few = |count: usize, selector: &Selector| match count {
+            0 => format!("no node satisfies \"{selector}\""),
+            _ => format!("the nodes that satisfy \"{selector}\" can hold only {count} of {factor} replicas"),
+        };
+        if let Some(selector) =
+            policy.placement.require.value().filter(|_| best.len() < factor.min(active.len()))
+        {
+            warnings.push(too_few(best.len(), selector) + effect(best.len() < self.replicas_min(factor)));
+        } else if policy.placement.replicas.value().is_some() && best.len() < factor {
+            warnings.push(format!("the cluster can hold only {} of {factor} replicas", best.len()));
+        }
+        let preferred =
+            active.iter().filter(|node| rules.allows(**node) && rules.penalty(**node) == 0).count();
+        if let Some(selector) = policy.placement.prefer.value().filter(|_| preferred < best.len()) {
+            warnings.push(too_few(preferred, selector) + "; other nodes are used");
+        }
+        if let Some(key) = policy.spread_by.value().filter(|_| rules.domains == Some(Domains::default())) {
+            let key = String::from_utf8_lossy(key);
+            warnings.push(format!("no node has the attribute \"{key}\", so replicas are not spread"));
+        }
+        let (min, effect) = (rules.min_domains, effect(rules.strict_domains));
+        if cost.missing_domains > 0 {
+            warnings.push(format!(
+                "replicas can span only {} of {min} domains{effect}",
+                min - cost.missing_domains
+            ));
+        }
+        if cost.excess_skew > 0 {
+            warnings.push(format!("some domain has too few nodes for the maximum skew{effect}"));
+        }
+        if rules.domains.is_none() && policy.placement.max_skew.value().is_some() {
+            warnings.push("the maximum skew has no effect without spread_by".to_owned());
+        }
+        warnings
+    }
+
+    /// Counts the topic's segments that break its rules. Rules that cannot be met count as at least one.
+    pub(crate) fn topic_domain_violations(&self, topic: TopicId) -> usize {
+        let (rules, vnode) = (self.segment_rules(topic), self.meta.state_for(topic));
+        let ranges = vnode.ranges_of(topic).take_while(|_| rules.can_be_violated());
+        let segments = ranges.flat_map(|(range, _)| vnode.segments_of(range));
+        let count = segments.filter(|(_, segment)| rules.cost(&segment.replicas).is_violation()).count();
+        count.max(self.placement_warnings(self.policy_of(topic)).len().min(1))
+    }
+
+    /// Counts violations in the vnodes that this node leads. Linear in the number of segments that have rules.
+    pub(crate) fn domain_violations(&self) -> DomainViolations {
+        let led = || self.meta.led_groups().filter(|vnode| *vnode != CLUSTER);
+        let has_rules =
+            self.config.placement.min_domains.is_some() || self.meta.cluster().any_policy_constrains();
+        let topics = led().filter(|_| has_rules).flat_map(|vnode| self.meta.vnode_state(vnode).topics());
+        let members = |vnode: VnodeId| -> Vec<NodeId> {
+            let group = self.meta.group(vnode).into_iter();
+            group.flat_map(|group| group.members().iter()).map(|(member, _)| member.node).collect()
+        };
+        let rules = self.vnode_rules();
+        DomainViolations {
+            segments: topics.map(|(topic, _)| self.topic_domain_violations(topic)).sum(),
+            vnodes: led().filter(|vnode| rules.cost(&members(*vnode)).is_violation()).count(),
+        }
+    }
+
+    /// The failure domains for Raft members, or `None` if spreading is off.
+    pub(crate) fn group_domains(&self) -> Option<Domains> {
+        let Placement { spread_by, topology, .. } = &self.config.placement;
+        if topology.is_empty() {
+            return Some(self.domains_by(spread_by.as_deref()?));
+        }
+        let assignments = self.meta.cluster().nodes().filter_map(|(id, node)| {
+            let advertised = || node.attributes.get(spread_by.as_deref()?).map(|value| &**value);
+            let value = topology.get(node.name.as_str()).map(|value| &**value).or_else(advertised)?;
+            Some((id, Bytes::copy_from_slice(value.as_bytes())))
+        });
+        Some(Domains::new(assignments))
+    }
+
+    /// Groups nodes by the attribute `key`. Nodes without it share one domain.
+    fn domains_by(&self, key: &str) -> Domains {
+        let value =
+            |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        Domains::new(self.meta.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
+    }
+}
+
+impl Placement {
+    /// Whether a new segment is refused if it spans too few domains.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.min_domains.is_some_and(|min| min.policy == place::Policy::Hard)
+    }
+}

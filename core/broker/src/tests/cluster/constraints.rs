@@ -1,0 +1,114 @@
+//! Placement constraints of storage policies and vnodes.
+
+use metadata::cluster::{Constraints, Policy, Setting};
+use wire::request::NodeChange;
+
+use super::operator::change_node;
+use super::placement::RackedCluster;
+use super::*;
+use crate::api::event::PolicyRequest;
+
+fn require(selector: &str) -> Constraints {
+    Constraints { require: Setting::Value(selector.parse().unwrap()), ..Constraints::default() }
+}
+
+impl RackedCluster {
+    /// One node in each of the racks a to e, and a topic `t` with several segments of two replicas.
+    fn with_records() -> Self {
+        let mut racked = Self::new(&["a", "b", "c", "d", "e"], |config| config.segment_bytes = 150);
+        assert_eq!(racked.cluster.call(0, create("t")), Reply::Created);
+        (0..7).for_each(|_| assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1)));
+        racked
+    }
+
+    /// Applies the constraints to `t`, and returns the warnings.
+    fn constrain(&mut self, constraints: Constraints) -> Vec<String> {
+        let policy = Policy { placement: Box::new(constraints), ..Policy::default() };
+        let mut call = |request| self.cluster.call(0, Request::Policies(request));
+        assert_eq!(call(PolicyRequest::Define { name: "p".into(), policy }), Reply::Done);
+        assert_eq!(call(PolicyRequest::Bind { topic: name("t"), name: name("p") }), Reply::Done);
+        let Reply::Policy(effective) = call(PolicyRequest::Get { topic: name("t") }) else { panic!() };
+        self.cluster.advance(Duration::from_secs(40));
+        effective.warnings
+    }
+
+    #[track_caller]
+    fn assert_stored_in(&mut self, racks: &[&'static str]) {
+        assert_eq!(self.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+        let actual: BTreeSet<_> = self.racks_of("t").into_iter().collect();
+        assert_eq!(actual, [racks.iter().copied().collect()].into());
+    }
+
+    fn violations(&self) -> usize {
+        self.cluster.nodes.iter().map(|node| node.node.gauges().domain_violations.segments).sum()
+    }
+}
+
+#[test]
+fn changing_a_policy_moves_old_and_new_segments() {
+    let mut racked = RackedCluster::with_records();
+    assert!(racked.constrain(require("rack in (d,e)")).is_empty());
+    racked.assert_stored_in(&["d", "e"]);
+    racked.constrain(Constraints { replicas: Setting::Value(3), ..require("rack notin (d,e)") });
+    racked.assert_stored_in(&["a", "b", "c"]);
+    racked.constrain(Constraints {
+        replicas: Setting::Value(1),
+        prefer: require("rack=e").require,
+        ..Constraints::default()
+    });
+    racked.assert_stored_in(&["e"]);
+    assert_eq!(racked.violations(), 0);
+    let Reply::Fetched(fetched) = racked.cluster.call(4, Request::Fetch(fetch("t"))) else { panic!() };
+    assert_eq!(Page::decode(fetched).values, ["x"; 10]);
+}
+
+#[test]
+fn unsatisfiable_constraint_is_reported_and_drops_no_replica() {
+    let mut racked = RackedCluster::with_records();
+    let warnings = racked.constrain(Constraints { prefer: require("gpu").require, ..Constraints::default() });
+    assert_eq!(warnings, ["no node satisfies \"gpu\"; other nodes are used"]);
+    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+    assert_eq!(racked.constrain(require("gpu")), ["no node satisfies \"gpu\"; writes are refused"]);
+    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), failed(Reason::InsufficientDomains));
+    let before = racked.racks_of("t");
+    assert_eq!(racked.violations(), before.len());
+    let holder = racked.cluster.segments(0, "t")[0].1.replicas[0];
+    let drain = change_node(usize::try_from(holder.0 - 1).unwrap(), NodeChange::Drain, false);
+    assert!(!matches!(racked.cluster.call(0, drain), Reply::Failed(_)));
+    racked.cluster.advance(Duration::from_secs(60));
+    assert_eq!(racked.racks_of("t"), before);
+}
+
+#[test]
+fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
+    let mut racked = RackedCluster::new(&["a", "b", "c", "d"], |config| {
+        if let BootstrapMode::Create { vnodes } = &mut config.bootstrap {
+            *vnodes = 6;
+        }
+        config.vnode_replicas = 1;
+        (config.placement.initial_nodes, config.placement.max_skew) = (Some(4), Some(1));
+        config.placement.vnode_require = "rack!=a".parse().ok();
+    });
+    racked.cluster.advance(Duration::from_secs(60));
+    let mut voters: Vec<NodeId> = racked.voters().unwrap().into_values().flatten().collect();
+    voters.sort();
+    assert_eq!(voters, [1, 1, 2, 2, 3, 3].map(id));
+}
+
+#[test]
+fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
+    let mut racked = RackedCluster::new(&["a", "b", "c"], |config| {
+        (config.vnode_replicas, config.segment_bytes) = (1, 1);
+    });
+    for topic in ["t", "unbound"] {
+        assert_eq!(racked.cluster.call(0, create(topic)), Reply::Created);
+        assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), Reply::Stored(1));
+    }
+    racked.constrain(Constraints::default());
+    racked.cluster.isolate(0);
+    racked.cluster.nodes[0].node.ctx.config.retention.bytes_max = Some(0);
+    racked.cluster.advance(Duration::from_secs(130));
+    let sealed =
+        |topic| racked.cluster.segments(0, topic).iter().filter(|(_, it)| it.sealed_bytes() > 0).count();
+    assert_eq!((sealed("t"), sealed("unbound")), (1, 0));
+}

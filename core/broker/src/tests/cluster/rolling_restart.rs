@@ -1,0 +1,101 @@
+//! Consumer groups while nodes shut down gracefully and the coordinator changes.
+
+use wire::request::NodeChange;
+
+use super::members::{
+    MEMBERS, as_member, cluster_with_four_ranges, consume_round, coordinator, fetch_page, join, numbers,
+    produce_numbered,
+};
+use super::*;
+
+impl Cluster {
+    /// Shuts a node down gracefully and disconnects it.
+    fn shut_down(&mut self, node: usize) {
+        self.nodes[node].step(Event::Shutdown);
+        self.advance(Duration::from_millis(100));
+        self.isolate(node);
+        self.deliver_all();
+    }
+
+    /// The records that the members receive, without committing. A range with two owners yields duplicates.
+    fn peek_all(&mut self, members: &[(usize, &'static str)]) -> Vec<usize> {
+        let pages = members.iter().map(|(node, member)| fetch_page(self, *node, &as_member(member)));
+        numbers(&pages.collect::<Vec<_>>())
+    }
+}
+
+#[test]
+fn each_record_reaches_one_member_within_two_seconds() {
+    let mut cluster = cluster_with_four_ranges();
+    let (mut members, mut next) = (MEMBERS, 0);
+    join(&mut cluster, &members);
+    let mut run_load = |cluster: &mut Cluster, via: usize, members: &[(usize, &'static str)]| {
+        for _ in 0..10 {
+            let (sent_at, batch) = (cluster.nodes[via].now, next..next + 20);
+            next = batch.end;
+            produce_numbered(cluster, via, batch.clone());
+            let mut received = numbers(&consume_round(cluster, members));
+            // A commit that races with the first new assignment is ignored, so its page recurs once.
+            received.retain(|number| !batch.contains(&(number + batch.len())));
+            assert_eq!(received, batch.collect::<Vec<_>>());
+            let delay = cluster.nodes[via].now.since(sent_at);
+            assert!(delay < Duration::from_secs(2), "{delay:?}");
+            cluster.advance(Duration::from_millis(300));
+        }
+    };
+    let first = coordinator(&cluster);
+    for node in (first..first + 3).map(|node| node % 3) {
+        let other = (node + 1) % 3;
+        cluster.shut_down(node);
+        members.iter_mut().filter(|(at, _)| *at == node).for_each(|(at, _)| *at = other);
+        run_load(&mut cluster, other, &members);
+        cluster.restart(node);
+        run_load(&mut cluster, other, &members);
+    }
+}
+
+#[test]
+fn busy_members_of_a_stopped_coordinator_keep_their_ranges() {
+    let mut cluster = cluster_with_four_ranges();
+    let stopped = coordinator(&cluster);
+    let survivor = [((stopped + 1) % 3, "a")];
+    join(&mut cluster, &[survivor[0], (stopped, "b"), (stopped, "c")]);
+    produce_numbered(&mut cluster, 0, 0..40);
+    let before = cluster.peek_all(&survivor);
+    assert!(before.len() < 40);
+    cluster.shut_down(stopped);
+    cluster.advance(Duration::from_secs(10));
+    assert_eq!(cluster.peek_all(&survivor), before);
+}
+
+/// No connection closes, and no periodic heartbeat is due, so only the announcement makes proxies report.
+#[test]
+fn no_range_has_two_owners_after_a_leadership_transfer() {
+    let mut cluster = cluster_with_four_ranges();
+    let first = coordinator(&cluster);
+    join(&mut cluster, &MEMBERS);
+    produce_numbered(&mut cluster, 0, 0..40);
+    cluster.call(first, operator::change_node(first, NodeChange::Drain, false));
+    for _ in 0..60 {
+        cluster.advance(Duration::from_millis(100));
+        assert_eq!(cluster.peek_all(&MEMBERS), (0..40).collect::<Vec<_>>());
+    }
+    assert_ne!(coordinator(&cluster), first);
+}
+
+#[test]
+fn returning_leader_coordinates_while_it_recovers_its_replicas() {
+    let mut cluster = cluster_with_four_ranges();
+    let node = coordinator(&cluster);
+    let members = [((node + 1) % 3, "a"), ((node + 2) % 3, "b")];
+    cluster.shut_down(node);
+    produce_numbered(&mut cluster, members[0].0, 0..40);
+    cluster.restart_without_recovery(node);
+    // The store's recovery never finishes.
+    cluster.nodes[node].log.jobs.clear();
+    cluster.wait_until("the leadership returns", |cluster| cluster.leader(FIRST_VNODE) == Some(node));
+    let since = cluster.nodes[node].now;
+    join(&mut cluster, &members);
+    assert_eq!(numbers(&consume_round(&mut cluster, &members)), (0..40).collect::<Vec<_>>());
+    assert!(!cluster.nodes[node].ready && cluster.nodes[node].now.since(since) < Duration::from_secs(2));
+}

@@ -1,0 +1,86 @@
+//! Turns a backed-up export into a new topic.
+//!
+//! The topic gets a new id. It continues differently from the original, so the original's cursors and
+//! replicas must not match it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use types::{RangeId, RangeSeq, SegmentId, TopicId, limits};
+
+use super::tables::Tables;
+use super::{Commit, Export, Range, Refusal, Reply, Segment, Topic, Vnode};
+
+impl Export {
+    /// The topic's ranges, parents first.
+    pub fn ranges(&self) -> impl Iterator<Item = (RangeId, &Range)> {
+        self.tables.ranges.iter()
+    }
+
+    /// A range's segments, in offset order.
+    pub fn segments_of(&self, range: RangeId) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.of_range(range)
+    }
+
+    /// All segments, sorted by id.
+    pub fn segments(&self) -> impl Iterator<Item = (SegmentId, &Segment)> {
+        self.tables.segments.iter()
+    }
+
+    /// Takes the group positions of an earlier export, unless that is of another topic.
+    pub fn use_positions_of(&mut self, earlier: Self) {
+        if earlier.topic().0 == self.topic().0 {
+            self.tables.positions = earlier.tables.positions;
+        }
+    }
+
+    /// Encodes this topic under the id `topic`, with `segments` in place of its own. They are keyed by their
+    /// original ids, and must be sealed and a prefix of each range. Positions beyond them move back to the end.
+    #[must_use]
+    pub fn encode_restored(&self, topic: TopicId, segments: &BTreeMap<SegmentId, Segment>) -> Bytes {
+        let mut tables = Tables::default();
+        tables.topics.insert(topic, Topic { last_migration: None, ..self.topic().1.clone() });
+        for (original, row) in self.ranges() {
+            let range = RangeId { topic, ..original };
+            let mut sealed_end =
+                self.segments_of(original).next().map_or(row.sealed_end, |(_, first)| first.start);
+            for (id, segment) in self.segments_of(original).filter_map(|(id, _)| segments.get_key_value(&id))
+            {
+                sealed_end = segment.next_start().unwrap_or(segment.start);
+                tables.segments.insert(SegmentId { range, seq: id.seq }, segment.clone());
+            }
+            tables.ranges.insert(range, Range { sealed_end, prepared: None, ..row.clone() });
+        }
+        for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
+            let mut positions = committed.positions.clone();
+            for position in &mut positions {
+                let range = tables.ranges.get(RangeId { topic, seq: position.range });
+                position.next = position.next.min(range.expect("every range was copied").sealed_end);
+            }
+            let group = Bytes::copy_from_slice(group.as_bytes());
+            let commit = Commit { topic, group, positions, at: committed.committed_at };
+            tables.commit(commit).expect("the group has committed the same spans before");
+        }
+        Self { tables }.encode()
+    }
+}
+
+impl Vnode {
+    pub(super) fn restore_topic(&mut self, export: Export) -> Result<Reply, Refusal> {
+        let (id, topic) = export.topic();
+        if !self.ring_view.covers(topic.name.as_str().as_bytes()) {
+            return Err(Refusal::NotOwner);
+        }
+        if self.topic_by_name(&topic.name).is_some() || self.topic(id).is_some() || self.has_deleted(id) {
+            return Err(Refusal::AlreadyExists);
+        }
+        if export.segments().any(|(_, segment)| segment.is_active()) {
+            return Err(Refusal::SegmentActive);
+        }
+        if self.tables.topics.len() >= limits::TOPICS_MAX {
+            return Err(Refusal::TooManyTopics);
+        }
+        self.tables.extend(export.tables);
+        Ok(Reply::TopicCreated { root: RangeId { topic: id, seq: RangeSeq(0) } })
+    }
+}

@@ -1,0 +1,23 @@
+# One broker without TLS, published only on this machine. See docs/operators/compose.md.
+name: malachi
+
+services:
+  malachi:
+    image: ${IMAGE:-malachi:0.2.0}
+    # The host name is the node's name, so it must outlast the container.
+    hostname: malachi
+    environment:
+      MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/compose.md}
+      MALACHI_REQUIRE_TLS: "false"
+      MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:4040
+    ports: ["127.0.0.1:4040-4042:4040-4042"]
+    volumes: ["data:/var/lib/malachi"]
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: [no-new-privileges]
+    mem_limit: 1g
+    restart: unless-stopped
+    stop_grace_period: 30s
+
+volumes:
+  data:

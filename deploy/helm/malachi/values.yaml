@@ -1,0 +1,94 @@
+# See docs/operators/kubernetes.md.
+
+# Drain and remove the last nodes before you lower this.
+replicas: 3
+
+image:
+  repository: malachi
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # As in a pod: [{name: registry}]
+  pullSecrets: []
+
+auth:
+  # An existing secret with admin-password, cluster-secret and metrics-token. Defaults to NAME-auth.
+  secretName: ""
+
+tls:
+  # An existing secret with tls.crt, tls.key and ca.crt. Defaults to NAME-tls.
+  secretName: ""
+  # Also serves the console, the probes and the metrics over TLS. Clients and peers always use it.
+  http: true
+
+# Broker settings, named as in malachi.toml, such as `retention_max_age_ms: 7d`. A change restarts the pods.
+settings:
+  log_format: json
+  # Gives new nodes their share of the metadata. Records move in any case.
+  auto_rebalance: true
+
+# More variables, volumes and mounts for the broker's container, as in a pod.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# Kubernetes does not allow changing these after the installation.
+storage:
+  size: 100Gi
+  # Defaults to the cluster's default class.
+  className: ""
+
+# The broker sizes its caches and buffers from the memory limit.
+resources:
+  requests: { cpu: "1", memory: 2Gi }
+  limits: { memory: 2Gi }
+
+zones:
+  # Copies a label of the pod's Kubernetes node to the attribute `zone`, and spreads replicas by it. This
+  # creates a ClusterRole that can get nodes. Without it, replicas are spread by the attribute `host`.
+  enabled: true
+  label: topology.kubernetes.io/zone
+  # DoNotSchedule enforces an even spread of pods, but never uses a node without the label.
+  whenUnsatisfiable: ScheduleAnyway
+  # Runs the lookup. Any image with sh, sed and curl will do.
+  image: docker.io/curlimages/curl:8.15.0
+
+# Two brokers on one machine fail together. Turn this off only to try the chart on a small cluster.
+onePodPerNode: true
+
+# The bootstrap service, for the client port only.
+service:
+  type: ClusterIP
+  annotations: {}
+
+external:
+  # Gives each pod a load balancer, and makes it advertise POD.DOMAIN:4040.
+  domain: ""
+  annotations: {}
+  # The networks that may connect to any of the chart's load balancers. Empty allows all.
+  sourceRanges: []
+
+# These need the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  # The rules cover every release, so enable them for one release per Prometheus.
+  rules: false
+  # The labels by which your Prometheus selects both.
+  labels: {}
+
+# With OnDelete, you restart each pod yourself.
+updateStrategy: RollingUpdate
+terminationGracePeriodSeconds: 30
+clusterDomain: cluster.local
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # Otherwise every start walks all segment files.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }

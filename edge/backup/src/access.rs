@@ -1,0 +1,107 @@
+//! Reads and restores users, their ACL entries, and storage policies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::UserV2;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use wire::backup::{Request, Response};
+use wire::{Reason, Str};
+
+use crate::cluster::{Cluster, retry};
+use crate::{Error, Result, text};
+
+pub(crate) type Users = BTreeMap<String, User>;
+/// Each policy's settings, as `define_policy` takes them.
+pub(crate) type Policies = BTreeMap<String, Value>;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct User {
+    password_hash: String,
+    permissions: BTreeSet<String>,
+    role: Option<String>,
+    /// Operations and patterns.
+    acls: BTreeSet<(String, String)>,
+}
+
+pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {
+    let Response::PasswordHashes(hashes) = cluster.step(Request::PasswordHashes).await? else {
+        return Err(Error::bad_response());
+    };
+    let mut hashes: BTreeMap<_, _> = hashes.iter().map(|(name, hash)| (text(name), text(hash))).collect();
+    let string = |bytes: Str| text(&bytes.unwrap_or_default());
+    let mut users = Users::new();
+    for user in retry(async || cluster.client.users().await).await? {
+        let name = string(user.username);
+        // Skip a user who was created just now.
+        let Some(password_hash) = hashes.remove(&name) else { continue };
+        let grants = retry(async || cluster.client.list_acls(&name).await).await?;
+        let acls = grants.into_iter().map(|grant| (string(grant.operation), string(grant.pattern))).collect();
+        let permissions = user.permissions.into_iter().map(string).collect();
+        users.insert(name, User { password_hash, permissions, role: user.role.as_deref().map(text), acls });
+    }
+    Ok(users)
+}
+
+pub(crate) async fn policies(cluster: &Cluster) -> Result<Policies> {
+    let json = retry(async || cluster.client.list_policies().await).await?;
+    let json: Value = serde_json::from_slice(&json).map_err(|_| Error::bad_response())?;
+    let entry = |row: &Value| Some((row["name"].as_str()?.to_owned(), row["settings"].clone()));
+    json["policies"]
+        .as_array()
+        .and_then(|rows| rows.iter().map(entry).collect())
+        .ok_or_else(Error::bad_response)
+}
+
+/// Creates or replaces users. Administrators who exist are kept, since one of them is running the restore.
+/// Returns a warning for each who differs from the backup.
+pub(crate) async fn restore_users(cluster: &Cluster, wanted: &Users, dry_run: bool) -> Result<Vec<String>> {
+    let existing = if wanted.is_empty() { Users::new() } else { users(cluster).await? };
+    let mut warnings = Vec::new();
+    for (name, user) in wanted.iter().filter(|(name, user)| existing.get(*name) != Some(*user)) {
+        let old = existing.get(name);
+        if old.is_some_and(|old| old.permissions.contains("admin")) {
+            warnings.push(format!("administrator {name} exists, and keeps the current password"));
+        } else if !dry_run {
+            retry(async || replace_user(cluster, name, user).await).await?;
+        }
+        for (operation, pattern) in user.acls.iter().filter(|_| !dry_run) {
+            retry(async || cluster.client.grant_acl(name, operation, pattern).await).await?;
+        }
+    }
+    Ok(warnings)
+}
+
+async fn replace_user(cluster: &Cluster, name: &str, user: &User) -> Result<()> {
+    let string = |text: &str| -> Str { Some(text.to_owned().into()) };
+    let permissions = user.permissions.iter().map(|name| string(name)).collect();
+    let entry = UserV2 { username: string(name), role: user.role.as_deref().and_then(string), permissions };
+    match cluster.client.import_user(entry.clone(), &user.password_hash).await {
+        Err(client::Error::Refused(Reason::UserExists)) => cluster.client.delete_user(name).await?,
+        result => return Ok(result?),
+    }
+    Ok(cluster.client.import_user(entry, &user.password_hash).await?)
+}
+
+/// Defines the missing policies. Existing ones are kept, so that an operator can adapt them to the new cluster.
+/// Returns a warning for each that differs from the backup.
+pub(crate) async fn restore_policies(
+    cluster: &Cluster,
+    wanted: &Policies,
+    dry_run: bool,
+) -> Result<Vec<String>> {
+    let existing = policies(cluster).await?;
+    let mut warnings = Vec::new();
+    for (name, settings) in wanted {
+        match existing.get(name) {
+            Some(old) if old != settings => {
+                warnings.push(format!("policy {name} exists, and keeps its current settings"))
+            }
+            None if !dry_run => {
+                retry(async || cluster.client.define_policy(name, &settings.to_string()).await).await?
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,85 @@
+//! Backs up a running cluster to a directory or S3, and restores it, through the client port.
+//!
+//! Batches are copied as they are stored, so offsets, append times and group positions stay exact.
+//!
+//! - Objects never change, and a data object's name says what it holds. A backup copies only what the location
+//!   lacks, which makes it both incremental and resumable.
+//! - The manifest is written last. Without one, there is no backup.
+//! - A restore verifies every object that it needs before it writes anything.
+//! - A restored topic appears at once, with all its records and positions, or not at all.
+
+mod access;
+mod cluster;
+mod create;
+mod cut;
+mod location;
+mod manifest;
+mod meter;
+mod restore;
+mod verify;
+
+pub use cluster::Cluster;
+pub use create::{CreateOptions, create};
+pub use location::Location;
+pub use manifest::Summary;
+pub use meter::Meter;
+pub use restore::{RestoreOptions, Restored, restore};
+pub use verify::verify;
+
+/// Segments in progress at once. Each holds one data object in memory.
+const WORKERS: usize = 6;
+/// Most objects or segments that one error names.
+const NAMES_MAX: usize = 100;
+
+/// Why a backup, a verification or a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Broker(#[from] client::Error),
+    /// The directory or bucket cannot be used.
+    #[error("{0}")]
+    Location(String),
+    /// The location has no such backup, or the backup no such topic.
+    #[error("{0}")]
+    NotFound(String),
+    /// Names each missing or corrupt object.
+    #[error("the backup is damaged: {}", join(.0))]
+    Damaged(Vec<String>),
+    /// Names the records that were deleted or corrupt when the backup came to copy them.
+    #[error("records were deleted or corrupt before they could be copied: {}", join(.0))]
+    Incomplete(Vec<String>),
+    /// The target cluster's content or settings prevent the restore.
+    #[error("{0}")]
+    Target(String),
+}
+
+type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    fn is(&self, reason: wire::Reason) -> bool {
+        matches!(self, Self::Broker(error) if error.reason() == Some(reason))
+    }
+
+    fn bad_response() -> Self {
+        client::Error::Protocol("unexpected result of a backup step".to_owned()).into()
+    }
+}
+
+impl From<object_store::Error> for Error {
+    fn from(error: object_store::Error) -> Self {
+        let causes = std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
+        let (text, root) = (error.to_string(), causes.last().map(ToString::to_string).unwrap_or_default());
+        Self::Location(if text.contains(&root) { text } else { format!("{text}: {root}") })
+    }
+}
+
+fn join(names: &[String]) -> String {
+    match names.split_at(names.len().min(NAMES_MAX)) {
+        (all, []) => all.join("; "),
+        (first, rest) => format!("{}; and {} more", first.join("; "), rest.len()),
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

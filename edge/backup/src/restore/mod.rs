@@ -1,0 +1,211 @@
+//! Restores a backup: checks it and the target, adds policies and users, stages replicas, and publishes topics.
+
+mod plan;
+mod stage;
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use metadata::vnode::Segment;
+use serde::Serialize;
+use types::{RangeId, SegmentId, TopicId, WallTime, limits};
+use wire::Reason;
+use wire::backup::Request;
+
+use crate::location::id_at;
+use crate::manifest::{Manifest, Topic};
+use crate::{Cluster, Error, Location, Meter, Result, access, join, verify};
+use plan::TopicIds;
+use stage::Job;
+
+/// Upper bound on the fields of a request besides its frames or its export.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
+
+/// Options of [`restore`].
+#[derive(Debug)]
+pub struct RestoreOptions {
+    /// The backup's id. The default is the first that began after `until`, or else the latest.
+    pub backup: Option<String>,
+    /// Restores only these topics and their policies. Empty means everything, into a cluster without topics.
+    pub topics: Vec<String>,
+    /// Leaves out the records that were appended later. From 1970 to 9999.
+    pub until: Option<SystemTime>,
+    /// Accepts a backup that lists gaps. Consumers are told that those records are lost.
+    pub allow_gaps: bool,
+    /// Checks the backup and the cluster, and writes nothing.
+    pub dry_run: bool,
+}
+
+/// What a restore did, or would do.
+#[derive(Debug, Serialize)]
+pub struct Restored {
+    /// The backup's id.
+    pub id: String,
+    pub topics: usize,
+    pub records: u64,
+    pub users: usize,
+    pub policies: usize,
+    pub warnings: Vec<String>,
+}
+
+struct Plan<'a> {
+    name: &'a str,
+    topic: &'a Topic,
+    id: TopicId,
+    /// By their original ids.
+    segments: BTreeMap<SegmentId, Segment>,
+}
+
+/// Restores a backup into a running cluster. Repeating an interrupted call resumes it.
+pub async fn restore(
+    cluster: &Cluster,
+    location: &Location,
+    options: &RestoreOptions,
+    meter: &Meter,
+) -> Result<Restored> {
+    let mut manifest = location.choose(options.backup.as_deref(), options.until).await?;
+    let mut warnings = select(&mut manifest, options)?;
+    let millis =
+        options.until.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
+    let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id()?);
+    let backup = manifest.id.clone();
+    let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until);
+    warnings.extend(skip_restored(cluster, &mut manifest, options, ids).await?);
+
+    let prefixes = verify::scan(location, &manifest, until, meter).await?;
+    let mut plans = Vec::new();
+    for (name, topic) in &manifest.topics {
+        let id = ids(topic).first_unused(cluster, topic).await?;
+        plans.push(Plan { name, topic, id, segments: plan::segments(topic, &prefixes) });
+    }
+    let exports = plans.iter().map(|plan| plan.topic.export.encode().len());
+    let largest = exports.chain(prefixes.values().map(|prefix| prefix.batch_bytes_max)).max();
+    let bytes_max = request_bytes_max(cluster, largest.unwrap_or(0))?;
+    let records = plans
+        .iter()
+        .flat_map(|plan| plan.segments.keys())
+        .filter_map(|id| prefixes.get(id))
+        .map(|prefix| prefix.records)
+        .sum();
+
+    meter.begin("restoring", records);
+    warnings.extend(access::restore_policies(cluster, &manifest.policies, options.dry_run).await?);
+    warnings.extend(access::restore_users(cluster, &manifest.users, options.dry_run).await?);
+    if !options.dry_run {
+        for plan in &mut plans {
+            plan.place(cluster).await?;
+        }
+        let jobs: Vec<_> = plans.iter().flat_map(Plan::jobs).collect();
+        cluster
+            .for_each(jobs, async |cluster, job| job.run(cluster, location, bytes_max, meter).await)
+            .await?;
+        for plan in &plans {
+            plan.publish(cluster).await?;
+        }
+    }
+    let (topics, users, policies) = (plans.len(), manifest.users.len(), manifest.policies.len());
+    Ok(Restored { id: backup, topics, records, users, policies, warnings })
+}
+
+/// Narrows the manifest to the chosen topics. Returns warnings about what it lacks.
+fn select(manifest: &mut Manifest, options: &RestoreOptions) -> Result<Vec<String>> {
+    if let Some(name) = options.topics.iter().find(|name| !manifest.topics.contains_key(*name)) {
+        return Err(Error::NotFound(format!("backup {} has no topic {name}", manifest.id)));
+    }
+    if !options.topics.is_empty() {
+        manifest.users.clear();
+        manifest.topics.retain(|name, _| options.topics.contains(name));
+        manifest
+            .policies
+            .retain(|name, _| manifest.topics.values().any(|topic| topic.policy() == Some(name)));
+    }
+    let gaps = manifest.summary().gaps;
+    if !gaps.is_empty() && !options.allow_gaps {
+        return Err(Error::Incomplete(gaps));
+    }
+    let mut warnings: Vec<_> = gaps.iter().map(|gap| format!("the backup lacks {gap}")).collect();
+    if options.until.is_some_and(|time| id_at(time) > manifest.id) {
+        warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
+    }
+    Ok(warnings)
+}
+
+/// Removes the topics that an earlier run has published, with a warning each. Fails if others are in the way.
+async fn skip_restored(
+    cluster: &Cluster,
+    manifest: &mut Manifest,
+    options: &RestoreOptions,
+    ids: impl Fn(&Topic) -> TopicIds,
+) -> Result<Vec<String>> {
+    let (mut warnings, mut conflicts) = (Vec::new(), Vec::new());
+    for name in cluster.topics().await? {
+        match manifest.topics.remove(&name) {
+            Some(topic)
+                if cluster
+                    .export(&name)
+                    .await?
+                    .is_some_and(|found| ids(&topic).contains(found.topic().0)) =>
+            {
+                warnings.push(format!("topic {name} was restored by an earlier run"));
+            }
+            None if !options.topics.is_empty() => {}
+            Some(_) | None => conflicts.push(name),
+        }
+    }
+    if conflicts.is_empty() {
+        return Ok(warnings);
+    }
+    Err(Error::Target(format!("the cluster is not empty; it has these topics: {}", join(&conflicts))))
+}
+
+/// How many bytes of frames fit in one request. Fails if that is less than `needed`.
+fn request_bytes_max(cluster: &Cluster, needed: usize) -> Result<usize> {
+    let limit = cluster
+        .client
+        .server_info()
+        .map_or(limits::FRAME_BYTES_DEFAULT, |hello| hello.frame_bytes_max as usize);
+    match needed + REQUEST_OVERHEAD_BYTES {
+        needed if needed > limit => {
+            Err(Error::Target(format!("this backup needs a MALACHI_MAX_FRAME_SIZE of at least {needed}")))
+        }
+        _ => Ok(limit - REQUEST_OVERHEAD_BYTES),
+    }
+}
+
+fn in_topic(segment: SegmentId, topic: TopicId) -> SegmentId {
+    SegmentId { range: RangeId { topic, ..segment.range }, ..segment }
+}
+
+impl Plan<'_> {
+    async fn place(&mut self, cluster: &Cluster) -> Result<()> {
+        for (original, row) in &mut self.segments {
+            row.replicas = plan::place(cluster, self.topic, in_topic(*original, self.id)).await?;
+        }
+        Ok(())
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = Job<'_>> {
+        self.topic.segments().filter_map(|(original, _, content)| {
+            Some(Job {
+                original,
+                segment: in_topic(original, self.id),
+                row: self.segments.get(&original)?,
+                content,
+            })
+        })
+    }
+
+    async fn publish(&self, cluster: &Cluster) -> Result<()> {
+        let export = self.topic.export.encode_restored(self.id, &self.segments);
+        let publish = Request::Publish { topic: self.name.to_owned().into(), export };
+        match cluster.call(wire::Request::Backup(publish)).await {
+            Err(error) if error.is(Reason::AlreadyExists) => {}
+            result => return result.map(drop),
+        }
+        // An attempt whose reply was lost may have succeeded.
+        let found = cluster.export(self.name).await?.filter(|found| found.topic().0 == self.id);
+        found
+            .map(drop)
+            .ok_or_else(|| Error::Target(format!("topic {} was created during the restore", self.name)))
+    }
+}

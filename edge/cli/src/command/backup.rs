@@ -1,0 +1,250 @@
+//! `malachi backup` and `malachi restore`.
+
+use std::io::IsTerminal as _;
+use std::num::NonZeroU64;
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use backup::{Cluster, CreateOptions, Error, Location, Meter, RestoreOptions, Restored, Summary};
+use serde_json::json;
+
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, Code};
+use crate::print::{self, Progress, Table};
+
+/// Time between progress reports on a terminal, and in a log.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// Unix milliseconds of 13 digits. A smaller number is probably in seconds, and would restore no records.
+const PLAUSIBLE_MILLIS: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
+
+/// Subcommands of `backup`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Back up records, topics, group positions, policies, users and ACLs
+    ///
+    /// Includes every record that was acknowledged before the command began, and copies only those that
+    /// LOCATION lacks. If it is interrupted, run it again.
+    Create(Box<Create>),
+    /// List the finished backups, oldest first (needs no broker)
+    #[command(visible_alias = "ls")]
+    List(Common),
+    /// Read a whole backup and check it (needs no broker)
+    Verify(Verify),
+}
+
+/// Arguments of all these commands.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Common {
+    /// A directory on this machine, or s3://BUCKET/PREFIX (set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and
+    /// AWS_REGION or AWS_ENDPOINT_URL)
+    location: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct Transfer {
+    #[command(flatten)]
+    common: Common,
+    /// Maximum bytes per second, such as 50MB (default: no limit)
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
+    rate_limit: Option<NonZeroU64>,
+}
+
+/// Arguments of `backup create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Create {
+    #[command(flatten)]
+    transfer: Transfer,
+    /// Finish even if records expire or prove corrupt before they are copied, and list them in the backup
+    #[arg(long)]
+    allow_gaps: bool,
+    /// Report what would be copied, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `backup verify`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    transfer: Transfer,
+    /// The backup to check (default: the latest)
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Accept a backup that was created with gaps
+    #[arg(long)]
+    allow_gaps: bool,
+}
+
+/// Arguments of `restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    transfer: Transfer,
+    /// The backup to restore (default: the first that began after --to-time, or else the latest)
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Restore only these topics, with their groups and policies; the cluster may have other topics
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
+    topics: Vec<String>,
+    /// Leave out records appended after this time: Unix milliseconds, or UTC as in 2026-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to_time: Option<SystemTime>,
+    /// Accept a backup that was created with gaps
+    #[arg(long)]
+    allow_gaps: bool,
+    /// Check the backup and the cluster, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn parse_rate(text: &str) -> Result<NonZeroU64, &'static str> {
+    let bytes = parse_size::parse_size(text.trim_end_matches("/s")).ok();
+    bytes.and_then(NonZeroU64::new).ok_or("expected a positive size, such as 50MB")
+}
+
+fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
+    let millis = text.parse().ok().filter(|millis| PLAUSIBLE_MILLIS.contains(millis));
+    millis
+        .map(|millis| UNIX_EPOCH + Duration::from_millis(millis))
+        .or_else(|| humantime::parse_rfc3339(text).ok())
+        .ok_or("expected Unix milliseconds (13 digits), or a UTC time such as 2026-01-31T12:00:00Z")
+}
+
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Create(args) => create(*args).await,
+        Command::List(args) => list(args).await,
+        Command::Verify(args) => verify(args).await,
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn create(args: Create) -> anyhow::Result<()> {
+    let Create { transfer, allow_gaps, dry_run, connect } = args;
+    let (cluster, options) = (open(&connect).await?, CreateOptions { dry_run, allow_gaps });
+    let ((summary, new), bytes) = transfer
+        .run(!dry_run, async |location, meter| backup::create(&cluster, location, options, meter).await)
+        .await?;
+    if transfer.common.json {
+        return Ok(print::json(
+            &json!({ "backup": summary, "new_records": new, "copied_bytes": bytes, "dry_run": dry_run }),
+        )?);
+    }
+    if dry_run {
+        return report("would create", &summary, &format!("{new} records to copy"));
+    }
+    report("created", &summary, &format!("{new} new records, {bytes} bytes copied"))
+}
+
+async fn verify(args: Verify) -> anyhow::Result<()> {
+    let id = args.backup.as_deref();
+    let (summary, bytes) =
+        args.transfer.run(false, async |location, meter| backup::verify(location, id, meter).await).await?;
+    if !summary.gaps.is_empty() && !args.allow_gaps {
+        return Err(classify(Error::Incomplete(summary.gaps)));
+    }
+    if args.transfer.common.json {
+        return Ok(print::json(&summary)?);
+    }
+    report("verified", &summary, &format!("{bytes} bytes intact"))
+}
+
+fn report(verb: &str, summary: &Summary, detail: &str) -> anyhow::Result<()> {
+    let Summary { id, topics, records, users, policies, gaps, .. } = summary;
+    gaps.iter().for_each(|gap| print::note(&format_args!("warning: the backup lacks {gap}")));
+    Ok(print::line(&format_args!(
+        "{verb} backup {id}: {topics} topics, {records} records, {users} users, {policies} policies; {detail}"
+    ))?)
+}
+
+async fn list(args: Common) -> anyhow::Result<()> {
+    let location = Location::open(&args.location, false).map_err(classify)?;
+    let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+    for id in location.ids().await.map_err(classify)? {
+        match location.summary(&id).await {
+            Err(Error::Damaged(objects)) => damaged.extend(objects),
+            summary => backups.push(summary.map_err(classify)?),
+        }
+    }
+    if args.json {
+        print::json(&backups)?;
+    } else {
+        let mut table = Table::new(&["ID", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS"]);
+        for Summary { id, cluster, topics, records, bytes, gaps, .. } in backups {
+            let counts = [topics as u64, records, bytes, gaps.len() as u64].map(|count| count.to_string());
+            table.row([id, cluster].into_iter().chain(counts).collect());
+        }
+        table.print("(no backups)")?;
+    }
+    if damaged.is_empty() { Ok(()) } else { Err(classify(Error::Damaged(damaged))) }
+}
+
+pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
+    let Restore { transfer, backup, topics, to_time, allow_gaps, dry_run, connect } = args;
+    let options = RestoreOptions { backup, topics, until: to_time, allow_gaps, dry_run };
+    let cluster = open(&connect).await?;
+    let (restored, bytes) = transfer
+        .run(false, async |location, meter| backup::restore(&cluster, location, &options, meter).await)
+        .await?;
+    if transfer.common.json {
+        print::json(&json!({ "restored": restored, "copied_bytes": bytes, "dry_run": dry_run }))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let Restored { id, topics, records, users, policies, warnings } = restored;
+    warnings.iter().for_each(|warning| print::note(&format_args!("warning: {}", print::printable(warning))));
+    let verb = if dry_run { "would restore" } else { "restored" };
+    print::line(&format_args!(
+        "{verb} backup {id}: {topics} topics, {records} records, {users} users, {policies} policies"
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn open(connect: &ConnectArgs) -> anyhow::Result<Cluster> {
+    let mut options = connect.options(connect::ADMIN)?;
+    Ok(Cluster::new(connect.open_with(&mut options).await?, options))
+}
+
+impl Transfer {
+    /// Runs `work` and shows its progress. Also returns the bytes that its last phase transferred.
+    async fn run<T>(
+        &self,
+        writes: bool,
+        work: impl AsyncFnOnce(&Location, &Meter) -> Result<T, Error>,
+    ) -> anyhow::Result<(T, u64)> {
+        let location = Location::open(&self.common.location, writes).map_err(classify)?;
+        let (meter, mut line) = (Meter::new(self.rate_limit), Progress::start(true));
+        let redraws = std::io::stderr().is_terminal() && !self.common.json;
+        let mut work = Box::pin(work(&location, &meter));
+        let result = loop {
+            match tokio::time::timeout(if redraws { REDRAW_INTERVAL } else { LOG_INTERVAL }, &mut work).await
+            {
+                Ok(result) => break result,
+                Err(_) if redraws => line.show_status(&meter),
+                Err(_) if self.common.json => print::note(&json!({ "progress": meter.to_string() })),
+                Err(_) => print::note(&meter),
+            }
+        };
+        line.finish();
+        Ok((result.map_err(classify)?, meter.bytes()))
+    }
+}
+
+fn classify(error: Error) -> anyhow::Error {
+    let code = match error {
+        Error::Broker(error) => return error.into(),
+        Error::Location(_) => Code::BACKUP_LOCATION,
+        Error::NotFound(_) => Code::BACKUP_NOT_FOUND,
+        Error::Damaged(_) => Code::BACKUP_DAMAGED,
+        Error::Incomplete(_) => Code::BACKUP_INCOMPLETE,
+        Error::Target(_) => Code::RESTORE_REFUSED,
+    };
+    failure::error(code, error)
+}

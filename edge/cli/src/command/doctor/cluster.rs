@@ -1,0 +1,157 @@
+//! The checks that no single node can make: quorums, the policies of all topics, and differing settings.
+
+use std::collections::BTreeMap;
+
+use client::{Client, ClusterStatus, NodeState, Reason};
+use views::checkup::Status::{Fail, Unknown, Warn};
+use views::checkup::{Check, Finding};
+use views::cluster::Cluster;
+use views::policy::{EffectiveNumber, PolicySource, TopicPolicy};
+
+use super::nodes::Examined;
+use crate::print::lossy;
+use crate::source::Remote;
+
+/// The smallest number of replicas of which a majority survives one failure.
+const REPLICAS_MIN: u64 = 3;
+const TOPICS_NAMED_MAX: usize = 5;
+
+/// Each topic's name and effective policy.
+type Topics = anyhow::Result<Vec<(String, TopicPolicy)>>;
+
+pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Examined]) -> Vec<Finding> {
+    let topics = topics(client, status).await;
+    let mut findings = [raft_groups(client, status).await, replication(status, &topics)].concat();
+    // The other nodes already have an unknown result for these checks.
+    let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
+    if !reported.is_empty() {
+        findings.extend([retention(&reported, &topics), settings(&reported)].concat());
+    }
+    findings
+}
+
+async fn topics(client: &Client, status: &ClusterStatus) -> Topics {
+    anyhow::ensure!(status.leaderless == 0, "a Raft group has no leader");
+    let mut topics = Vec::new();
+    for topic in client.topics("").await? {
+        let name = lossy(&topic.name);
+        match client.topic_policy(&name).await {
+            Err(error) if error.reason() == Some(Reason::NoSuchTopic) => {}
+            json => topics.push((name, serde_json::from_slice(&json?)?)),
+        }
+    }
+    Ok(topics)
+}
+
+/// Starts a check of all topics, which is unknown if they could not be read.
+fn topic_check(name: &'static str, topics: &Topics) -> Check {
+    let mut check = Check::new(name);
+    if let Err(error) = topics {
+        check.add(
+            Unknown,
+            format!("cannot read the policies of all topics: {error}"),
+            "see `malachi cluster status`",
+        );
+    }
+    check
+}
+
+/// Names the first topics that match, if any does.
+fn matching(topics: &Topics, matches: impl Fn(&TopicPolicy) -> bool) -> Option<String> {
+    let mut names =
+        topics.iter().flatten().filter(|(_, policy)| matches(policy)).map(|(name, _)| name.as_str());
+    let named = names.by_ref().take(TOPICS_NAMED_MAX).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => (!named.is_empty()).then_some(named),
+        more => Some(format!("{named} and {more} more")),
+    }
+}
+
+async fn raft_groups(client: &Client, status: &ClusterStatus) -> Vec<Finding> {
+    let (mut check, fix) = (Check::new("cluster"), "see `malachi cluster status` and `malachi ring`");
+    if status.leaderless > 0 {
+        check.add(Fail, format!("{} Raft group(s) have no leader", status.leaderless), fix);
+    }
+    match Cluster::gather(&mut Remote(client), status, None).await {
+        Ok(cluster) => {
+            cluster.degraded.into_iter().chain(cluster.warnings).for_each(|text| check.add(Warn, text, fix))
+        }
+        Err(error) => check.add(Unknown, format!("cannot read the Raft groups: {error}"), fix),
+    }
+    check.or_pass("every Raft group has a leader and is in sync")
+}
+
+fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
+    let mut check = topic_check("replication", topics);
+    let active = status.nodes.iter().filter(|node| node.state == NodeState::Active).count() as u64;
+    if active < REPLICAS_MIN {
+        let detail = format!("with {active} active node(s), one failure stops the cluster");
+        check.add(Fail, detail, "run at least 3 nodes; see `malachi cluster add`");
+    }
+    let factor = |policy: &TopicPolicy| policy.settings.replication_factor.value.unwrap_or(0);
+    if let Some(names) = matching(topics, |policy| factor(policy) < REPLICAS_MIN) {
+        let fix = "bind them to a policy with `--replication-factor 3`, or raise the default";
+        check.add(Fail, format!("topics with fewer than {REPLICAS_MIN} replicas: {names}"), fix);
+    }
+    let is_unmet =
+        |policy: &TopicPolicy| !policy.warnings.is_empty() || factor(policy) > active.max(REPLICAS_MIN);
+    if let Some(names) = matching(topics, is_unmet) {
+        check.add(
+            Warn,
+            format!("topics whose policy cannot be met: {names}"),
+            "see `malachi policy get TOPIC`",
+        );
+    }
+    check.or_pass(format!("{active} active nodes, and no topic has a factor below {REPLICAS_MIN}"))
+}
+
+fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
+    let mut check = topic_check("retention", topics);
+    let is_set = |limit: &str| {
+        let name = format!("MALACHI_RETENTION_MAX_{limit}");
+        nodes.iter().all(|node| node.shared_settings.get(&name).is_some_and(Option::is_some))
+    };
+    let has_node_limit = is_set("NODE_BYTES");
+    let fix =
+        "set MALACHI_RETENTION_MAX_AGE_MS or MALACHI_RETENTION_MAX_NODE_BYTES, or bind a policy with a limit";
+    let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_node_limit);
+    // A policy that turns the age limit off is a decision, and not an oversight.
+    let is_chosen = |policy: &TopicPolicy| matches!(policy.settings.max_age_ms.from, PolicySource::Policy);
+    if let Some(names) = matching(topics, |policy| is_unlimited(policy) && !is_chosen(policy)) {
+        check.add(Fail, format!("topics that grow until the disk is full: {names}"), fix);
+    } else if !has_node_limit && !["AGE_MS", "BYTES", "TOPIC_BYTES"].into_iter().any(is_set) {
+        check.add(Warn, "a new topic has no limit", fix);
+    }
+    if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_chosen(policy)) {
+        let fix = "plan disk space for their growth, or give the policy a limit";
+        check.add(Warn, format!("topics whose policy keeps every record: {names}"), fix);
+    }
+    check.or_pass("existing and new topics have an age or size limit")
+}
+
+fn keeps_everything(policy: &TopicPolicy, has_node_limit: bool) -> bool {
+    let limits = &policy.settings;
+    let is_off = |limit: &EffectiveNumber| limit.value.is_none();
+    let sizes = [&limits.max_bytes, &limits.max_topic_bytes];
+    let expires = !is_off(&limits.max_age_ms) || !is_off(&limits.unread_max_age_ms);
+    let is_in_node_limit =
+        has_node_limit && sizes.iter().all(|size| matches!(size.from, PolicySource::Default));
+    !expires && !is_in_node_limit && sizes.into_iter().all(is_off)
+}
+
+fn settings(nodes: &[&Examined]) -> Vec<Finding> {
+    let mut by_name: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
+    for node in nodes {
+        for (name, value) in &node.shared_settings {
+            let values = by_name.entry(name).or_default();
+            values.entry(value.as_deref().unwrap_or("unset")).or_default().push(&node.name);
+        }
+    }
+    let mut check = Check::new("settings");
+    for (name, values) in by_name.iter().filter(|(_, values)| values.len() > 1) {
+        let values: Vec<_> =
+            values.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", "))).collect();
+        check.add(Fail, format!("{name} is {}", values.join("; ")), "use the same value on every node");
+    }
+    check.or_pass(format!("the cluster-wide settings are equal on {} node(s)", nodes.len()))
+}

@@ -1,0 +1,98 @@
+//! Collects the report of every node, through the one that the command is connected to.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use client::{Client, ClusterNode, ClusterStatus, Explanation, Verdict};
+use views::checkup::Status::{Fail, Unknown, Warn};
+use views::checkup::{CHECKS, Check, Finding, NodeReport};
+use views::cluster::{NodeDetail, NodeNames};
+
+use crate::print::lossy;
+
+/// How long to wait for measurements that are under way.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The allowed difference from this machine's clock, which is the only outside reference.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// What is known about one node.
+#[derive(Debug, Default)]
+pub(super) struct Examined {
+    pub(super) name: String,
+    pub(super) findings: Vec<Finding>,
+    /// Empty if the node sent no report.
+    pub(super) shared_settings: BTreeMap<String, Option<String>>,
+    is_pending: bool,
+}
+
+/// Returns all nodes, sorted by name.
+pub(super) async fn examine(client: &Client, status: &ClusterStatus) -> Vec<Examined> {
+    let names = NodeNames::from_status(status);
+    let mut all = Vec::new();
+    // The first request starts a node's measurements, so ask all before waiting for any.
+    for node in &status.nodes {
+        all.push(ask(client, node, &names).await);
+    }
+    let deadline = Instant::now() + PENDING_TIMEOUT;
+    while all.iter().any(|examined| examined.is_pending) && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for (examined, node) in all.iter_mut().zip(&status.nodes).filter(|(examined, _)| examined.is_pending)
+        {
+            *examined = ask(client, node, &names).await;
+        }
+    }
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined {
+    let (name, asked_at) = (lossy(&node.name), SystemTime::now());
+    let explanation = match client.explain_node(node.node).await {
+        Ok(explanation) => explanation,
+        Err(error) => {
+            let findings = unknown(&CHECKS, &format!("cannot ask the node: {error}"), "retry");
+            return Examined { name, findings, ..Examined::default() };
+        }
+    };
+    let mut findings = health(node, &explanation, names);
+    let Some(report) = NodeReport::of(&explanation) else {
+        let (detail, fix) = if explanation.reported_by == node.node {
+            ("the node's release does not report this", "upgrade the node")
+        } else {
+            ("the node did not answer", "bring the node back")
+        };
+        findings.extend(unknown(&CHECKS[1..], detail, fix));
+        return Examined { name, findings, ..Examined::default() };
+    };
+    findings.extend(report.findings);
+    let expected = asked_at - CLOCK_TOLERANCE..SystemTime::now() + CLOCK_TOLERANCE;
+    if !expected.contains(&(UNIX_EPOCH + Duration::from_millis(report.time_ms))) {
+        let detail = format!("over {CLOCK_TOLERANCE:?} from the clock of the machine that runs this command");
+        findings.extend(Check::single("clock", Warn, detail, "synchronize both with NTP"));
+    }
+    Examined { name, findings, shared_settings: report.shared_settings, is_pending: report.is_pending }
+}
+
+fn unknown(checks: &[&'static str], detail: &str, fix: &str) -> Vec<Finding> {
+    checks.iter().flat_map(|check| Check::single(check, Unknown, detail, fix)).collect()
+}
+
+fn health(node: &ClusterNode, explanation: &Explanation, names: &NodeNames) -> Vec<Finding> {
+    let mut check = Check::new("cluster");
+    if explanation.verdict != Verdict::Progressing {
+        let status = if explanation.verdict == Verdict::Stalled { Fail } else { Warn };
+        check.add(status, lossy(&explanation.text), lossy(&explanation.next));
+    }
+    let detail = NodeDetail::new(node, explanation, names);
+    for (status, count, state) in [
+        (Fail, detail.segments_unavailable, "unavailable"),
+        (Warn, detail.segments_under_replicated, "under-replicated"),
+    ] {
+        if let Some(count @ 1..) = count {
+            let fix = "bring back the missing nodes; `malachi segment ls TOPIC` shows the replicas";
+            check.add(status, format!("{count} segment(s) are {state}"), fix);
+        }
+    }
+    check.or_pass("up and serving")
+}

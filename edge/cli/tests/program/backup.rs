@@ -1,0 +1,247 @@
+//! Backups to a directory, restored into real brokers. `drill/restore.rs` covers clusters, load and S3.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
+
+use client::{Batch, Client, Fetch};
+use serde_json::Value;
+
+use crate::process::node::runtime;
+use crate::process::{Fixture, wait_for};
+
+pub(crate) fn command(fixture: &Fixture, line: &str) -> Command {
+    let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
+    command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
+    command.env("MALACHI_HOST", &fixture.host).env("MALACHI_PORT", fixture.port.to_string());
+    command
+}
+
+#[track_caller]
+pub(crate) fn ok(fixture: &Fixture, line: &str) -> String {
+    let output = command(fixture, line).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn json(fixture: &Fixture, line: &str) -> Value {
+    serde_json::from_str(&ok(fixture, &format!("{line} --json"))).unwrap()
+}
+
+#[track_caller]
+fn refused(fixture: &Fixture, line: &str, expected: &[&str]) {
+    let output = command(fixture, line).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && expected.iter().all(|text| error.contains(text)), "{line}: {error}");
+}
+
+fn small_segments() -> Fixture {
+    Fixture::new().with("MALACHI_SEGMENT_MAX_BYTES", "65536")
+}
+
+/// Produces the numbered batches to `t`, each with ten keys and 10 kB.
+fn produce(fixture: &Fixture, batches: std::ops::Range<u64>) {
+    runtime().block_on(async {
+        let client = Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
+        for number in batches {
+            let mut batch = Batch::default();
+            (0..10).for_each(|key| batch.push_parts(Some(&[key]), &[b'x'; 1000], number));
+            client.produce_batch("t", batch).await.unwrap();
+        }
+    });
+}
+
+/// Each key's batch numbers and append times in `t`, from the group's position. Commits nothing.
+fn history(fixture: &Fixture, group: Option<&'static str>) -> BTreeMap<u8, Vec<(u64, u64)>> {
+    runtime().block_on(async {
+        let client = Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
+        let (mut keys, mut cursor) = (BTreeMap::<_, Vec<_>>::new(), None);
+        loop {
+            let (topic, group) = (Some("t".into()), group.map(Into::into));
+            let fetch = Fetch { topic, cursor, group, member: None, max: 1000, wait_ms: 0 };
+            let page = client.fetch_batches(fetch).await.unwrap();
+            if page.batches.is_empty() {
+                return keys;
+            }
+            for batch in page.batches {
+                for record in batch.decode_records().unwrap() {
+                    keys.entry(record.key.unwrap()[0])
+                        .or_default()
+                        .push((record.timestamp, batch.append_time));
+                }
+            }
+            cursor = Some(page.next_cursor);
+        }
+    })
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn a_restore_keeps_order_times_positions_and_access() {
+    let (source, target) = (small_segments(), Fixture::new());
+    let _brokers = (source.start(), target.start());
+    let dir = source.dir.path().join("backup").display().to_string();
+    for line in [
+        "topic create t",
+        "topic create empty",
+        "policy define p --max-bytes 1000000000",
+        "policy bind t p",
+        "user create ann a-long-enough-secret",
+        "acl grant ann consume t",
+    ] {
+        ok(&source, line);
+    }
+    produce(&source, 0..10);
+    ok(&source, "range split t 0");
+    produce(&source, 10..15);
+    ok(&source, "consume t --group slow --limit 123");
+    let (early, slow) = (history(&source, None), history(&source, Some("slow")));
+    let time = early.values().flatten().map(|(_, time)| *time).max().unwrap();
+    wait_for("the clock to advance", || UNIX_EPOCH.elapsed().unwrap().as_millis() > u128::from(time) + 100);
+    assert_eq!(json(&source, &format!("backup create {dir} --dry-run"))["new_records"], 150);
+    assert!(!Path::new(&dir).exists());
+    ok(&source, &format!("backup create {dir}"));
+    produce(&source, 15..20);
+    ok(&source, "range merge t 1 2");
+    produce(&source, 20..22);
+    ok(&source, "consume t --group fast");
+    let second = json(&source, &format!("backup create {dir}"));
+    assert_eq!(second["new_records"], 70);
+    assert_eq!(json(&source, &format!("backup list {dir}"))[1], second["backup"]);
+
+    refused(&source, &format!("restore {dir}"), &["restore_refused"]);
+    ok(&target, &format!("restore {dir} --dry-run"));
+    assert!(target_is_untouched(&target));
+    ok(&target, &format!("restore {dir}"));
+    assert_eq!(json(&target, &format!("restore {dir}"))["restored"]["topics"], 0);
+    for group in [None, Some("slow"), Some("fast")] {
+        assert_eq!(history(&target, group), history(&source, group));
+    }
+    for line in ["user list", "acl list ann", "policy list", "range list empty"] {
+        assert_eq!(ok(&target, line), ok(&source, line));
+    }
+    runtime().block_on(async {
+        let ann = Client::connect(&target.address(), "ann", "a-long-enough-secret").await.unwrap();
+        let hashes = ann.call(wire::Request::Backup(wire::backup::Request::PasswordHashes)).await;
+        assert_eq!(hashes.unwrap_err().reason(), Some(wire::Reason::PermissionDenied));
+    });
+
+    // The second round cannot reuse the first round's topic id.
+    let id = second["backup"]["id"].as_str().unwrap();
+    for _ in 0..2 {
+        ok(&target, "topic delete t --yes");
+        ok(&target, &format!("restore {dir} --backup {id} --topic t --to-time {time}"));
+        assert_eq!((&history(&target, None), &history(&target, Some("slow"))), (&early, &slow));
+        produce(&target, 99..100);
+        assert_eq!(history(&target, Some("fast")).values().flatten().count(), 10);
+    }
+}
+
+fn target_is_untouched(target: &Fixture) -> bool {
+    ok(target, "topic list").is_empty() && ok(target, "policy list").is_empty()
+}
+
+#[test]
+fn damaged_objects_are_named_before_anything_is_written() {
+    let (source, target) = (small_segments(), Fixture::new());
+    let _brokers = (source.start(), target.start());
+    let path = source.dir.path().join("backup");
+    let dir = path.display();
+    ok(&source, "topic create t");
+    ok(&source, "policy define p");
+    produce(&source, 0..40);
+    ok(&source, &format!("backup create {dir}"));
+    let flip = |path: &Path| {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[100] ^= 1;
+        fs::write(path, bytes).unwrap();
+    };
+    let objects = files(&path.join("data"));
+    flip(&objects[0]);
+    fs::remove_file(&objects[1]).unwrap();
+    fs::write(&objects[2], "short").unwrap();
+    let names = [0, 1, 2].map(|index| objects[index].strip_prefix(&path).unwrap().to_str().unwrap());
+    refused(&target, &format!("backup verify {dir}"), &names);
+    refused(&target, &format!("restore {dir}"), &names);
+
+    fs::remove_file(&objects[0]).unwrap();
+    ok(&source, &format!("backup create {dir}"));
+    ok(&target, &format!("backup verify {dir}"));
+    files(&path.join("backups")).iter().for_each(|manifest| flip(manifest));
+    refused(&target, &format!("restore {dir}"), &["backup_damaged", "backups/"]);
+    assert!(target_is_untouched(&target));
+}
+
+/// Starts a slow transfer and freezes it once `phase` has made progress. Then runs `meanwhile` and sends the signal
+/// `then`. Returns the rest of its standard error.
+fn interrupt(fixture: &Fixture, line: &str, phase: &str, meanwhile: impl FnOnce(), then: &str) -> String {
+    let mut child = command(fixture, &format!("{line} --rate-limit 300kB"))
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut stderr = BufReader::new(child.stderr.take().unwrap());
+    let signal = |name: &str| {
+        assert!(Command::new("kill").args([name, &child.id().to_string()]).status().unwrap().success())
+    };
+    let is_under_way = |line: String| line.starts_with(phase) && !line.contains(" 0%");
+    assert!(stderr.by_ref().lines().map(Result::unwrap).any(is_under_way), "{line} showed no progress");
+    signal("-STOP");
+    meanwhile();
+    signal(then);
+    let rest = std::io::read_to_string(stderr).unwrap();
+    child.wait().unwrap();
+    rest
+}
+
+#[test]
+fn interrupted_commands_leave_nothing_visible_and_can_be_repeated() {
+    let (source, target) = (small_segments(), Fixture::new());
+    let mut brokers = (source.start(), target.start());
+    brokers.1.allow_log(" WARN ");
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "topic create t");
+    produce(&source, 0..200);
+    interrupt(&source, &format!("backup create {dir}"), "copying", || {}, "-KILL");
+    refused(&target, &format!("restore {dir}"), &["backup_not_found"]);
+    ok(&source, &format!("backup create {dir}"));
+    interrupt(&target, &format!("restore {dir}"), "restoring", || {}, "-KILL");
+    assert!(target_is_untouched(&target));
+    ok(&target, &format!("restore {dir}"));
+    assert_eq!(history(&target, None), history(&source, None));
+}
+
+#[test]
+fn records_that_expire_during_a_backup_are_reported() {
+    for flag in ["", " --allow-gaps"] {
+        let source = small_segments().with("MALACHI_RETENTION_INTERVAL_MS", "1000");
+        let mut broker = source.start();
+        broker.allow_log(" WARN ");
+        let dir = source.dir.path().join("backup").display().to_string();
+        ok(&source, "topic create t");
+        ok(&source, "policy define tiny --max-bytes 100000");
+        produce(&source, 0..400);
+        let expire = || {
+            ok(&source, "policy bind t tiny");
+            wait_for("retention", || history(&source, None).get(&0).is_none_or(|left| left.len() < 30));
+        };
+        let output = interrupt(&source, &format!("backup create {dir}{flag}"), "copying", expire, "-CONT");
+        assert!(output.contains("topic t, range 0, offsets"), "{output}");
+        ok(&source, "topic delete t --yes");
+        if flag.is_empty() {
+            refused(&source, &format!("restore {dir}"), &["backup_not_found"]);
+        } else {
+            refused(&source, &format!("restore {dir}"), &["backup_incomplete"]);
+            let restored = json(&source, &format!("restore {dir}{flag}"));
+            assert_eq!(restored["restored"]["records"], ok(&source, "consume t").lines().count());
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! `malachi health` and `malachi doctor`.
+
+use serde_json::Value;
+
+use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes};
+use crate::process::{Fixture, wait_until};
+use crate::shell::text;
+
+/// Returns the exit status and all output.
+fn run(fixture: &Fixture, arguments: &str) -> (i32, String) {
+    let mut command = fixture.command(&arguments.split(' ').collect::<Vec<_>>());
+    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
+    let output = command.current_dir(fixture.dir.path()).output().unwrap();
+    (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
+}
+
+/// Repeats a command until it exits with `status` and prints all of `parts`. Runs of spaces count as one.
+#[track_caller]
+fn expect(fixture: &Fixture, arguments: &str, status: i32, parts: &[&str]) -> String {
+    let mut last = (0, String::new());
+    let is_met = wait_until(|| {
+        last = run(fixture, arguments);
+        let words = last.1.split_whitespace().collect::<Vec<_>>().join(" ");
+        last.0 == status && parts.iter().all(|part| words.contains(part))
+    });
+    assert!(is_met, "{arguments} exited with {}:\n{}", last.0, last.1);
+    last.1
+}
+
+/// Creates a certificate for 127.0.0.1, and sets it for the listener whose variables start with `prefix`.
+fn with_certificate(fixture: Fixture, prefix: &str) -> Fixture {
+    expect(&fixture, "cert init --dir certs a=127.0.0.1", 0, &[]);
+    let dir = fixture.dir.path().join("certs").display().to_string();
+    fixture
+        .with(&format!("{prefix}_CERTFILE"), &format!("{dir}/a.pem"))
+        .with(&format!("{prefix}_KEYFILE"), &format!("{dir}/a-key.pem"))
+}
+
+#[test]
+fn health_follows_the_bind_address_tls_and_proxy_settings() {
+    let fixture = with_certificate(Fixture::new(), "MALACHI_HTTP_TLS")
+        .with("MALACHI_DASHBOARD_BIND_ADDRESS", "127.0.0.2")
+        .with("MALACHI_HTTP_PROXY_PROTOCOL_RANGES", "127.0.0.0/8");
+    expect(&fixture, "health", 1, &["not ready: no answer from 127.0.0.2:"]);
+    let broker = fixture.spawn();
+    assert_eq!(expect(&fixture, "health", 0, &[]), "ready\n");
+    expect(&fixture, "health --config absent.toml", 1, &["absent.toml: cannot be read"]);
+    let fixture = fixture.with("MALACHI_SEGMENT_MAX_BYTES", "a typo made since the start");
+    expect(&fixture, "health --live", 0, &["live"]);
+    broker.signal("-STOP");
+    expect(&fixture, "health --live --timeout 100ms", 1, &["not live", "timed out"]);
+    broker.kill();
+}
+
+#[test]
+fn node_that_waits_for_its_cluster_is_live_but_not_ready() {
+    let [_, Node { fixture, .. }, _] = three_nodes();
+    let mut broker = fixture.spawn();
+    broker.allow_log(" WARN ");
+    expect(&fixture, "health --live", 0, &[]);
+    expect(&fixture, "health", 1, &["not ready: starting: "]);
+}
+
+#[test]
+fn doctor_checks_every_node_and_passes_none_that_is_down() {
+    let [a, b, c] = three_nodes();
+    let fixture = c.fixture.with("MALACHI_ACL_STRICT", "true");
+    let nodes = [a, b, Node { fixture: fixture.with("MALACHI_CONNECTION_LIMIT_ENABLED", "false"), ..c }];
+    let mut brokers = start_cluster(&nodes);
+    brokers.iter_mut().flatten().for_each(|broker| broker.allow_log(" WARN "));
+    let fixture = &nodes[0].fixture;
+    for topic in ["orders", "scratch"] {
+        create_topic(&nodes[0], topic, &runtime());
+    }
+    expect(fixture, "policy define cheap --replication-factor 1 --max-age-ms 60000", 0, &[]);
+    expect(fixture, "policy bind scratch cheap", 0, &[]);
+    let findings = [
+        "FAIL mode development",
+        "FAIL passwords public development password in use: admin, producer, consumer, app",
+        "FAIL tls traffic between nodes",
+        "FAIL acls [a, b] ",
+        "FAIL replication topics with fewer than 3 replicas: scratch Fix:",
+        "FAIL retention topics that grow until the disk is full: orders Fix:",
+        "FAIL limits [c] the connection limits are off",
+        "FAIL settings MALACHI_ACL_STRICT is false on a, b; true on c",
+        "pass clock within",
+        "log volume: median",
+        " 0 unknown",
+    ];
+    expect(fixture, "doctor", 2, &findings);
+    assert!(!expect(fixture, "explain node c", 0, &[]).contains("checkup"));
+    assert!(!expect(fixture, "explain node c --json", 0, &[]).contains("checkup"));
+
+    brokers[2].take().unwrap().kill();
+    let command = "doctor --json --skip cluster,mode,passwords,tls,acls,replication,retention,disk,fsync";
+    let report: Value = serde_json::from_str(&expect(fixture, command, 3, &["did not answer"])).unwrap();
+    let is_of_c = |finding: &&Value| finding["nodes"].as_array().unwrap().contains(&"c".into());
+    let of_c = report["findings"].as_array().unwrap().iter().filter(is_of_c);
+    assert_eq!(of_c.map(|finding| finding["status"].as_str().unwrap()).collect::<Vec<_>>(), ["unknown"; 3]);
+}
+
+#[test]
+fn doctor_finds_passwords_left_from_development_and_locks_nobody_out() {
+    const PASSWORD: &str = "correct-horse-battery";
+    let fixture = Fixture::new().with("MALACHI_ADMIN_PASS", PASSWORD).with("MALACHI_PASS", PASSWORD);
+    fixture.start().stop();
+    let fixture = with_certificate(fixture, "MALACHI_TLS")
+        .with("MALACHI_CONFIG_ENV", "prod")
+        .with("MALACHI_MAX_AUTH_ATTEMPTS", "1")
+        .with("MALACHI_ACL_STRICT", "true")
+        .with("MALACHI_RETENTION_MAX_AGE_MS", "7d");
+    let mut broker = fixture.start();
+    broker.allow_log(" WARN ");
+    // The disks of a test machine may be full, slow or temporary.
+    let doctor = "doctor --ca certs/ca.pem --skip replication,disk,fsync";
+    expect(&fixture, doctor, 2, &["in use: producer, consumer, app", " 1 failed"]);
+    for user in ["producer", "consumer", "app"] {
+        expect(&fixture, &format!("user passwd {user} {PASSWORD} --ca certs/ca.pem"), 0, &[]);
+    }
+    expect(&fixture, doctor, 0, &["pass passwords", "pass retention", "WARN tls the HTTP ports"]);
+    expect(&fixture, &format!("{doctor} --strict"), 2, &[" 0 failed"]);
+    expect(&fixture, &format!("{doctor} --user app"), 1, &["permission_denied"]);
+    assert!(!broker.output().contains("auth_failure"));
+}

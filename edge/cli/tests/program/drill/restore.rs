@@ -1,0 +1,143 @@
+//! The restore drill: backs up three nodes to MinIO under load and splits, destroys them, and restores to one
+//! node and to five.
+
+use std::process::{Child, Command, Stdio};
+
+use client::Options;
+
+use super::load::{Load, ReadError, read_to_end};
+use super::{DrillConfig, log, pause_for};
+use crate::backup::{command, json, ok};
+use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
+use crate::process::{Broker, Fixture, ports, wait_for};
+
+const LOCATION: &str = "s3://drill/nightly";
+/// Both the access key and the secret key.
+const KEY: &str = "restore-drill";
+const BACKUPS: u32 = 3;
+
+struct Minio {
+    process: Child,
+    port: u16,
+    _dir: tempfile::TempDir,
+}
+
+impl Minio {
+    fn start() -> Self {
+        let (dir, [port]) = (tempfile::tempdir().unwrap(), ports::allocate());
+        std::fs::create_dir(dir.path().join("drill")).unwrap();
+        let process = Command::new("minio")
+            .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
+            .arg(dir.path())
+            .envs([("MINIO_ROOT_USER", KEY), ("MINIO_ROOT_PASSWORD", KEY)])
+            .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
+            .stdout(Stdio::null())
+            .spawn();
+        let minio = Self { process: process.expect("this drill needs `minio` on the PATH"), port, _dir: dir };
+        let mut list = command(&minio.configure(Fixture::new()), &format!("backup list {LOCATION}"));
+        wait_for("MinIO to serve the bucket", || list.current_dir("/").output().unwrap().status.success());
+        minio
+    }
+
+    fn configure(&self, fixture: Fixture) -> Fixture {
+        let endpoint = format!("http://127.0.0.1:{}", self.port);
+        fixture
+            .with("AWS_ENDPOINT_URL", &endpoint)
+            .with("AWS_ACCESS_KEY_ID", KEY)
+            .with("AWS_SECRET_ACCESS_KEY", KEY)
+    }
+}
+
+impl Drop for Minio {
+    fn drop(&mut self) {
+        drop(self.process.kill().and_then(|()| self.process.wait()));
+    }
+}
+
+fn cluster(minio: &Minio, size: usize) -> (Vec<Node>, Vec<Broker>) {
+    let (mut nodes, mut brokers) = (Vec::<Node>::new(), Vec::new());
+    for name in ["a", "b", "c", "d", "e"].into_iter().take(size) {
+        let mut node = Node::new(name);
+        node.fixture = minio.configure(node.fixture).with("MALACHI_SEGMENT_MAX_BYTES", "262144");
+        if let Some(first) = nodes.first() {
+            node = node.with_seeds(&first.seed_entry());
+        }
+        let mut broker = node.start();
+        broker.allow_log(" WARN ");
+        brokers.push(broker);
+        nodes.push(node);
+    }
+    for node in &nodes {
+        wait_for("all nodes to connect", || {
+            size == 1 || node.metric("malachi_peers_up") == Some(size as u64 - 1)
+        });
+    }
+    (nodes, brokers)
+}
+
+fn values(node: &Node, arguments: &str) -> Vec<String> {
+    ok(&node.fixture, &format!("consume {arguments} --json")).lines().map(str::to_owned).collect()
+}
+
+pub(crate) fn run(config: DrillConfig) {
+    let (minio, runtime) = (Minio::start(), runtime());
+    let (nodes, brokers) = cluster(&minio, 3);
+    wait_converged(&nodes.iter().collect::<Vec<_>>());
+    let topics = ["drill-0", "drill-1"].map(str::to_owned);
+    for topic in &topics {
+        create_topic(&nodes[0], topic, &runtime);
+        nodes.iter().for_each(|node| wait_for_topic(node, topic, &runtime));
+    }
+    let load = Load::start([0, 1, 2].map(|index| nodes[index].fixture.address()), &topics);
+    let (mut acked, mut consumed) = (load.acked(), Vec::new());
+    for (round, node) in (0..BACKUPS).zip(nodes.iter().cycle()) {
+        pause_for(config.duration / BACKUPS);
+        wait_for("every writer to make progress", || load.stalled_writer(&acked).is_none());
+        consumed.extend(values(node, "drill-0 --group paused --limit 100"));
+        acked = load.acked();
+        std::thread::scope(|scope| {
+            for topic in &topics {
+                scope.spawn(move || ok(&node.fixture, &format!("range split {topic} {round}")));
+            }
+            log(ok(&node.fixture, &format!("backup create {LOCATION}")).trim());
+        });
+    }
+    let writers = load.stop().writers;
+    brokers.into_iter().for_each(Broker::kill);
+    drop(nodes);
+
+    for size in [1, 5] {
+        let (nodes, _brokers) = cluster(&minio, size);
+        let restored = json(&nodes[0].fixture, &format!("restore {LOCATION}"));
+        let (reader, mut records) = (&nodes[size - 1], 0);
+        for topic in &topics {
+            wait_for_topic(reader, topic, &runtime);
+            let options = Options::new(reader.fixture.address(), "admin", "admin123");
+            let checker = match runtime.block_on(read_to_end(options, topic, || false)) {
+                Ok(checker) => checker.expect("the scan is never stopped early"),
+                Err(ReadError::Client(error)) => panic!("{topic}: {error}"),
+                Err(ReadError::Violation(description)) => panic!("{topic}: {description}"),
+            };
+            for (writer, acked) in writers.iter().zip(&acked).filter(|(writer, _)| writer.topic == *topic) {
+                assert!(
+                    checker.first_missing(&writer.name) >= *acked,
+                    "records of {} are missing",
+                    writer.name
+                );
+            }
+            records += checker.records;
+            ok(&reader.fixture, &format!("segment verify {topic}"));
+        }
+        let mut all = values(reader, "drill-0");
+        let mut delivered = [consumed.clone(), values(reader, "drill-0 --group paused")].concat();
+        all.sort();
+        delivered.sort();
+        assert!(delivered == all, "the group resumed at the wrong record");
+        ok(&reader.fixture, "produce drill-0 10");
+        assert_eq!(values(reader, "drill-0 --group paused").len(), 10);
+        let acked: u64 = acked.iter().sum();
+        log(&format!(
+            "{size} nodes: {records} records read, {acked} acknowledged before the backup; {restored}"
+        ));
+    }
+}

@@ -1,0 +1,186 @@
+//! The format marker of a data directory, `malachi.format`:
+//!
+//! ```text
+//! format=2
+//! written_by=0.2.0
+//! requires=0.2.0
+//! ```
+//!
+//! `requires` is the oldest release that reads the format. The owning node's id is in `malachi.node`, which is
+//! written first and means nothing without a marker.
+//!
+//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Release 0.1.0 accepts nothing else,
+//! so such a marker stays until a feature flag raises the format.
+
+use std::path::{Path, PathBuf};
+
+use broker::{Build, MachineVersion};
+use types::NodeId;
+
+use super::{FatalError, MARKER, atomic_file};
+
+pub(crate) const NODE_FILE: &str = "malachi.node";
+const LEGACY_PREFIX: &str = "malachi 1\nnode ";
+const LEGACY_FORMAT: u16 = 1;
+/// The format of new directories. A node that joins a cluster raises them to that of its flags.
+const BASELINE_FORMAT: u16 = 2;
+
+/// The markers of a running node's two directories.
+#[derive(Clone, Debug)]
+pub(crate) struct Markers {
+    pub(super) dirs: [PathBuf; 2],
+    pub(super) node: NodeId,
+    pub(super) build: Build,
+}
+
+impl Markers {
+    /// Durably raises both markers to at least `format`. The error names the file.
+    pub(crate) fn raise(&self, format: u16) -> Result<(), FatalError> {
+        for dir in &self.dirs {
+            if check(dir, self.build)? < Some(format) {
+                write(dir, self.node, format, self.build)?;
+            }
+        }
+        tracing::info!(format, requires = requires(format, self.build), "on-disk format raised");
+        Ok(())
+    }
+}
+
+/// The format for new directories. A node that is pinned to version 1 must be able to return to 0.1.0.
+pub(super) fn initial_format(pin: Option<MachineVersion>) -> u16 {
+    if pin == Some(MachineVersion::FIRST) { LEGACY_FORMAT } else { BASELINE_FORMAT }
+}
+
+/// Returns the directory's format, or `None` without a marker. Fails unless `build` can open the directory.
+pub(super) fn check(dir: &Path, build: Build) -> Result<Option<u16>, FatalError> {
+    let path = dir.join(MARKER);
+    let Some(text) = read(&path)? else { return Ok(None) };
+    if text.strip_prefix(LEGACY_PREFIX).and_then(parse_node).is_some() {
+        return Ok(Some(LEGACY_FORMAT));
+    }
+    let (format, written_by, requires) = parse(&text).ok_or_else(|| unparsable(&path))?;
+    if format > build.format() {
+        return Err(FatalError::UnsafeData(format!(
+            "{} has format {format}, written by release {written_by}, but release {} reads formats up to {}; \
+             start release {requires} or newer",
+            path.display(),
+            build.release,
+            build.format()
+        )));
+    }
+    // Checked last, because a newer format may add lines.
+    if format < BASELINE_FORMAT || text.lines().count() != 3 {
+        return Err(unparsable(&path));
+    }
+    Ok(Some(format))
+}
+
+/// The node that owns a directory which has passed [`check`], or `None` without a marker.
+pub(super) fn owner(dir: &Path) -> Result<Option<NodeId>, FatalError> {
+    let Some(marker) = read(&dir.join(MARKER))? else { return Ok(None) };
+    let path = dir.join(NODE_FILE);
+    let node = match marker.strip_prefix(LEGACY_PREFIX) {
+        Some(digits) => parse_node(digits),
+        None => read(&path)?.as_deref().and_then(parse_node),
+    };
+    node.map(Some).ok_or_else(|| {
+        FatalError::UnsafeData(format!(
+            "{} is missing or holds no node id; copy it from this node's other data directory",
+            path.display()
+        ))
+    })
+}
+
+pub(super) fn write(dir: &Path, node: NodeId, format: u16, build: Build) -> Result<(), FatalError> {
+    let replace = |name: &str, text: String| {
+        atomic_file::replace(dir, name, text.as_bytes()).map_err(|error| {
+            FatalError::UnsafeData(format!(
+                "cannot write {}: {error}; check free space and permissions",
+                dir.join(name).display()
+            ))
+        })
+    };
+    if format == LEGACY_FORMAT {
+        return replace(MARKER, format!("{LEGACY_PREFIX}{node}\n"));
+    }
+    replace(NODE_FILE, format!("{node}\n"))?;
+    replace(
+        MARKER,
+        format!("format={format}\nwritten_by={}\nrequires={}\n", build.release, requires(format, build)),
+    )
+}
+
+fn requires(format: u16, build: Build) -> &'static str {
+    build.floor(MachineVersion::FIRST, format).unwrap_or(build.release)
+}
+
+fn parse(text: &str) -> Option<(u16, &str, &str)> {
+    let mut lines = text.lines();
+    let is_word = |value: &&str| !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic());
+    let mut value = |key: &str| lines.next()?.strip_prefix(key).filter(is_word);
+    Some((value("format=")?.parse().ok()?, value("written_by=")?, value("requires=")?))
+}
+
+fn parse_node(text: &str) -> Option<NodeId> {
+    let digits = Some(text.trim_end()).filter(|digits| digits.len() == 32)?;
+    u128::from_str_radix(digits, 16).ok().map(NodeId)
+}
+
+fn read(path: &Path) -> Result<Option<String>, FatalError> {
+    match atomic_file::read(path) {
+        Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) => Err(FatalError::UnsafeData(format!("cannot read {}: {error}", path.display()))),
+    }
+}
+
+fn unparsable(path: &Path) -> FatalError {
+    FatalError::UnsafeData(format!("{} is not a valid marker file; {}", path.display(), super::REBUILD_HINT))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raising_keeps_the_owner_and_shuts_out_older_releases() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let paths = dirs.each_ref().map(|dir| dir.path().to_owned());
+        let markers = Markers { dirs: paths.clone(), node: NodeId(7), build: Build::CANARY };
+        paths.iter().for_each(|dir| write(dir, NodeId(7), 1, Build::CANARY).unwrap());
+        let text = || std::fs::read_to_string(paths[0].join(MARKER)).unwrap();
+        assert_eq!(text(), "malachi 1\nnode 00000000000000000000000000000007\n");
+        markers.raise(2).unwrap();
+        assert_eq!(text(), format!("format=2\nwritten_by={}\nrequires=0.2.0\n", Build::CANARY.release));
+        markers.raise(Build::CANARY.format()).unwrap();
+        markers.raise(2).unwrap();
+        for dir in &paths {
+            assert_eq!(owner(dir), Ok(Some(NodeId(7))));
+            let line = check(dir, Build::CURRENT).unwrap_err().to_string();
+            assert!(line.ends_with(&format!("start release {} or newer", Build::CANARY.release)), "{line}");
+        }
+    }
+
+    #[test]
+    fn malformed_marker_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        for garbage in [
+            "",
+            "\0\0",
+            "malachi 1\nnode 12\n",
+            "malachi 1\nnode 00000000000000000000000000000007\nmore\n",
+            "format=2\n",
+            "format=1\nwritten_by=a\nrequires=a\n",
+            "format=x\nwritten_by=a\nrequires=a\n",
+            "format=2\nwritten_by=a\nrequires=\n",
+            "format=2\nwritten_by=a\nrequires=a\nformat=3\n",
+        ] {
+            std::fs::write(dir.path().join(MARKER), garbage).unwrap();
+            assert_eq!(
+                check(dir.path(), Build::CURRENT),
+                Err(unparsable(&dir.path().join(MARKER))),
+                "{garbage:?}"
+            );
+        }
+    }
+}

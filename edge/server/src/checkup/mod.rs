@@ -1,0 +1,97 @@
+//! A node's part of `malachi doctor`: the checks that need its settings, certificates, disks or clock.
+//!
+//! The core knows none of these, so the driver attaches the report to the node's explanation of itself. Any
+//! node forwards `explain`, so one connection checks the whole cluster. Building a report does no I/O.
+
+mod host;
+mod passwords;
+mod settings;
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use broker::cluster_clock::Reading;
+use broker::{Action, Node, Reply};
+use peer::Message;
+use peer::message::ForwardReply;
+use types::NodeId;
+use views::checkup::{FACT, Finding, NodeReport, Status};
+use wire::response::Explanation;
+
+use crate::config::Config;
+use crate::driver::Disks;
+use crate::identity::Auth;
+use crate::tls::Tls;
+
+/// Of all explanations, only a node's own has this fact.
+const OWN_FACT: &str = "vnodes_led";
+
+/// Builds this node's reports.
+#[derive(Debug)]
+pub(crate) struct Checkup {
+    id: NodeId,
+    /// The part that cannot change while the process runs.
+    fixed: NodeReport,
+    certificates: Vec<Arc<Tls>>,
+    passwords: passwords::Passwords,
+}
+
+impl Checkup {
+    /// `descriptors` is the limit on open files.
+    pub(crate) fn new(
+        id: NodeId,
+        config: &Config,
+        descriptors: u64,
+        certificates: Vec<Arc<Tls>>,
+        auth: Arc<Auth>,
+    ) -> Self {
+        let mut findings = settings::check(config, descriptors);
+        for dir in [&config.storage.log_dir, &config.storage.raft_dir] {
+            findings.extend(host::file_system(dir));
+        }
+        let fixed =
+            NodeReport { findings, shared_settings: settings::shared(config), ..NodeReport::default() };
+        Self { id, fixed, certificates, passwords: passwords::Passwords::new(auth) }
+    }
+
+    /// Adds a report if `action` sends this node's explanation of itself, to a client or to a peer.
+    pub(crate) fn attach(&mut self, action: &mut Action, node: &Node, disks: &Disks, clock: Reading) {
+        let mut extend = |explanation: &mut Explanation| {
+            let is_own = explanation.reported_by == self.id
+                && explanation.facts.iter().any(|(name, _)| name == OWN_FACT);
+            if is_own {
+                let json =
+                    serde_json::to_string(&self.report(node, disks, clock)).expect("all keys are strings");
+                explanation.facts.push((FACT.into(), json.into()));
+            }
+            is_own
+        };
+        if let Action::Reply { reply: Reply::Explained(explanation), .. } = action {
+            extend(explanation);
+        } else if let Action::SendResponse {
+            message: Message::ForwardReply(ForwardReply::Response(body)),
+            ..
+        } = action
+            && let Ok(mut explanation) = Explanation::from_bytes(body.clone())
+            && extend(&mut explanation)
+        {
+            *body = explanation.to_bytes();
+        }
+    }
+
+    fn report(&mut self, node: &Node, disks: &Disks, clock: Reading) -> NodeReport {
+        let now = SystemTime::now();
+        let mut measured: Vec<Finding> = self.passwords.check(node);
+        measured.extend(self.certificates.iter().flat_map(|tls| host::certificate(tls, now)));
+        measured.extend(host::clock(clock, node.registered_peers().next().is_some()));
+        for (name, volume) in ["log", "Raft"].into_iter().zip(disks.health()) {
+            measured.extend(host::space(name, volume.space()));
+            measured.extend(host::fsync(name, volume.fsync_times(), volume.problem()));
+        }
+        let mut report = self.fixed.clone();
+        report.is_pending = measured.iter().any(|finding| finding.status == Status::Unknown);
+        report.time_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        report.findings.extend(measured);
+        report
+    }
+}
