@@ -180,7 +180,10 @@ impl StopCheck {
             risks.push(format!("{more} more Raft group(s) are at risk"));
         }
         if segments_at_risk > 0 {
-            risks.push(format!("{segments_at_risk} segment(s) would have too few live replicas"));
+            risks.push(format!(
+                "{segments_at_risk} segment(s) would have too few live replicas, or no successor that meets \
+                 their placement rules. If all nodes are alive, see `malachi policy list`"
+            ));
         }
         Self { name: lossy(&node.name), can_stop: risks.is_empty(), risks }
     }

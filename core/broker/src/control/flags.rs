@@ -69,7 +69,9 @@ impl Node {
         let is_enabled = self.ctx.meta.cluster().is_enabled(name.as_str());
         let blocking =
             if is_enabled || is_canary { Vec::new() } else { self.nodes_blocking_flag(name.as_str()) };
-        let refusal = (!blocking.is_empty()).then_some(Reason::FlagUnsupported);
+        let refusal = (!blocking.is_empty()).then_some(Reason::FlagUnsupported).or_else(|| {
+            super::upgrade::is_flag_pinned(&self.ctx, name.as_str()).then_some(Reason::UpgradePending)
+        });
         if dry_run {
             let refusal = refusal.map(|reason| Bytes::from_static(reason.as_str().as_bytes()));
             return Ok(Some(Reply::FlagEnabled(FlagEnabled { refusal, unsupported_by: blocking })));

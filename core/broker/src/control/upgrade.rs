@@ -111,14 +111,27 @@ pub(super) fn report(ctx: &Context, stop: Option<NodeId>) -> Result<Reply, Reaso
 }
 
 /// Counts the segments whose other live replicas need not include one with every acknowledged record. That
-/// applies to sealed segments too, because repair may not have completed all their replicas.
+/// applies to sealed segments too, because repair may not have completed all their replicas. Also counts the
+/// active segments whose successor could not be placed.
 fn segments_needing(ctx: &Context, node: NodeId) -> usize {
     let remains = |other: &&NodeId| **other != node && ctx.liveness.is_usable(**other);
-    let sets = ctx.meta.vnodes().flat_map(Vnode::segments).map(|(_, segment)| &segment.replicas);
-    sets.filter(|set| {
-        set.contains(&node) && set.iter().filter(remains).count() < quorum::seal_count(set.len())
-    })
-    .count()
+    ctx.meta
+        .vnodes()
+        .flat_map(Vnode::segments)
+        .filter(|(id, segment)| {
+            let set = &segment.replicas;
+            set.contains(&node) && set.iter().filter(remains).count() < quorum::seal_count(set.len())
+                || segment.sealed_at().is_none() && ctx.placement_needs(id.range.topic, node)
+        })
+        .count()
+}
+
+/// Whether the flag would raise the format, and so end rollback, although a node is pinned to keep it possible.
+pub(super) fn is_flag_pinned(ctx: &Context, flag: &str) -> bool {
+    let UpgradeStatus { flags, nodes, machine_version, target_version, .. } = status(ctx);
+    machine_version < target_version
+        && flags.iter().any(|other| other.name == flag)
+        && nodes.iter().any(|node| node.pin.is_some_and(|pin| pin < target_version))
 }
 
 fn status(ctx: &Context) -> UpgradeStatus {

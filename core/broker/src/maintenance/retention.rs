@@ -407,7 +407,9 @@ impl Node {
         let age = Duration::from_millis(
             share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)),
         );
-        let bytes = share(bounds.budgets.topic) / vnode.leaf_count_of(topic).max(1) as u64;
+        let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
+        let bytes = budget
+            .map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
         Some((self.ctx.config.segment_age?.min(age), bytes))
     }
 

@@ -124,6 +124,11 @@ impl Observer {
                     group.last_index.max(RaftIndex((from.0 + entries.len() as u64).saturating_sub(1)));
                 Some((id, Update::Entries(from, entries)))
             }
+            // An isolated peer's snapshot can end before `from`. Asking it again at once would never end.
+            Some(ObserveReply::SnapshotChunk { index, .. }) if index < from => {
+                group.on_failure(now);
+                None
+            }
             Some(ObserveReply::SnapshotChunk { index, total, offset, bytes }) => {
                 group.on_success(node);
                 let state = group.append_chunk(index, total, offset, &bytes)?;

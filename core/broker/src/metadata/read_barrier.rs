@@ -209,7 +209,7 @@ impl Metadata {
         match reply {
             Some(ReadIndexReply::Ready(_)) => self.forwarder.set_hint(group, Some(target)),
             Some(ReadIndexReply::NotLeader { hint }) => {
-                self.forwarder.set_hint(group, hint.filter(|hint| *hint != target));
+                self.forwarder.set_hint(group, hint.filter(|hint| ![target, self.node()].contains(hint)));
             }
             Some(ReadIndexReply::Overloaded) | None => {}
         }

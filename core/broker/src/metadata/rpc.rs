@@ -116,7 +116,7 @@ impl Metadata {
     fn handle_propose(&mut self, caller: Caller, propose: Propose) -> Option<ProposeReply> {
         let Propose { vnode, command, .. } = propose;
         if !self.leads(vnode) {
-            let hint = self.leader(vnode);
+            let hint = self.leader_hint(vnode);
             return Some(ProposeReply::NotLeader { hint });
         }
         let Some(number) = self.inbound.register_proposal(caller) else {
@@ -131,7 +131,7 @@ impl Metadata {
             if self.mutants.has(Mutant::FollowerReadIndex) && self.leader(vnode).is_some() {
                 return Some(ReadIndexReply::Ready(self.applied_index(vnode)));
             }
-            return Some(ReadIndexReply::NotLeader { hint: self.leader(vnode) });
+            return Some(ReadIndexReply::NotLeader { hint: self.leader_hint(vnode) });
         }
         let Some(number) = self.inbound.register_read(caller) else {
             return Some(ReadIndexReply::Overloaded);
@@ -164,7 +164,7 @@ impl Metadata {
             if is_new_node && self.cluster().applied() > RaftIndex::ZERO {
                 return Some(self.observe_reply(vnode, from, snapshot_progress));
             }
-            return Some(ObserveReply::NotHosted { hint: self.leader(vnode) });
+            return Some(ObserveReply::NotHosted { hint: self.leader_hint(vnode) });
         };
         if from > group.applied() {
             let queued = self.inbound.add_poll(vnode, caller, from, wait_ms, self.now);
@@ -388,6 +388,15 @@ impl Metadata {
     pub(crate) fn leader(&self, group: VnodeId) -> Option<NodeId> {
         let known = self.host.leader(group).map(|(leader, _)| leader);
         known.or_else(|| self.forwarder.hint(group).filter(|_| self.host.group(group).is_none()))
+    }
+
+    /// The leader to suggest to a peer. A non-member's own hint can predate a move of the vnode, and such
+    /// hints could lead in a circle, so it passes on only one that the ring confirms.
+    fn leader_hint(&self, group: VnodeId) -> Option<NodeId> {
+        let is_current = |node: &NodeId| {
+            group == CLUSTER || self.host.group(group).is_some() || self.placement(group).contains(node)
+        };
+        self.leader(group).filter(is_current)
     }
 
     /// The peer to ask for a read index: the leader if known, or else each candidate in turn.

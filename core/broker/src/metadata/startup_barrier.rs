@@ -247,7 +247,7 @@ impl Metadata {
                 self.forwarder.set_hint(group, Some(target));
             }
             Some(ReadIndexReply::NotLeader { hint }) => {
-                self.forwarder.set_hint(group, hint.filter(|hint| *hint != target));
+                self.forwarder.set_hint(group, hint.filter(|hint| ![target, self.node()].contains(hint)));
             }
             Some(ReadIndexReply::Overloaded) | None => {}
         }

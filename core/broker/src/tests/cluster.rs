@@ -171,7 +171,7 @@ impl Cluster {
 
     /// Delivers messages and runs the disks until the cluster is idle.
     fn deliver_all(&mut self) {
-        loop {
+        for _ in 0..300_000 {
             for from in 0..self.nodes.len() {
                 if self.stalled_disk != Some(from) {
                     self.nodes[from].run_to_idle();
@@ -183,6 +183,7 @@ impl Cluster {
             let Some((to, from, event)) = self.in_flight.pop_front() else { return };
             self.nodes[to].step(Event::Peer(from, event));
         }
+        panic!("the cluster never becomes idle: {:?}", self.rpc_log.last_chunk::<4>());
     }
 
     fn route(&mut self, from: usize, action: Action) {
@@ -474,14 +475,7 @@ fn snapshot_install_reconciles_local_segments() {
     let remaining = owned.len() - 2;
     let sealed = |cluster: &Cluster| cluster.nodes[isolated].node.gauges().open_segments == remaining;
     cluster.wait_until("both segments are closed", sealed);
-    assert_eq!(
-        cluster.nodes[isolated].node.ctx.store().replicas().count(),
-        owned.len(),
-        "it has not seen the deletion"
-    );
-    let sweep = cluster.nodes[isolated].config.orphan_sweep.clone();
-    cluster.advance(sweep.interval * sweep.passes_min + sweep.min_age);
-    cluster.wait_until("the orphan replica is deleted", |cluster| {
+    cluster.wait_until("the replica of the deleted topic is removed", |cluster| {
         cluster.nodes[isolated].node.ctx.store().replicas().count() == owned.len() - 1
     });
 }

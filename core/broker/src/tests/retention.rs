@@ -386,3 +386,17 @@ fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
         [[0, 3, 6].into(), [7].into(), [5, 8].into()]
     );
 }
+
+#[test]
+fn burst_above_the_topic_budget_keeps_its_newest_records() {
+    let mut broker = new_broker(|config| {
+        (config.segment_bytes, config.segment_age) = (1 << 20, Some(600 * MINUTE));
+        config.retention.topic_bytes_max = Some(40_000);
+    });
+    for number in 0..100 {
+        assert_eq!(broker.call(produce_keyed("t", &[("k", &format!("{number:<1000}"))])), Reply::Stored(1));
+    }
+    (0..3).for_each(|_| broker.age(MINUTE));
+    let kept = retained(&mut broker, "t");
+    assert!(kept.contains(&99) && (25..50).contains(&kept.len()), "{kept:?}");
+}

@@ -201,17 +201,17 @@ fn quarantined_but_intact_replica_blocks_its_range() {
 fn replicas_without_metadata_abort_startup() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(produce("t", &["a"])), Reply::Stored(1));
-    // Try an empty Raft directory, the leftovers of a failed start, and a Raft log without any topic.
+    // Try an empty Raft directory, and then the leftovers of a failed start.
     let raft = std::mem::take(&mut broker.raft);
-    for other in [Disk::default(), TestBroker::new().raft] {
-        broker.raft = other;
-        for start in 1..=3 {
-            broker.stop = None;
-            broker.restart();
-            assert!(!broker.ready, "start {start}");
-            assert_eq!(broker.stop, Some(StopReason::Orphans { replicas: 1 }), "start {start}");
-        }
+    for start in 1..=3 {
+        broker.restart();
+        assert!(!broker.ready, "start {start}");
+        assert_eq!(broker.stop.take(), Some(StopReason::Orphans { replicas: 1 }), "start {start}");
     }
+    // An interrupted restore leaves replicas beside metadata without topics, so that starts and keeps them.
+    broker.raft = TestBroker::new().raft;
+    broker.restart();
+    assert!(broker.ready);
     broker.raft = raft;
     broker.restart();
     assert!(broker.ready);

@@ -126,6 +126,15 @@ impl Context {
         self.acceptable_set(&rules, &self.eligible_nodes(), factor).is_none()
     }
 
+    /// Whether the topic's hard rules can be met now, but not without `node`.
+    pub(crate) fn placement_needs(&self, topic: TopicId, node: NodeId) -> bool {
+        let (rules, factor) = (self.segment_rules(topic), self.replication_factor(topic));
+        let mut nodes = [self.eligible_nodes(), self.fallback_nodes()].concat();
+        let is_met = self.acceptable_set(&rules, &nodes, factor).is_some();
+        nodes.retain(|other| *other != node);
+        is_met && self.acceptable_set(&rules, &nodes, factor).is_none()
+    }
+
     /// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
     pub(crate) fn is_misplaced(&self, segment: SegmentId, replicas: &[NodeId]) -> bool {
         let policy = self.policy_of(segment.range.topic);

@@ -164,21 +164,21 @@ fn reshard_changes_the_vnode_count() {
 }
 
 #[test]
-fn single_node_has_no_moves_or_feature_flags() {
+fn single_node_has_no_moves_and_refuses_unknown_flags() {
     let fixture = fixture();
     let _broker = fixture.start();
     let plan = json(&run_ok(&fixture, &["rebalance", "--dry-run", "--json"]));
     assert_eq!(plan, serde_json::json!({ "move_count": 0, "moves": [], "refusal": null }));
     assert!(run_ok(&fixture, &["rebalance"]).starts_with("rebalanced: 0 vnode(s) reassigned"));
-    assert_eq!(run_ok(&fixture, &["flag", "list"]), "");
-    assert_eq!(json(&run_ok(&fixture, &["flag", "list", "--json"])), serde_json::json!({ "flags": [] }));
+    let flags = run_ok(&fixture, &["flag", "list"]);
+    assert!(flags.starts_with("format-2\t"), "{flags}");
     for args in [&["flag", "enable", "later"][..], &["flag", "enable", "later", "--dry-run"]] {
         let (out, error) = run_err(&fixture, args);
         assert!(out.is_empty() && error.contains("do not support that flag: n1."), "{error}");
     }
     let (_, error) = run_err(&fixture, &["flag", "enable", "no such name"]);
     assert!(error.starts_with("Error: invalid_flag: "), "{error}");
-    assert_eq!(run_ok(&fixture, &["flag", "list"]), "", "nothing changed");
+    assert_eq!(run_ok(&fixture, &["flag", "list"]), flags, "nothing changed");
 }
 
 #[test]

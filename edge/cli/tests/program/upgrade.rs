@@ -37,6 +37,7 @@ fn version_and_format_rise_only_when_the_operator_asks() {
     wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 1);
     assert!(run(&fixture, GRANT).unwrap_err().contains("upgrade_pending"));
     assert!(run(&fixture, "upgrade finalize --yes").unwrap_err().contains("is pinned to 1"));
+    assert!(run(&fixture, "flag enable format-2").unwrap_err().contains("upgrade_pending"));
     let refused = http.login("admin", "admin123").post("/api/v1/upgrade/finalize", json!({})).error();
     assert!(refused.starts_with("409") && refused.contains("upgrade_pending"), "{refused}");
     assert!(broker.stop().success());

@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn placement_settings_combine() {
         let placement = |pairs: &[(&str, &str)]| load(pairs).unwrap().placement;
-        assert_eq!(placement(&[]), Placement::default());
+        assert_eq!(placement(&[]), Placement { initial_nodes: Some(0), ..Placement::default() });
         let all = placement(&[
             ("SPREAD_BY", " rack "),
             ("MIN_DOMAINS", "2"),

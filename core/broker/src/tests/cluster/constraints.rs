@@ -93,6 +93,23 @@ fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
     let mut voters: Vec<NodeId> = racked.voters().unwrap().into_values().flatten().collect();
     voters.sort();
     assert_eq!(voters, [1, 1, 2, 2, 3, 3].map(id));
+    // Every node still has hints from before the moves.
+    for (index, topic) in ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().enumerate() {
+        assert_eq!(racked.cluster.call(index % 4, create(topic)), Reply::Created);
+        for node in 0..4 {
+            assert!(matches!(racked.cluster.call(node, Request::Fetch(fetch(topic))), Reply::Fetched(_)));
+        }
+    }
+}
+
+#[test]
+fn node_that_a_hard_constraint_needs_cannot_be_stopped() {
+    let mut racked = RackedCluster::with_records();
+    racked.constrain(Constraints { replicas: Setting::Value(3), ..require("rack in (d,e)") });
+    assert_eq!(racked.cluster.call(0, produce("t", &["x"])), Reply::Stored(1));
+    let topic = racked.cluster.segments(0, "t")[0].0.range.topic;
+    let ctx = &racked.cluster.nodes[0].node.ctx;
+    assert_eq!([2, 3, 4].map(|node| ctx.placement_needs(topic, id(node))), [false, true, true]);
 }
 
 #[test]

@@ -40,6 +40,8 @@ use crate::write::sealer::{SealStep, Sealer};
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
 /// Interval between checks for segments that reached their age limit.
 const AGE_TICK: Duration = Duration::from_secs(5);
+/// A segment is compared with its topic's size budget each time it has grown by this much.
+const BUDGET_CHECK_BYTES: u64 = 4096;
 /// Backoff after a disk failure.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 
@@ -404,6 +406,8 @@ impl Node {
         // `data_loss` reserves.
         let full =
             open.bytes >= roll_at || end.since(open.base) >= crate::write::data_loss::records_max(roll_at);
+        // Resolving the topic's policy for every small append would be too slow.
+        let size_to_check = (open.bytes % BUDGET_CHECK_BYTES < header.frame_len()).then_some(open.bytes);
         let (segment, near_limit) = (open.segment, open.is_nearly_full(roll_at));
         let batch = Batch { header, payload: records };
         // Send to the followers first, so that the network round trip overlaps with the local write.
@@ -419,7 +423,8 @@ impl Node {
         {
             self.sample_record_key(id, sample_index, &records);
         }
-        if full {
+        let exceeds_budget = |size| self.roll_limits(id.topic).is_some_and(|(_, limit)| size > limit);
+        if full || size_to_check.is_some_and(exceeds_budget) {
             self.drain_segment(id, SealCause::Size);
         } else if near_limit {
             self.prepare_next_segment(id);

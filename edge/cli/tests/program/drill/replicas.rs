@@ -116,6 +116,10 @@ pub(crate) fn active(log_dir: &Path) -> BTreeSet<String> {
 /// Checks that every node has an intact, byte-identical replica of the segment, with the same end offset and
 /// seal state.
 pub(crate) fn verify_segment(dirs: &[PathBuf], name: &str) -> Result<Replica, String> {
+    compare_replicas(dirs, name, true)
+}
+
+fn compare_replicas(dirs: &[PathBuf], name: &str, compare_seals: bool) -> Result<Replica, String> {
     let mut first: Option<Replica> = None;
     for dir in dirs {
         let replica = Replica::read(&dir.join(name))?;
@@ -126,7 +130,8 @@ pub(crate) fn verify_segment(dirs: &[PathBuf], name: &str) -> Result<Replica, St
             first = Some(replica);
             continue;
         };
-        let ends = [first, &replica].map(|replica| (replica.end, replica.meta.sealed_at.is_some()));
+        let ends =
+            [first, &replica].map(|replica| (replica.end, compare_seals && replica.meta.sealed_at.is_some()));
         if ends[0] != ends[1] {
             return Err(format!(
                 "{}: one replica ends at {:?}, another at {:?}",
@@ -144,11 +149,20 @@ pub(crate) fn verify_segment(dirs: &[PathBuf], name: &str) -> Result<Replica, St
 
 /// Checks that every segment is identical on all nodes and that each range's segments are contiguous.
 pub(crate) fn verify_all(dirs: &[PathBuf]) -> Result<Totals, String> {
+    compare_all(dirs, true)
+}
+
+/// Like [`verify_all`], for nodes that stopped in turn: the later ones may have sealed an active segment.
+pub(crate) fn verify_stopped(dirs: &[PathBuf]) -> Result<Totals, String> {
+    compare_all(dirs, false)
+}
+
+fn compare_all(dirs: &[PathBuf], compare_seals: bool) -> Result<Totals, String> {
     let all: BTreeSet<String> = dirs.iter().flat_map(|dir| names(dir)).collect();
     let mut totals = Totals::default();
     let mut ranges: BTreeMap<RangeId, Vec<(Offset, Offset, bool)>> = BTreeMap::new();
     for name in &all {
-        let replica = verify_segment(dirs, name)?;
+        let replica = compare_replicas(dirs, name, compare_seals)?;
         let is_sealed = replica.meta.sealed_at.is_some();
         totals.segments += 1;
         totals.sealed += usize::from(is_sealed);

@@ -174,6 +174,7 @@ impl Rig {
     /// Runs a `malachi` command as the administrator on a node's host. The error is everything it printed.
     pub(crate) fn cli(&self, index: usize, line: &str) -> Result<String, String> {
         let mut command = self.nodes[index].fixture.command(&line.split(' ').collect::<Vec<_>>());
+        command.env("MALACHI_HOST", "127.0.0.1");
         let output = command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123").output().unwrap();
         let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
@@ -294,7 +295,7 @@ impl Rig {
             self.stop(index);
         }
         let totals =
-            replicas::verify_all(&dirs).unwrap_or_else(|problem| panic!("after shutdown: {problem}"));
+            replicas::verify_stopped(&dirs).unwrap_or_else(|problem| panic!("after shutdown: {problem}"));
         let acked: u64 = outcome.writers.iter().map(|writer| writer.acked()).sum();
         log(&format!("{acked} records acknowledged, {records} stored, {duplicates} duplicates; {totals:?}"));
         let final_check =

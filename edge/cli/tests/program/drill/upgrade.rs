@@ -32,10 +32,13 @@ pub(crate) fn run(config: DrillConfig) {
 
     rig.nodes[first].fixture.env.push((PIN.to_owned(), version.to_string()));
     roll(&mut rig, &load, &[first, second], &new);
-    let old_node = format!("{}@{}", rig.nodes[last].name, rig.nodes[last].host);
-    for command in [CANARY_FLAG, "upgrade finalize --yes"] {
+    let old_node = &rig.nodes[last].name;
+    for (command, cause) in [
+        (CANARY_FLAG, format!("that flag: {old_node}.")),
+        ("upgrade finalize --yes", format!("{old_node} runs release")),
+    ] {
         let refusal = rig.cli(second, command).unwrap_err();
-        assert!(refusal.contains(&old_node), "{command}: {refusal}");
+        assert!(refusal.contains(&cause), "{command}: {refusal}");
     }
     // The old node now receives a command and a peer message that it does not know.
     assert!(rig.cli(second, CANARY_COMMAND).is_err());
